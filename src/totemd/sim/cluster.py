@@ -91,7 +91,7 @@ class Cluster(Simulation):
             strict = verbs <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
             self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
         self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
-        self.witness = FileChecker(self) if verbs & {"work", "hold"} else None
+        self.witness = FileChecker(self, self.witness_server) if verbs & {"work", "hold"} else None
         """Checks that the replicated file system keeps its guarantees. None if the simulation uses no files or
         locks.
         """

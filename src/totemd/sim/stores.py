@@ -33,15 +33,20 @@ from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.state import State, Stored
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import bucket_of
+from totemd.files.core.witness import WITNESS_KEYS, WitnessVote
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
+from totemd.services.cmap.tracking import CmapChanged
 from totemd.services.cpg import CpgDelivered, CpgMembershipChanged, CpgWhispered
 from totemd.services.cpg.run import CpgRun
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
 from totemd.sim.host import Host
 from totemd.sim.simulation import Daemon, Simulation
+from totemd.sim.witness.configuration import identity_of
+from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
+from totemd.wire.witness import StoreReport, StoreView
 
 PID: Final = 2_000_000
 """Simulated file stores get pids from this number upwards, so that they do not collide with other simulated clients."""
@@ -114,8 +119,11 @@ class Disk:
 class FileChecker:
     """An observer of all simulated file stores, which checks the guarantees of the shared files and locks."""
 
-    def __init__(self, sim: Simulation) -> None:
+    def __init__(self, sim: Simulation, witness_server: SimulatedWitness | None = None) -> None:
         self._sim = sim
+        self._witness_server = witness_server
+        self.answers_alone = 0
+        """The number of operations that were acknowledged with the witness's vote."""
         self.stores: dict[NodeId, SimulatedStore] = {}
         """The most recently started file store of each node."""
         self.disks: dict[int, Disk] = {}
@@ -171,10 +179,45 @@ class FileChecker:
                 self._sim.violated("files are the same everywhere", "FIL-2", text)
             copies = store.replica.state.copies
             durable = [disk for disk in self.disks.values() if disk.copy in copies and disk.version >= version]
-            if 2 * len(durable) <= len(copies):
+            self.check_witness(store)
+            if len(copies) == 2 and durable == [self.disk(store.life.host)] and store.replica.witness.view.has_vote:
+                self.answers_alone += 1
+            elif 2 * len(durable) <= len(copies):
                 text = f"node {store.nodeid} acknowledged version {version} "
                 text += f"while only {len(durable)} of {len(copies)} replicas had it on disk"
                 self._sim.violated("what was answered stays", "FIL-3", text)
+
+    def check_witness(self, store: "SimulatedStore") -> None:
+        """Check that every node to which the witness of `store` could give its vote has all acknowledged writes."""
+        server, settings = self._witness_server, store.life.node.configuration.quorum.witness
+        record = None if server is None or settings is None else server.records.get(settings.ident)
+        if record is None or not record.store:
+            return
+        configured = [one.life.node.configuration.quorum.witness for one in self.stores.values()]
+        if any(one != settings for one in configured):
+            # The witness is being removed, and its record may be obsolete.
+            return
+        newest = max(self._answered.values(), default=0)
+        eligible = (record.holder,) if record.holder and record.files_alone else record.nodes
+        for nodeid, disk in self.disks.items():
+            is_replica = disk.copy in store.replica.state.copies
+            if is_replica and identity_of(nodeid).public_key in eligible and disk.version < newest:
+                text = f"node {nodeid} can get the witness's vote, but its disk lacks the acknowledged version {newest}"
+                self._sim.violated("what was answered stays", "FIL-22", text)
+
+    def expect_write(self, nodeid: NodeId, seconds: float) -> None:
+        """Submit a write on node `nodeid`, and require that it is acknowledged within `seconds`."""
+        store = self.stores.get(nodeid)
+        if store is None or not store.alive:
+            return
+        name = store.identity.life, store.submit(Change((Put("/timed", b""),)), timeout_s=seconds)
+
+        def check() -> None:
+            if name not in self._answered:
+                text = f"node {nodeid} did not acknowledge a write within {seconds:g} s"
+                self._sim.violated("the survivor takes writes", "FIL-22", text)
+
+        self._sim.at(self._sim.now + seconds, check)
 
     def holds(self, name: str, token: int, until: float) -> None:
         """Record that a client holds lock `name` up to the time `until`, and check that the lock is exclusive.
@@ -317,6 +360,9 @@ class SimulatedStore:
         node = self.life.node
         self._is_connected = True
         self._outbox.clear()
+        if self._sim.schedule.has_witness:
+            node.cmap.track(self, WITNESS_KEYS, prefix=True)
+            self.replica.ask_about_witness(self._sim.now)
         node.subscribe_membership(self)
         node.quorum.track_start(self, MODEL_NOTIFICATION, current=True, changes=True)
         if not self._is_old:
@@ -347,6 +393,7 @@ class SimulatedStore:
             node.cpg.disconnect(self)
             node.unsubscribe_membership(self)
             node.quorum.track_stop(self)
+            node.cmap.disconnect(self)
 
     def _evicted(self) -> None:
         self._disconnect()
@@ -403,7 +450,7 @@ class SimulatedStore:
     def push(self, event: object) -> None:
         """Queue an event from the daemon, which this file store handles after a small delay."""
         heard = CpgDelivered | CpgWhispered | CpgMembershipChanged | QuorumNotification | RingMembership
-        if isinstance(event, heard) or event is _DISCONNECTED:
+        if isinstance(event, heard | CmapChanged | StoreView) or event is _DISCONNECTED:
             at = self._sim.now + self._random.uniform(*IPC_LATENCY_S)
             if self._inbox:
                 at = max(at, self._inbox[-1][0])
@@ -452,6 +499,10 @@ class SimulatedStore:
             self.replica.whispered((event.nodeid, event.pid), event.data, now)
         elif isinstance(event, CpgMembershipChanged):
             self.replica.view(self._me, [(member.nodeid, member.pid) for member in event.members], now)
+        elif isinstance(event, CmapChanged):
+            self.replica.ask_about_witness(now)
+        elif isinstance(event, StoreView):
+            self.replica.witness_replied(event, now)
         elif isinstance(event, QuorumNotification):
             self.replica.set_quorate(event.quorate, now)
         elif isinstance(event, RingMembership) and event.kind is MembershipKind.TRANSITIONAL:
@@ -479,6 +530,23 @@ class SimulatedStore:
             self._answered(effect)
         elif isinstance(effect, SaveConflictCopies):
             self._witness.put_aside(effect)
+        elif isinstance(effect, StoreReport):
+            self._sim.at(self._sim.now, self._report, effect, self.replica.witness)
+
+    def _report(self, report: StoreReport, sender: WitnessVote) -> None:
+        """Hand a report to the daemon, unless the connection to which `sender` belongs has ended."""
+        life, service = self.life, self.life.node.witness
+
+        def handle() -> None:
+            assert service is not None
+            life.node.set_time(life.node.now)
+            self.push(service.report(report))
+
+        if life.host.busy_until > self._sim.now:
+            self._sim.at(life.host.free_at(self._sim.now), self._report, report, sender)
+        elif self.alive and self._is_connected and sender is self.replica.witness:
+            life.call(handle)
+            self._witness.check_witness(self)
 
     def _applied(self, changes: Stored) -> None:
         for name, value in changes.items.items():
@@ -592,20 +660,23 @@ class SimulatedStore:
             notes.set(random.choice(_NAMES), random.choice((None, random.randbytes(10))))
         self._set_timer()
 
-    def submit(self, operation: Operation, granted: Callable[[int], None] | None = None) -> None:
-        """Submit a client's file or lock operation to the replica.
+    def submit(
+        self, operation: Operation, granted: Callable[[int], None] | None = None, timeout_s: float = TIMEOUT_S
+    ) -> int:
+        """Submit a client's file or lock operation to the replica. Return its number, or 0 if it is rejected.
 
         If the operation obtains a lock, `granted` is called with the lock's fencing token.
         """
         if isinstance(operation, Release):
             self._witness.lock_released(operation.name, operation.token)
         try:
-            number = self.replica.submit(operation, self._sim.now, TIMEOUT_S)
+            number = self.replica.submit(operation, self._sim.now, timeout_s)
         except FileError:
-            return
+            return 0
         self._pending[number] = self._sim.now, operation
         if granted is not None:
             self._granted[number] = granted
+        return number
 
     def _random_operation(self) -> Operation:
         random = self._random

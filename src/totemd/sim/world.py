@@ -215,6 +215,9 @@ class World(Cluster):
         elif action.verb == "failover":
             if self.witness is not None:
                 expect_failover(self, self.witness, float(action.arguments[0]))
+        elif action.verb == "write":
+            if self.witness is not None:
+                self.witness.expect_write(action.node, float(action.arguments[0]))
         elif action.verb == "watch":
             self.note(Watched(self.now, self.now + float(action.arguments[0])))
         elif action.verb in NETWORK_ACTIONS:

@@ -13,6 +13,9 @@ from totemd.files.core.round import WITNESSED_REPLICAS, Peer
 from totemd.files.core.state import State
 from totemd.wire.witness import StoreReport, StoreState, StoreView
 
+WITNESS_KEYS: Final = "quorum.witness."
+"""The prefix of the cmap keys that change when a witness is added or removed."""
+
 REPORT_S: Final = 0.5
 """Seconds between the store's reports to its daemon, if the cluster has a witness."""
 

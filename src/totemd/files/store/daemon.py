@@ -213,15 +213,30 @@ class Daemon:
                 on_result(value)
 
         self._check()
-        ident, frame = self._protocol.request(request)
-        self._pending_requests[ident] = take
-        self._send(frame)
+        self._request(request, take)
         await answered.wait()
         if not found:
             raise self.failure or ConnectionLost("the connection to the daemon ended before its reply arrived")
         if isinstance(found[0], TotemdClientError):
             raise found[0]
         return found[0]
+
+    def tell(self, request: Request[T]) -> None:
+        """Send a request without waiting. Its result is handled like an event, and an error ends the connection."""
+
+        def take(reply: Reply | None) -> None:
+            if reply is not None:
+                if reply.error is not None:
+                    raise reply.error
+                self._on_event(request.decode(reply.value))
+
+        if self.failure is None:
+            self._request(request, take)
+
+    def _request(self, request: Request[T], take: Callable[[Reply | None], None]) -> None:
+        ident, frame = self._protocol.request(request)
+        self._pending_requests[ident] = take
+        self._send(frame)
 
     # Sending
 

@@ -39,6 +39,7 @@ from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation
 from totemd.files.core.replica import UNICAST_ACK_S, Identity, Replica
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.survey import Report, Survey
+from totemd.files.core.witness import WITNESS_KEYS
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.disk import Disk
 from totemd.files.store.marks_file import MarkItems, MarksFile
@@ -47,6 +48,7 @@ from totemd.files.store.readiness import Readiness
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
+from totemd.wire.witness import StoreReport, StoreView
 
 T = TypeVar("T")
 
@@ -91,6 +93,8 @@ class FileStore:
         self._outbox: deque[Send] = deque()
         self._daemon: Daemon | None = None
         """The connection to the totemd daemon; None while disconnected, and until the process group is joined."""
+        self._witness_daemon: Daemon | None = None
+        """The same connection, but set before the group is joined. None if the daemon is too old for a witness."""
         self._nodes_changed = trio.Event()
         self._wakes_at = inf
         """The monotonic time at which the task that runs the replica's timers will next wake up."""
@@ -217,6 +221,8 @@ class FileStore:
             self._save_conflict_copies(effect)
         elif isinstance(effect, ShareCountdowns) and self._daemon is not None:
             self._daemon.share(effect.data)
+        elif isinstance(effect, StoreReport) and self._witness_daemon is not None:
+            self._witness_daemon.tell(requests.witness_report(effect))
         elif isinstance(effect, LogMessage):
             self.log(effect.severity, effect.text)
 
@@ -296,7 +302,7 @@ class FileStore:
                 except TotemdClientError as error:
                     failure = error
                 finally:
-                    self._daemon = self.presence = self._survey = None
+                    self._daemon = self._witness_daemon = self.presence = self._survey = None
                 if self.replica is not None:
                     self.replica.apart(self._clock())
                 text = f"no connection to the daemon: {failure}"
@@ -312,6 +318,10 @@ class FileStore:
         self.nodeid = daemon.welcome.nodeid
         await self._load_nodes(daemon)
         assert self.replica is not None
+        if "witness" in daemon.welcome.features:
+            self._witness_daemon = daemon
+            await daemon.ask(requests.cmap_track(WITNESS_KEYS))
+            self.replica.ask_about_witness(self._clock())
         # Learn the quorum state before joining, or the other members would have to wait for this one.
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
         self._survey = Survey((self.nodeid, os.getpid()), self._own_report, daemon.report)
@@ -391,7 +401,7 @@ class FileStore:
         for event in events:
             self._on_event(event)
 
-    def _on_event(self, event: Event | GroupMessage | Countdowns | SurveyMessage) -> None:
+    def _on_event(self, event: Event | GroupMessage | Countdowns | SurveyMessage | StoreView) -> None:
         assert self.replica is not None
         now = self._clock()
         if isinstance(event, GroupMessage):
@@ -429,7 +439,10 @@ class FileStore:
         elif isinstance(event, QuorumStatus):
             self.replica.set_quorate(event.quorate, now)
             self._nodes_changed.set()
+        elif isinstance(event, StoreView):
+            self.replica.witness_replied(event, now)
         elif isinstance(event, CmapChanged):
+            self.replica.ask_about_witness(now)
             self._nodes_changed.set()
         self._schedule()
 

@@ -6,13 +6,14 @@ from totemd.sim.schedules.generator import Generator
 from totemd.sim.schedules.lock_runs import LockRun
 from totemd.sim.schedules.long_runs import LongRunGenerator
 from totemd.sim.schedules.schedule import Schedule
+from totemd.sim.schedules.witness_file_runs import WitnessFileRun
 from totemd.sim.schedules.witness_runs import WitnessRun
 
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`, for a cluster of `nodes[0]` to `nodes[1]` nodes."""
     if faults.witness:
-        return WitnessRun(seed, faults).schedule()
+        return (WitnessFileRun if faults.files else WitnessRun)(seed, faults).schedule()
     if faults.long_run:
         return LongRunGenerator(seed, nodes, faults).schedule()
     generator = Generator(seed, nodes, faults)

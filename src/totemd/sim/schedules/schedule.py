@@ -31,6 +31,7 @@ The fault verbs are described in `faults.py`. The workload verbs are:
     hold N LEASE SECONDS SAFE  a client on the node takes a lock whenever it is free, and is killed after SECONDS; it
                              must not lose the lock in the first SAFE seconds
     failover SECONDS         the lock must be taken from its current holder within SECONDS
+    write N SECONDS          a client writes a file, which must be acknowledged within SECONDS
     part N, join N           the process leaves the group; it joins again
     expect N VOTES           set the expected votes, like `totemctl expected`
     vote N NODE VOTES        set a node's votes, like `totemctl votes`
@@ -207,6 +208,7 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "work": (True, 1),
     "hold": (True, 3),
     "failover": (False, 1),
+    "write": (True, 1),
     "freeze": (True, 1),
     "respawn": (True, 2),
     "leave": (True, 0),

@@ -1,0 +1,55 @@
+"""Generates schedules that test the shared files and locks of two nodes with a witness."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from totemd.files.core.witness import PEER_STUCK_S, REPORT_S
+from totemd.sim.schedules.schedule import Schedule
+from totemd.sim.schedules.witness_runs import FAILOVER_S, RECOVERY_S, WitnessRun
+
+STUCK_FAILOVER_S: Final = PEER_STUCK_S + 4 * REPORT_S + 1.0
+"""The time within which writes must resume when the other node's store freezes or its disk is full."""
+
+
+class WitnessFileRun(WitnessRun):
+    """The generator for the fault sets `witness` and `files` together. It adds faults of the file stores."""
+
+    _is_timed = False
+
+    def schedule(self) -> Schedule:
+        """Return the schedule. With single failures, stores do not stall at random, so that deadlines hold."""
+        return replace(super().schedule(), locks=int(self._is_timed))
+
+    def _single_failures(self, at_s: float) -> float:
+        """Fail each node in turn. The other must keep its lock, and take writes in time."""
+        random, self._is_timed = self.random, True
+        for nodeid in random.sample((1, 2), 2):
+            verb = random.choice(("off", "crash", "leave", "split", "respawn", "freeze", "fulldisk"))
+            within_s = STUCK_FAILOVER_S if verb in ("freeze", "fulldisk") else FAILOVER_S
+            lasts_s = within_s + random.uniform(0.1, 2.0)
+            self._add(at_s, "hold", 3 - nodeid, random.choice((1.0, 2.0)), lasts_s + 6.0, lasts_s + 6.0)
+            at_s += 2.0 + random.random()
+            if verb == "split":
+                self._add(at_s, verb, 0, "1|2")
+                self._add(at_s + lasts_s, "heal")
+            else:
+                arguments = {"leave": (), "respawn": (lasts_s, 0), "freeze": (lasts_s,), "fulldisk": (lasts_s,)}
+                self._add(at_s, verb, nodeid, *arguments.get(verb, (0,)))
+                self._add(at_s + lasts_s, "start", nodeid)
+            self._add(at_s + 0.05, "write", 3 - nodeid, within_s - 0.05)
+            at_s += lasts_s + RECOVERY_S
+        return self._time(at_s - RECOVERY_S + 4.0)
+
+    def _files(self, begin_s: float, calm_s: float) -> None:
+        if not self._is_timed:
+            super()._files(begin_s, calm_s)
+
+    def _fault_kinds(self) -> list[tuple[int, Callable[[float], None]]]:
+        return [*super()._fault_kinds(), (20, self._store_fault)]
+
+    def _store_fault(self, at_s: float) -> None:
+        verb, seconds = self.random.choice(("respawn", "freeze", "fulldisk")), self.random.choice((0.1, 1.0, 4.0))
+        self._add(at_s, verb, self._victim(), seconds, *([0] if verb == "respawn" else []))
+        # The run must last until the store is back.
+        self._add(at_s + seconds, "work", self._victim(), 1)
