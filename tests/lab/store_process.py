@@ -12,7 +12,8 @@ from totemd_lab.ring import wait_until
 class StoreProcess:
     """`totemd-files serve` for the daemon at `daemon`; `directory` gets its database, its socket and its log."""
 
-    def __init__(self, daemon, directory):
+    def __init__(self, daemon, directory, python=sys.executable):
+        self.python = python
         directory.mkdir(exist_ok=True)
         self.socket = directory / "run" / "files.sock"
         self._daemon = daemon
@@ -24,7 +25,7 @@ class StoreProcess:
         places = ("--state-dir", self._directory / "state", "--run-dir", self.socket.parent)
         with (self._directory / "log").open("a") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "totemd.cli.files_daemon", "serve", "--socket", self._daemon, *places],
+                [self.python, "-m", "totemd.cli.files_daemon", "serve", "--socket", self._daemon, *places],
                 stderr=log,
             )
 
@@ -33,11 +34,15 @@ class StoreProcess:
         self.process.terminate()
         self.process.wait()
 
+    def status(self):
+        """Return its reply to `files_status`."""
+        with open_files(self.socket) as files:
+            return files.status()
+
     def is_writable(self):
         """Whether its files can be changed."""
         try:
-            with open_files(self.socket) as files:
-                return files.status()["writable"]
+            return self.status()["writable"]
         except TotemdClientError:
             return False
 

@@ -1,0 +1,134 @@
+"""Shared files and locks on two real nodes with a real witness."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from threading import Event
+
+import pytest
+
+from managed_nodes import ManagedCluster, wait
+from store_process import stores
+from totemd.client import open_files
+from totemd.client.errors import Refused, TotemdClientError
+from totemd_lab.witness import Witness, wait_for_state
+
+LEASE_S = 4.0
+
+
+class Site:
+    """Two nodes with their stores, which the methods select by the index 0 or 1, and a witness."""
+
+    def __init__(self, nodes, replicas, witness):
+        self.nodes, self.stores, self.witness = nodes, replicas, witness
+
+    def files(self, index):
+        return open_files(self.stores[index].socket)
+
+    def wait_ready(self):
+        wait(lambda: all(store.status()["witness"] == "ready" for store in self.stores), "the files are covered")
+        wait_for_state("ready", *(node.socket for node in self.nodes))
+
+    def power_off(self, index):
+        # The daemon is frozen first, so that the other node has to detect the failure by its timeout.
+        self.nodes[index].pause()
+        self.stores[index].process.kill()
+        self.stores[index].process.wait()
+
+    def boot(self, index):
+        self.nodes[index].kill()
+        self.nodes[index].start()
+        self.stores[index].start()
+
+    def write(self, index, path):
+        with self.files(index) as files:
+            wait(lambda: files.put(path, b"x") is not None, f"{path} is written")
+
+    def paths(self, index):
+        with self.files(index) as files:
+            return {entry.path for entry in files.list("/")}
+
+    @contextmanager
+    def writer(self, index, acknowledged):
+        """Keep writing new files, and add the paths of the acknowledged ones to `acknowledged`."""
+        stop = Event()
+
+        def run():
+            while not stop.wait(0.02):
+                path = f"/{index}-{time.monotonic_ns()}"
+                with suppress(TotemdClientError), self.files(index) as files:
+                    files.put(path, b"x")
+                    acknowledged.add(path)
+
+        with ThreadPoolExecutor(1) as pool:
+            done = pool.submit(run)
+            try:
+                yield
+            finally:
+                stop.set()
+            done.result()
+
+
+@pytest.fixture
+def site(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("pair")
+    with ManagedCluster(directory, 2, token_ms=1000) as cluster, Witness(directory) as witness:
+        cluster.start()
+        sockets = [node.socket for node in cluster.nodes]
+        with stores(sockets, directory) as replicas:
+            witness.enrol(*sockets)
+            found = Site(cluster.nodes, replicas, witness)
+            found.wait_ready()
+            yield found
+
+
+def test_writes_and_a_lock_survive_the_loss_of_each_machine(site):
+    acknowledged = set()
+    with site.writer(0, acknowledged), site.writer(1, acknowledged):
+        with site.files(0) as files, files.lock("service", lease_s=LEASE_S) as lock:
+            site.power_off(1)
+            site.write(0, "/after-power-loss")
+            site.witness.kill()
+            time.sleep(LEASE_S)
+            site.write(0, "/alone-without-witness")
+            site.witness.start()
+            site.boot(1)
+            site.wait_ready()
+            lock.check()
+        site.stores[0].close()
+        site.write(1, "/without-store")
+        site.nodes[0].stop()
+        site.write(1, "/without-daemon")
+        site.boot(0)
+        site.wait_ready()
+        site.witness.kill()
+        site.write(0, "/without-witness")
+    assert len(acknowledged) > 10
+    assert acknowledged <= site.paths(0) & site.paths(1)
+
+
+def test_a_stale_node_takes_writes_only_after_a_takeover(site):
+    site.stores[1].close()
+    site.nodes[1].stop()
+    site.write(0, "/lost")
+    with site.files(0) as files, files.lock("service") as old:
+        old_token = old.token
+    site.power_off(0)
+    site.boot(1)
+    wait_for_state("stale", site.nodes[1].socket)
+    wait(lambda: site.stores[1].status()["reason"] == "no_quorum", "the store runs")
+    with site.files(1) as files:
+        with pytest.raises(Refused):
+            files.put("/refused", b"x")
+        # The witness refuses until the holder has been silent for some seconds.
+        takeover = "cluster", "witness", "takeover", "--yes"
+        wait(lambda: site.nodes[1].ctl(*takeover, check=None).returncode == 0, "the takeover")
+        site.write(1, "/kept")
+        with files.lock("service") as new:
+            assert new.token > old_token
+    shown = site.nodes[1].ctl("files", "status", "--socket", str(site.stores[1].socket)).stdout
+    assert "Witness:  votes for this replica" in shown
+    site.boot(0)
+    site.wait_ready()
+    assert site.paths(0) == site.paths(1) == {"/kept", "/private"}
+    assert len(list(site.stores[0].socket.parents[1].glob("state/aside/*/lost"))) == 1
