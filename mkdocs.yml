@@ -66,6 +66,7 @@ nav:
   - Operations:
       - service.md
       - clusters.md
+      - witness.md
       - corosync.md
       - migration.md
       - pvecm.md

@@ -39,7 +39,7 @@ SECTIONS: Final = {
     "removed.node": "One section per node that was removed from a managed cluster, inside `removed`.",
     "quorum": "The quorum provider and its options. See votequorum(5).",
     "quorum.device": "The quorum device, inside `quorum`. corosync-qdevice reads the other keys of this section "
-    "itself.",
+    "itself. The device's vote does not cover the shared files and locks; that of a witness does.",
     "quorum.witness": "The witness of a two-node cluster, inside `quorum`; see `totemctl cluster invite --witness`.",
     "logging": "Log destinations and levels.",
     "logging.logger_subsys": "Overrides for one subsystem, such as `TOTEM`, `QUORUM` or `CPG`, inside `logging`.",
@@ -216,7 +216,7 @@ To change how quickly the cluster excludes a failed host, set `silence` in secti
 """
 
 LIMITS: Final[Sequence[tuple[str, str, str]]] = (
-    ("Nodes in a ring", "PROCESSOR_COUNT_MAX", "designed for 3 to 32; [tested with up to 64](performance.md#64-nodes)"),
+    ("Nodes in a ring", "PROCESSOR_COUNT_MAX", "designed for 2 to 32; [tested with up to 64](performance.md#64-nodes)"),
     ("Votes of a node in a managed cluster", "VOTES_MAX", ""),
     ("Removed nodes that a cluster remembers", "REMOVED_NODES_MAX", "beyond that the oldest is forgotten"),
     ("Lifetime of a ticket", "TICKET_TTL_MAX_S", ""),

@@ -56,7 +56,7 @@ groups:
           description: "Check systemctl status totemd-metrics.timer totemd-metrics."
 
       - alert: TotemdNoReserve
-        # Votes are missing, and losing the member with the most votes would cost quorum.
+        # Votes are missing, and losing the member with the most votes would cost quorum. A ready witness's vote is on standby.
         expr: |
           max by (cluster) (
             (
@@ -74,6 +74,7 @@ groups:
             * on (job, instance) group_left (cluster) totemd_info
           )
           and on (cluster) cluster:totemd_quorate:max == 1
+          unless on (cluster) min by (cluster) (totemd_witness_ready * on (job, instance) group_left (cluster) totemd_info) == 1
         for: 5m
         labels:
           severity: warning

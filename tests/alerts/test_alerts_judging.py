@@ -311,7 +311,7 @@ def test_every_check_fires_once_and_resolves_only_when_it_passes(facts, check):
     phases = [(LEFT_S, {check: each}) for each in (Outcome.FAILED, Outcome.UNKNOWN, Outcome.FAILED, Outcome.PASSED)]
     expected = [[("firing", check)], [], [], [("resolved", "")]]
     assert alerts_of(facts, phases) == expected
-    is_local = check in ("daemon", "files_store", "slow_clients")
+    is_local = check in ("daemon", "files_store", "slow_clients", "witness")
     assert alerts_of(facts, phases, (1, 2)) == (expected if is_local else [[]] * 4)
 
 

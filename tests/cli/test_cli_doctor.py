@@ -321,6 +321,16 @@ def test_failure_tolerance_is_reported(nodes: int, text: str) -> None:
     assert text in finding.text
 
 
+@pytest.mark.parametrize("nodes", range(2, 9, 2))
+def test_a_quorum_device_counts_for_quorum_but_not_for_files(nodes: int) -> None:
+    found = configuration(nodes=nodes)
+    quorum = replace(found.quorum, device_model="net", device_votes=1, expected_votes=nodes + 1)
+    tolerance, limit = doctor_checks.check_quorum(replace(found, quorum=quorum))
+    assert f"any {nodes // 2} node" in tolerance.text
+    assert "does not cover the shared files and locks" in limit.text
+    assert ("invite --witness" in limit.remedy) == (nodes == 2)
+
+
 def test_of_two_nodes_with_two_node_either_may_fail() -> None:
     found = configuration(nodes=2)
     (finding,) = doctor_checks.check_quorum(replace(found, quorum=replace(found.quorum, two_node=True)))

@@ -146,6 +146,17 @@ def test_alerts(scenes, tmp_path):
     run_tests(tmp_path, scenes, promql_expr_test=asked, alert_rule_test=[texts])
 
 
+@pytest.mark.parametrize("ready", [(1, 1), (1, 0), (0, 0)])
+def test_two_of_three_votes_are_enough_with_a_ready_witness(scenes, tmp_path, ready):
+    witness = {f'totemd_witness_ready{{job="node",instance="host{n}"}}': value for n, value in enumerate(ready, 1)}
+    asked = {
+        "expr": 'count(ALERTS{alertname="TotemdNoReserve", alertstate="firing"})',
+        "eval_time": at_the_end_of(0),
+        "exp_samples": [] if all(ready) else [{"labels": "{}", "value": 1}],
+    }
+    run_tests(tmp_path, [scenes[2] | witness], promql_expr_test=[asked])
+
+
 def queries():
     """Each of the dashboard's, with its variables filled in."""
     dashboard = json.loads(DASHBOARD.read_text())

@@ -31,6 +31,8 @@ EVENT = {"node": 1, "number": 1, "time": 1e9, "kind": "started", "nodes": [1], "
 TIMEOUT = {"seconds": 1, "source": "managed", "ring_seconds": 1, "failover_seconds": 1.6}
 CASE = {"nodeid": 4, "reason": "loss", "evidence": HOSTILE, "strikes": 1, "since_s": 1, "state": "waiting",
         "next_attempt_in_s": 4, "probation_s": 1}  # fmt: skip
+WITNESS = {"id": "", "address": HOSTILE, "port": 5407, "state": "ready", "message": HOSTILE, "reachable": True,
+           "error": "", "holder": None, "covers_files": True, "round_trip_s": 0.1}  # fmt: skip
 VIEWS = ("/", "/node?id=1", "/history", "/configuration", "/files", "/doctor", "/commands", "/locks", "/network")
 
 
@@ -51,7 +53,8 @@ def place(tmp_path_factory):
 @pytest.fixture(scope="module")
 def daemon(place):
     with FakeDaemon(place / "daemon") as daemon:
-        daemon.on("status", {**STATUS, "cluster_name": HOSTILE, "failure_timeout": TIMEOUT, "quarantined": [CASE]})
+        details = {"failure_timeout": TIMEOUT, "quarantined": [CASE], "witness": WITNESS}
+        daemon.on("status", {**STATUS, "cluster_name": HOSTILE, **details})
         daemon.on("nodes", {"nodes": [node | {"name": HOSTILE} for node in NODES["nodes"]]})
         daemon.on("history", {"events": [EVENT]})
         daemon.on("history_track", {})
@@ -174,6 +177,12 @@ def test_the_overview_shows_a_quarantine_and_the_failover_time(page, session):
     assert "(4) is quarantined: " in text
     assert "next attempt in 4 s" in text
     assert "failover: about 1.6 s" in text
+
+
+def test_the_overview_shows_the_witness(page, session):
+    text = page.ask("/view/", Authorization=f"Bearer {session}").text
+    assert "witness on standby" in text
+    assert '<span class="mark good">ready</span>' in text
 
 
 def test_concurrent_views_share_daemon_requests(page, session, daemon):

@@ -34,7 +34,7 @@ DIAGNOSED: Final = (
 )
 """The checks that report the daemon's own findings. One node can fail such a check for several independent causes."""
 
-_LOCAL_CHECKS: Final = ("daemon", "files_store", "slow_clients")
+_LOCAL_CHECKS: Final = ("daemon", "files_store", "slow_clients", "witness")
 _CLUSTER_CHECKS: Final = ("ring_progress", "files_writable")
 """The checks for which the named nodes are only suspects. The problem stays the same if they change."""
 
@@ -66,12 +66,12 @@ def inhibited(results: Sequence[Result], *, is_paused: bool) -> set[str]:
     """
     failed = {each.id for each in results if each.observation.outcome is Outcome.FAILED}
     found = set()
-    if failed & {"members", "quorum_device"}:
+    if failed & {"members", "quorum_device", "witness"}:
         found |= {"quorum_margin"}
     if is_paused or failed & {"quorum", "ring_progress"}:
         found |= {"files_writable", "files_replicas"}
     if is_paused or "quorum" in failed:
-        found |= {"ring_progress", "quorum_device"}
+        found |= {"ring_progress", "quorum_device", "witness"}
     return found
 
 

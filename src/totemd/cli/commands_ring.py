@@ -55,6 +55,8 @@ def _notes(found: Status, results: Sequence[Result]) -> Iterator[str]:
     """Yield the notes and warnings that `totemctl status` prints in addition to corosync-quorumtool's output."""
     if not _output_is_discarded():
         yield from timeout_lines(found.failure_timeout)
+        if found.witness is not None:
+            yield f"witness: {found.witness.message}"
     if found.forced is not None:
         yield f"warning: {forced_text(found.forced)}"
     if blocker := quorum_blocker(found):

@@ -30,6 +30,7 @@ from totemd.diagnosis.detector_messages import (
     quorum_blocker,
 )
 from totemd.diagnosis.event_order import in_ring_order, ring_seq_of
+from totemd.diagnosis.witness import missing_vote
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.history.event_texts import listed
@@ -360,8 +361,11 @@ def _force_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryE
     """Return advice to lower the expected votes, or "" if following it could cause a split brain.
 
     The advice is given only if every absent daemon reported its own shutdown or crash, and its host still answers.
-    Otherwise the daemon may be running in another partition, and both sides would have quorum.
+    Otherwise the daemon may be running in another partition, and both sides would have quorum. It is never given
+    with a witness, because the absent node may have accepted writes alone.
     """
+    if status.witness is not None:
+        return ""
     members, events = {member.nodeid for member in status.members}, in_ring_order(events)
     absent = [node for node in nodes if node.nodeid not in members]
     for node in absent:
@@ -391,6 +395,8 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
     count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
     if votes.total >= votes.quorum > 0:
         return _despite_votes(status, found)
+    if refusal := missing_vote(status):
+        return _without_witness(f"there is no quorum ({count}): {refusal[0]}", refusal[1], found)
     if (
         not found
         and status.ring_state == "operational"
@@ -408,6 +414,15 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
     first, *others = found
     sentence = f"there is no quorum ({count}): {first.sentence}"
     return [replace(first, sentence=sentence, remedy=first.remedy + hint), *others]
+
+
+def _without_witness(sentence: str, remedy: str, found: list[Explanation]) -> list[Explanation]:
+    """Merge the reason for the witness's missing vote into the first problem, which is the other node's absence."""
+    if not found:
+        return [Explanation("witness", sentence, remedy)]
+    first, *others = found
+    remedies = "; ".join(filter(None, (first.remedy, remedy)))
+    return [replace(first, sentence=f"{sentence}; {first.sentence}", remedy=remedies), *others]
 
 
 def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:

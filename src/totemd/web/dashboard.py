@@ -9,6 +9,7 @@ from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.model import Outcome, StoreStatus
 from totemd.diagnosis.health.registry import concerns
+from totemd.diagnosis.witness import spare_votes
 from totemd.record import record
 from totemd.web.source import ClusterSnapshot
 
@@ -50,7 +51,7 @@ def quorum_margin(status: Status) -> int | None:
     """Return how many nodes may fail before quorum is lost; None without quorum or a quorum provider."""
     if status.provider is None or not status.quorate:
         return None
-    return may_fail((member.votes for member in status.members), status.votes.total - status.votes.quorum)
+    return may_fail((member.votes for member in status.members), spare_votes(status))
 
 
 def node_row(node: Node, seen: ClusterSnapshot, starts: Mapping[int, HistoryEvent]) -> NodeRow:

@@ -21,6 +21,7 @@ from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import quorum_blocker, warning_texts
 from totemd.diagnosis.health.model import Result
+from totemd.diagnosis.witness import standby_note
 from totemd.errors import printable
 from totemd.record import replace
 
@@ -148,7 +149,7 @@ def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterabl
 
 
 def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
-    """Yield lines about quorum, the votes and the quorum options."""
+    """Yield lines about quorum, the votes, the quorum options and the witness."""
     if status.provider is None:
         yield "Quorum", "votes are not counted: the configuration has no quorum.provider"
         return
@@ -156,12 +157,18 @@ def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
     word = "yes" if status.quorate else "NO"
     blocker = with_names(quorum_blocker(status), names_of(status.members))
     needed = f"but {blocker}" if blocker else f"{votes.quorum} needed"
-    yield "Quorum", f"{word}: {votes.total} of {counted(votes.expected, 'vote')} present, {needed}"
+    yield (
+        "Quorum",
+        f"{word}: {votes.total} of {counted(votes.expected, 'vote')} present, {needed}{standby_note(status)}",
+    )
     if status.forced is not None:
         yield "", forced_text(status.forced)
     options = [flag for flag in status.flags if flag != "Quorate"]
     if options:
         yield "", f"options: {' '.join(options)}"
+    if (witness := status.witness) is not None:
+        yield "Witness", f"{witness.address} port {witness.port}: {witness.state}"
+        yield "", printable(witness.message)
 
 
 def detector_lines(status: Status) -> Iterable[tuple[str, str]]:

@@ -215,17 +215,34 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
     if quorum.provider is None:
         yield advice("quorum", "votes are not counted", "quorum { provider: corosync_votequorum }")
         return
-    votes = [node.quorum_votes for node in configuration.nodes]
-    any_of_them = may_fail(votes, sum(votes) - quorum.expected_votes // 2 - 1)
+    votes = [node.quorum_votes for node in configuration.nodes if node.quorum_votes]
+    if quorum.witness is not None:
+        if len(votes) == 2:
+            yield ok("quorum", "two nodes and a witness: any one of the three may fail")
+        else:
+            yield advice("quorum", "the witness serves only one voting node", "add a node: totemctl cluster invite")
+        return
+    any_of_them = may_fail(votes, sum(votes) + quorum.device_votes - quorum.expected_votes // 2 - 1)
+    witness = "a witness (totemctl cluster invite --witness)"
+    if configuration.cluster_id is None:
+        witness += ", which needs a managed cluster (totemctl cluster adopt)"
     if len(votes) == 2 and not quorum.two_node and quorum.device_model is None:
-        remedy = "add a third node or a quorum device, or use two_node with fencing (votequorum(5))"
+        remedy = f"add a third node or {witness}; for quorum only, a quorum device or two_node with fencing will do"
         yield advice("quorum", "two nodes: if one fails, the other loses quorum", remedy)
         return
     text = f"{counted(quorum.expected_votes, 'vote')} expected; any {counted(any_of_them, 'node')} may fail"
     if quorum.two_node:
         text = "two_node: if either node fails, the other continues; both continue if they only lose contact with each "
-        text += "other, so configure fencing"
+        text += "other, so configure fencing. The shared files and locks still need both nodes, unless you add "
+        text += witness
     yield ok("quorum", text)
+    if quorum.device_model is not None:
+        text = (
+            "the quorum device's vote (qnetd) does not cover the shared files and locks: if half of the nodes are "
+            "down, the files are read-only and lock holders are stopped, even with quorum"
+        )
+        remedy = f"replace the device with {witness}" if len(votes) == 2 else "keep a majority of the nodes running"
+        yield advice("quorum", text, f"if you use files or locks, {remedy}")
 
 
 def may_fail(votes: Iterable[int], spare: int) -> int:

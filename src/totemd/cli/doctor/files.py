@@ -66,19 +66,25 @@ def finding(failed: Result, store: StoreStatus | None) -> Finding:
     return rate(name, printable(failed.observation.evidence), printable(failed.observation.advice))
 
 
-def check_redundancy(store: StoreStatus) -> Finding:
+def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> Finding:
     """Report how many more replicas can fail before the shared files lose their majority and become read-only."""
     count, absent = len(store.copies), len(store.offline)
     names = ", ".join(printable(copy.name) for copy in store.copies if not copy.here)
     start_hint = f"start these nodes, or totemd-files on them: {names}"
     present_replicas = f"{count - absent} of {_replicas(count)}" if absent else _replicas(count)
-    may_fail = count - absent - count // 2 - 1
+    may_fail = count - absent - count // 2 - 1 + (witness_is_ready and store.witness == "ready")
     if may_fail > 0:
         return ok(
             "files",
             f"the shared files are writable; {present_replicas}, of which {may_fail} may fail without blocking writes",
         )
-    remedy = start_hint if absent else "run replicas on three nodes: systemctl enable --now totemd-files"
+    if absent:
+        remedy = start_hint
+    elif store.witness:
+        remedy = "the witness cannot replace a replica now: see totemctl cluster witness status"
+    else:
+        remedy = "run replicas on three nodes: systemctl enable --now totemd-files"
+        remedy += "; or give a two-node cluster a witness: totemctl cluster invite --witness" * (count == 2)
     return advice(
         "files", f"the shared files are writable; {present_replicas}, but read-only if one more fails", remedy
     )

@@ -21,4 +21,5 @@ def check_health(state: Measured) -> Iterator[Finding]:
     if state.store and any(
         each.id == "files_writable" and each.observation.outcome is Outcome.PASSED for each in results
     ):
-        yield check_redundancy(state.store)
+        witness = state.status.witness
+        yield check_redundancy(state.store, witness_is_ready=witness is not None and witness.state == "ready")

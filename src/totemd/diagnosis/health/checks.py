@@ -4,6 +4,7 @@ from typing import Final
 
 from totemd.diagnosis.detector_messages import forming_text
 from totemd.diagnosis.health.model import Measured, Observation, Outcome
+from totemd.diagnosis.witness import spare_votes, standby_note, witness_fault
 from totemd.errors import printable
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
 from totemd.services.history.event_texts import listed
@@ -36,10 +37,16 @@ def quorum_margin(state: Measured) -> Observation:
         return _NO_PROVIDER
     if not status.quorate:
         return Observation(Outcome.NOT_APPLICABLE, "there is no quorum")
-    count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
-    essential = tuple(member.nodeid for member in status.members if member.votes > votes.total - votes.quorum)
+    if status.witness is not None and status.witness.state == "observer":
+        return Observation(Outcome.NOT_APPLICABLE, status.witness.message)
+    count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed{standby_note(status)}"
+    essential = tuple(member.nodeid for member in status.members if member.votes > spare_votes(status))
     if not essential:
         return Observation(Outcome.PASSED, f"any one node may fail: {count}")
+    if status.witness is not None and (holder := status.witness.holder) is not None:
+        text = f"the cluster depends on node {holder}, which holds the witness's vote: new data may be on its disk only"
+        advice = "keep that node running, start totemd and totemd-files on the other, and let it catch up"
+        return Observation(Outcome.FAILED, text, advice)
     if votes.total >= votes.expected:
         return Observation(
             Outcome.NOT_APPLICABLE, f"even with all votes present, one node failure can cost quorum: {count}"
@@ -71,6 +78,24 @@ def quorum_device(state: Measured) -> Observation | list[Observation]:
         text = f"the quorum device casts no vote for {listed(nodes)}: {reasons.get(fault, fault)}"
         found.append(Observation(Outcome.FAILED, text, advice, nodes))
     return found or Observation(Outcome.PASSED, "the quorum device casts its vote")
+
+
+def witness(state: Measured) -> Observation:
+    """Check that this node can use the cluster's witness, and that the witness covers the shared files."""
+    seen, me = state.status.witness, (state.status.nodeid,)
+    if seen is None:
+        return Observation(Outcome.NOT_APPLICABLE, "no witness is configured")
+    if seen.state == "observer":
+        return Observation(Outcome.NOT_APPLICABLE, seen.message)
+    if fault := witness_fault(seen):
+        return Observation(Outcome.FAILED, *fault, me)
+    if not seen.reachable:
+        return Observation(Outcome.UNKNOWN, seen.message)
+    if not seen.covers_files and state.store is not None and len(state.store.copies) > 1:
+        text = "the witness does not cover the shared files and locks, so they need both nodes"
+        advice = "run this version of totemd-files on both nodes; see totemctl files status"
+        return Observation(Outcome.FAILED, text, advice, me)
+    return Observation(Outcome.PASSED, f"the witness at {seen.address} answers")
 
 
 def clock_skew(state: Measured) -> Observation:

@@ -55,7 +55,10 @@ def accepts_writes(store: StoreStatus) -> Observation:
         reason += f" (offline: {listed(absent)})" if absent else ""
         return Observation(Outcome.FAILED, f"the shared files are read-only: {reason}", advice, absent)
     stuck = _ids(each for each in store.reports if each.is_unresponsive or each.disk_error)
-    if stuck and 2 * sum(copy.here and copy.nodeid not in stuck for copy in store.copies) <= len(store.copies):
+    working = sum(copy.here and copy.nodeid not in stuck for copy in store.copies)
+    # With a witness, this node's replica is enough.
+    suffices_alone = store.witness in ("ready", "alone") and store.nodeid not in stuck
+    if stuck and 2 * working <= len(store.copies) and not suffices_alone:
         text = f"writes to the shared files are stalled: totemd-files is hung or cannot write on {listed(stuck)}"
         return Observation(Outcome.FAILED, text, "check journalctl -u totemd-files there", stuck)
     return Observation(Outcome.PASSED, "the shared files are writable")

@@ -6,7 +6,7 @@ from typing import Final
 from totemd.client import prometheus
 from totemd.client.metrics import Metric
 from totemd.client.prometheus import Sample
-from totemd.client.records import Vitals
+from totemd.client.records import Vitals, WitnessStatus
 from totemd.diagnosis.health.model import Measured, Outcome, Result, StoreReport, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS, evaluate, verdict
 from totemd.record import record
@@ -48,6 +48,15 @@ def _of_vitals(name: str, text: str, read: Callable[[Vitals], float | None]) -> 
             yield (), value
 
     return Gauge(name, (), text, samples)
+
+
+def _of_witness(name: str, text: str, read: Callable[[WitnessStatus], float | None]) -> Gauge:
+    def samples(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
+        witness = state.status.witness
+        if witness is not None and witness.state != "observer" and (value := read(witness)) is not None:
+            yield (), value
+
+    return Gauge(name, (), f"{text}; absent without a witness", samples)
 
 
 def _of_store(name: str, text: str, read: Callable[[StoreStatus], float]) -> Gauge:
@@ -97,6 +106,15 @@ GAUGES: Final = (
         "1 if the quorum device votes for this node; absent without a device",
         lambda vitals: None if vitals.quorum_device == "none" else vitals.quorum_device == "voting",
     ),
+    _of_witness("totemd_witness_reachable", "1 if the witness answers this node", lambda seen: seen.reachable),
+    _of_witness("totemd_witness_ready", "1 if either node could continue alone", lambda seen: seen.state == "ready"),
+    _of_witness(
+        "totemd_witness_holding", "1 if this node has the witness's vote", lambda seen: seen.state == "holding"
+    ),
+    _of_witness(
+        "totemd_witness_stale", "1 if this node may lack the latest writes", lambda seen: seen.state == "stale"
+    ),
+    _of_witness("totemd_witness_latency_seconds", "round-trip time to the witness", lambda seen: seen.round_trip_s),
     _of_store("totemd_files_writable", "1 if the shared files are writable here", lambda store: store.writable),
     _of_store("totemd_files_version", "version of the last applied file change", lambda store: store.version),
     _of_store(

@@ -121,6 +121,8 @@ class StoreStatus:
     limits: StoreLimits = _NO_LIMITS
     survey: SurveyResults | None = None
     """None if the store is too old for surveys."""
+    witness: str = ""
+    """The witness's state for the files: "ready", "alone", "pending" or "upgrade"; empty without a witness."""
 
     @property
     def offline(self) -> tuple[NodeId, ...]:

@@ -91,6 +91,7 @@ CHECKS: Final = (
     _diagnosed("daemon_warnings", "the daemon has no other warnings"),
     _diagnosed("ring_stability", "no repeated crashes, and no unexplained token loss"),
     Check("quorum_device", Severity.WARNING, checks.quorum_device),
+    Check("witness", Severity.WARNING, checks.witness),
     Check("quorum_margin", Severity.WARNING, checks.quorum_margin),
     Check("files_disk", Severity.WARNING, of_store(file_checks.disks)),
     Check("files_replicas", Severity.WARNING, of_store(file_checks.replicas)),

@@ -1,0 +1,53 @@
+"""Interprets the witness's state for `totemctl status`, `health` and `why`.
+
+The witness's vote is in `Status.votes` only while a node holds it. A healthy cluster therefore counts two of three
+votes, and still survives the failure of either node.
+"""
+
+from typing import Final
+
+from totemd.client.records import Status, WitnessStatus
+
+_ADD_AGAIN: Final = "with both nodes running, run totemctl cluster witness remove and add the witness again"
+
+
+def spare_votes(status: Status) -> int:
+    """Return how many votes a quorate ring can lose and keep quorum, whichever members they belong to."""
+    if status.witness is None:
+        return status.votes.total - status.votes.quorum
+    return int(status.witness.state == "ready")
+
+
+def standby_note(status: Status) -> str:
+    """Return a remark to append to the vote count if the missing vote is that of a ready witness, or ""."""
+    return "; the witness's vote is on standby" if status.witness and status.witness.state == "ready" else ""
+
+
+def witness_fault(witness: WitnessStatus) -> tuple[str, str] | None:
+    """Return the reason why the witness cannot give its vote to any node, and the remedy; None if there is no fault."""
+    subject = f"the witness at {witness.address}"
+    if witness.error:
+        remedy = f"on the witness, check systemctl status totemd-witness and that TCP port {witness.port} is open"
+        return f"{subject} is unreachable ({witness.error})", remedy
+    return {
+        "unknown": (f"{subject} has no record of this node", _ADD_AGAIN),
+        "enrolling": (f"{subject} is not fully added yet", "keep both nodes running until it is ready"),
+        "retiring": (f"{subject} is being removed", "keep both nodes running until the change is decided"),
+    }.get(witness.state)
+
+
+def missing_vote(status: Status) -> tuple[str, str] | None:
+    """Return the reason why this node does not get the witness's vote, and the remedy; None if nothing prevents it."""
+    witness = status.witness
+    if witness is None:
+        return None
+    if witness.state != "stale":
+        return witness_fault(witness)
+    reason = "the witness has recorded newer changes than this node has"
+    if witness.holder not in (None, status.nodeid):
+        reason = f"node {witness.holder} continued alone with the witness's vote, and may have newer data"
+    remedy = (
+        "only if the other node is powered off and lost for good, totemctl cluster witness takeover --yes continues "
+        "here and discards its latest writes"
+    )
+    return f"this node is stale, because {reason}", remedy
