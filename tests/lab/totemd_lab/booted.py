@@ -203,7 +203,7 @@ class BootedMachine:
             },
         )
         self.pid = self._first_process()
-        bridge.attach(self, address if with_address else OTHER_ADDRESS)
+        self.port = bridge.attach(self, address if with_address else OTHER_ADDRESS)
         if not wait_until(lambda: self.systemctl("is-system-running")[1].strip() in SERVING, PATIENCE_S):
             raise LabError(f"does not boot:\n{self.journal()}")
 
@@ -282,7 +282,7 @@ class MachineRoom:
 
     def __init__(self) -> None:
         self._opened = ExitStack()
-        self._bridge = self._opened.enter_context(closing(Bridge()))
+        self.bridge = self._opened.enter_context(closing(Bridge()))
 
     def power_on(
         self, number: int, count: int, units: dict[str, str], enabled: Sequence[str], more: str = ""
@@ -291,7 +291,7 @@ class MachineRoom:
         members = [Member(nodeid, self.SETTINGS.network.format(nodeid)) for nodeid in range(1, count + 1)]
         conf = corosync_conf(members, self.SETTINGS, "/var/lib/totemd", "/tmp/unused.log") + more if members else ""
         address = f"{self.SETTINGS.network.format(number)}/24"
-        machine = BootedMachine(f"n{number}", self._bridge, address, conf, units, enabled)
+        machine = BootedMachine(f"n{number}", self.bridge, address, conf, units, enabled)
         return self._opened.enter_context(closing(machine))
 
     def close(self) -> None:

@@ -97,8 +97,8 @@ class Bridge:
         self._ip("link add br0 up type bridge mcast_snooping 0 forward_delay 0")
         self._ports = 0
 
-    def attach(self, place: "Plugged", address: str) -> None:
-        """Give `place` an interface with `address` ("10.78.0.1/16")."""
+    def attach(self, place: "Plugged", address: str) -> str:
+        """Give `place` an interface with `address` ("10.78.0.1/16"). Return the name of its port on the switch."""
         self._ports += 1
         port, interface = f"p{self._ports}", self._interface
         self._ip(f"link add {port} master br0 up type veth peer name {interface} netns {place.pid}")
@@ -106,6 +106,7 @@ class Bridge:
         option = "nodad" if ":" in address else ""
         steps = f"address add {address} dev {interface} {option}\nlink set {interface} up\n"
         run(place, ["ip", "-batch", "-"], text_in=steps)
+        return port
 
     def set_port(self, number: int, up: bool) -> None:
         """Plug or unplug the cable of the `number`th attached place (from 1)."""

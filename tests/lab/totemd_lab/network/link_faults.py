@@ -6,8 +6,9 @@ Unlike an nftables rule in the node's own namespace (`faults`), these give the s
 import json
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import asdict
+from pathlib import Path
 
 from totemd_lab.network import relay
 from totemd_lab.nodes import Node
@@ -17,12 +18,15 @@ from totemd_lab.ring import Lab, wait_until
 THIEF_MAC = "02:00:00:00:00:fe"
 
 
-@contextmanager
-def impaired(lab: Lab, node: Node, impairment: relay.Impairment) -> Iterator[None]:
+def impaired(lab: Lab, node: Node, impairment: relay.Impairment) -> AbstractContextManager[None]:
     """Put a relay into the node's cable. Frames that are still delayed when the fault heals are lost."""
-    switch = lab.bridge.place
-    port, bridge, near, far = (f"{prefix}{node.nodeid}" for prefix in ("p", "side", "near", "far"))
-    output = node.directory / "relay.log"
+    return impaired_port(lab.bridge.place, f"p{node.nodeid}", impairment, node.directory / "relay.log")
+
+
+@contextmanager
+def impaired_port(switch: Place, port: str, impairment: relay.Impairment, output: Path) -> Iterator[None]:
+    """Put a relay between a switch and one of its ports. The relay logs to `output`."""
+    bridge, near, far = (f"{prefix}-{port}" for prefix in ("side", "near", "far"))
     output.write_text("")
     argv = [sys.executable, "-I", "-S", relay.__file__, near, far, json.dumps(asdict(impairment))]
     with closing(Process(switch, argv, output)) as process:
