@@ -169,6 +169,9 @@ REMOVED_NODES_MAX: Final = 1000
 VOTES_MAX: Final = 0x7FFFFFFF
 """Maximum number of quorum votes of one node in a managed cluster (one that replicates its own configuration)."""
 
+TICKET_USES_MAX: Final = 64
+"""Maximum number of nodes that can join with one ticket."""
+
 TICKET_TTL_MAX_S: Final = 7 * 86400
 """Maximum lifetime of a join ticket in seconds. While it is valid, a ticket gives as much access as the cluster key."""
 

@@ -588,3 +588,31 @@ def test_an_unusable_public_key_is_rejected() -> None:
     hello = Hello(1, bytes(32), "sea", "x", b"u" * 16, bytes(32), "192.0.2.2", 1, None)
     with pytest.raises(BadPacket, match="unusable public key"):
         decode(encode(hello)[LENGTH_SIZE:])
+
+
+@pytest.mark.parametrize("uses", [2, 3, 7, 20])
+def test_a_shared_ticket_admits_exactly_its_number_of_concurrent_hosts(uses: int) -> None:
+    world = World()
+    ticket = world.issue(uses=uses)
+    sponsors = {number: world.sponsor() for number in range(2, uses + 3)}
+    for number, sponsor in sponsors.items():
+        introduce(sponsor, hello_of(number, ticket), identity(number))
+    *admitted, surplus = [sponsor.receive(report_of(number)) for number, sponsor in sponsors.items()]
+    assert admitted == [[Propose("join")]] * uses
+    assert "has been used" in str(surplus)
+    for number in range(2, uses + 2):
+        world.carry(sponsors[number], "join")
+    assert len(world.configuration.nodes) == uses + 1
+
+    # An aborted join gives one use back, and that survives a restart.
+    assert sponsors[2].disconnected() == [Propose("abort-join")]
+    world.carry(sponsors[2], "abort-join")
+    before = world.tickets.all()
+    world.restart()
+    assert world.tickets.all() == before
+    assert (before[0].state(NOW), len(before[0].users)) == ("open", uses - 1)
+    # A host that resumes its join takes no second use.
+    [resumed] = introduce(world.sponsor(), hello_of(3, ticket), identity(3))
+    assert isinstance(resumed, Send)
+    assert isinstance(resumed.message, Reservation)
+    assert world.tickets.all()[0].users == before[0].users

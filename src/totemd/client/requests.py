@@ -279,12 +279,14 @@ def reload(*, local: bool = False) -> Request[records.Reloaded]:
     return Request("reload", {"local": True} if local else {}, records.decode_reloaded)
 
 
-def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1) -> Request[dict[str, Any]]:
-    """Create a ticket that lets one new node join with at most `votes` votes.
+def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1, uses: int = 1) -> Request[dict[str, Any]]:
+    """Create a ticket that lets `uses` new nodes join, each with at most `votes` votes.
 
     Returns a map with `ticket`, `id`, `expires` (Unix time) and `contacts`.
     """
-    return Request("cluster_invite", {"ttl_s": ttl_s, "node_name": node_name, "votes": votes}, records.as_map)
+    # Daemons without the feature `ticket_uses` reject the argument.
+    more = {} if uses == 1 else {"uses": uses}
+    return Request("cluster_invite", {"ttl_s": ttl_s, "node_name": node_name, "votes": votes, **more}, records.as_map)
 
 
 def cluster_invite_witness(ttl_s: int) -> Request[dict[str, Any]]:

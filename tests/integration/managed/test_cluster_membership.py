@@ -8,6 +8,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -58,6 +59,20 @@ def no_ring_formed(machines: list[Machine], logged_before: list[int]) -> None:
     for machine, before in zip(machines, logged_before, strict=True):
         news = machine.log.read_text()[before:]
         assert " formed: " not in news or "the token was lost" in news, news
+
+
+def test_hosts_join_at_once_with_one_ticket(machines: Machines) -> None:
+    hake, late, *hosts = [machines.add(f"host{number}", number) for number in range(1, 7)]
+    machines.create(hake)
+    shared = ticket(hake, "--uses", str(len(hosts)))
+    with ThreadPoolExecutor(len(hosts)) as pool:
+        list(pool.map(lambda host: host.join(shared), hosts))
+    settled([hake, *hosts])
+    assert "has been used" in late.join(shared, status=1)
+    listing = hake.run("invite", "--list")
+    assert f"for {len(hosts)} nodes (0 left)" in listing
+    assert listing.count("was added as node") == len(hosts)
+    assert "cannot be combined" in hake.run("invite", "--uses", "2", "--node-name", "cod", status=64)
 
 
 def test_cluster_lifecycle(machines: Machines) -> None:

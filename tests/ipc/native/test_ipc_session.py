@@ -29,7 +29,16 @@ def test_hello_identifies_the_daemon() -> None:
                 "nodeid": 1,
                 "cluster_name": "lab",
                 "incarnation": "a1b2",
-                "features": ["quiet", "whisper", "presence", "link_matrix", "keepalive", "api_tokens", "witness"],
+                "features": [
+                    "quiet",
+                    "whisper",
+                    "presence",
+                    "link_matrix",
+                    "keepalive",
+                    "api_tokens",
+                    "witness",
+                    "ticket_uses",
+                ],
             }
         }
     ]

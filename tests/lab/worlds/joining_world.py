@@ -135,11 +135,15 @@ class World:
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
         return proofs_for(address)
 
-    def issue(self, number: int = 1, *, ttl_s: int = 600, node_name: str | None = None, votes: int = 1) -> Ticket:
+    def issue(
+        self, number: int = 1, *, ttl_s: int = 600, node_name: str | None = None, votes: int = 1, uses: int = 1
+    ) -> Ticket:
         """A ticket; `number` makes its secret."""
         secret = hashlib.sha256(b"ticket %d" % number).digest()
         ticket = Ticket((("192.0.2.1", 5406),), FINGERPRINT, secret, "sea", NOW + ttl_s, votes)
-        self.tickets.add(IssuedTicket(secret_digest(secret), ticket.expires, node_name, votes=votes), NOW)
+        self.tickets.add(
+            IssuedTicket(secret_digest(secret), ticket.expires, node_name, votes=votes, max_uses=uses), NOW
+        )
         return ticket
 
     def sponsor(self) -> Sponsor:

@@ -4,7 +4,7 @@ import argparse
 from typing import Final
 
 from totemd.cli.command_line import Commands, add_file_options, number, seconds, time_up_to
-from totemd.limits import TICKET_TTL_MAX_S
+from totemd.limits import TICKET_TTL_MAX_S, TICKET_USES_MAX
 
 _QUORUM_EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted."
 
@@ -67,8 +67,8 @@ def _add_invite(commands: Commands) -> None:
     invite = commands.add(
         "invite",
         "cli.cluster.members:invite",
-        "issue a ticket that lets one new node join",
-        "Print a single-use ticket. Until it expires, one host can join with it by running `totemctl cluster join`.",
+        "issue a ticket that lets a new node join",
+        "Print a ticket, by default for one host. Until it expires, the host can join with `totemctl cluster join`.",
         f"""\
 Keep the ticket secret: anyone who has it can become a node. It contains this node's address and certificate
 fingerprint. This node listens on TCP port 5406 (totem.join_port) while a ticket is valid. --list and --revoke apply
@@ -77,12 +77,20 @@ only to tickets that this node issued.
 
 examples:
   totemctl cluster invite --ttl 3600 --node-name ling
+  totemctl cluster invite --uses 4
   totemctl cluster invite --list
   totemctl cluster invite --revoke 3f9a0c21""",
     )
     about = invite.add_mutually_exclusive_group()
     about.add_argument(
         "--witness", action="store_true", help="invite a witness for a two-node cluster; see `totemctl witness join`"
+    )
+    about.add_argument(
+        "--uses",
+        metavar="N",
+        type=number(1, "number of uses", TICKET_USES_MAX),
+        default=1,
+        help="let N nodes join with this ticket, even at the same time (default: 1)",
     )
     about.add_argument(
         "--list", action="store_true", help="list the join tickets that this node has issued, and who used them"

@@ -38,25 +38,34 @@ def invite(arguments: Namespace) -> int:
         check_witness_support(arguments)
         request = requests.cluster_invite_witness(int(arguments.ttl))
     else:
-        request = requests.cluster_invite(int(arguments.ttl), arguments.node_name, arguments.votes)
+        if arguments.uses > 1:
+            if arguments.node_name is not None:
+                raise WrongUsage(f"--node-name cannot be combined with --uses {arguments.uses}: node names are unique")
+            _check_feature(arguments, "ticket_uses", "--uses")
+        request = requests.cluster_invite(int(arguments.ttl), arguments.node_name, arguments.votes, arguments.uses)
     found = ask(arguments, request, INVITE_TIMEOUT_S)
     until = _local_time(found["expires"])
     address, port = found["contacts"][0]
     command = "witness" if arguments.witness else "cluster"
+    which, times = ("the", "once") if arguments.uses == 1 else ("each", f"{arguments.uses} times in all")
     text = (
-        f"{found['ticket']}\n\nOn the new host, before {until}, run:\n  totemctl {command} join\nIt prompts for the "
-        f"ticket and must be able to reach {address} at TCP port {port}. Anyone who has the ticket can join with it, "
-        f"once. To revoke it: totemctl cluster invite --revoke {found['id']}"
+        f"{found['ticket']}\n\nOn {which} new host, before {until}, run:\n  totemctl {command} join\nIt prompts for "
+        f"the ticket and must be able to reach {address} at TCP port {port}. Anyone who has the ticket can join with "
+        f"it, {times}. To revoke it: totemctl cluster invite --revoke {found['id']}"
     )
-    print_result(arguments, text, **found)
+    print_result(arguments, text, **found, changed=True)
     return 0
 
 
 def check_witness_support(arguments: Namespace) -> None:
     """Raise CommandError if the local daemon is too old to use a witness."""
+    _check_feature(arguments, "witness", "a witness")
+
+
+def _check_feature(arguments: Namespace, feature: str, purpose: str) -> None:
     with connect(arguments) as client:
-        if "witness" not in client.welcome.features:
-            raise CommandError("the running daemon is too old for a witness: upgrade and restart it")
+        if feature not in client.welcome.features:
+            raise CommandError(f"the running daemon is too old for {purpose}: upgrade and restart it")
 
 
 def _revoke(arguments: Namespace) -> int:
@@ -71,7 +80,7 @@ def _revoke(arguments: Namespace) -> int:
             for use in ticket["uses"]
             if use["nodeid"] is not None
         ]
-    print_result(arguments, "\n".join(lines) or "This node has no open tickets.", **found)
+    print_result(arguments, "\n".join(lines) or "This node has no open tickets.", **found, changed=bool(lines))
     return 0
 
 
@@ -88,6 +97,8 @@ def _ticket_id(given: str) -> str:
 def _ticket_text(ticket: dict[str, Any]) -> str:
     whom = f"for {ticket['node_name']}" if ticket["node_name"] else "for any node"
     whom = "for a witness" if ticket.get("witness") else whom
+    if ticket.get("max_uses", 1) > 1:
+        whom = f"for {ticket['max_uses']} nodes ({ticket['uses_left']} left)"
     until = f"{'until' if ticket['state'] == 'open' else 'was valid until'} {_local_time(ticket['expires'])}"
     lines = [f"{ticket['id']}  {ticket['state']}, {until}, {whom}, {counted(ticket['votes'], 'vote')}"]
     lines += [f"          {_local_time(use['when'])}  {use['who']} {use['what']}" for use in ticket["uses"]]

@@ -94,6 +94,7 @@ class ClusterFront:
             carry=self._propose_join_change,
             log=self._log,
             enrol=lambda hello: self._enroller.answer(hello),
+            cluster_id=node.configuration.cluster_id,
         )
         self._enroller: WitnessEnroller = WitnessEnroller(
             node, self._invitations, proposer, self._check_quorum, self._name_of
@@ -130,12 +131,14 @@ class ClusterFront:
 
     # Client requests
 
-    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
+    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1) -> None:
         async def invite() -> dict[str, object]:
             if node_name is not None:
                 check_node_name(node_name)
+                if uses > 1:
+                    raise OperatorError(f"a ticket for {uses} nodes cannot be restricted to one node name")
             await self._check_quorum()
-            ticket = await self._invitations.invite(self.configuration.cluster_name, ttl_s, node_name, votes)
+            ticket = await self._invitations.invite(self.configuration.cluster_name, ttl_s, node_name, votes, uses=uses)
             return _invite_reply(ticket)
 
         self._answer(invite, done)
@@ -458,7 +461,8 @@ class ClusterFront:
             )
         except OperatorError as error:
             return sponsor.rejected((str(error),))
-        if outcome.undecided:
+        # If no member objected, the change only lost to other changes or to a membership change.
+        if outcome.undecided or not (outcome.accepted or outcome.reasons):
             return sponsor.undecided(explained(outcome, self._name_of))
         if not outcome.accepted:
             return sponsor.rejected((explained(outcome, self._name_of),))
@@ -564,6 +568,8 @@ def _describe_ticket(ticket: IssuedTicket, now: int) -> dict[str, object]:
         "node_name": ticket.node_name,
         "votes": ticket.votes,
         "witness": ticket.witness,
+        "max_uses": ticket.max_uses,
+        "uses_left": ticket.max_uses - len(ticket.users),
         "uses": uses,
     }
 

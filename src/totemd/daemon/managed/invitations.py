@@ -7,6 +7,7 @@ import os
 import ssl
 import time
 from collections.abc import Callable
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -22,8 +23,10 @@ from totemd.managed.join.joiner import SponsorAction
 from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.join.ticket import SECRET_SIZE, Ticket
 
-FILE_SIZE_MAX: Final = 256 * 1024
+FILE_SIZE_MAX: Final = 4 * 1024 * 1024
 BACKLOG: Final = 16
+TURN_TIMEOUT_S: Final = 10.0
+"""How long a join waits for the configuration changes of other joins, before its host is told to retry."""
 LISTEN_AGAIN_S: Final = 5.0
 """Delay before trying again to listen for joining nodes, after the address or TCP port was unavailable."""
 
@@ -46,6 +49,7 @@ class Invitations:
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
         enrol: EnrolWitness | None = None,
+        cluster_id: bytes | None = None,
     ) -> None:
         """Load the join tickets (one-time credentials for new nodes) that this node saved in its state directory.
 
@@ -62,6 +66,7 @@ class Invitations:
         self._new_sponsor = new_sponsor
         self._propose = carry
         self._enrol = enrol
+        self._cluster_id = cluster_id
         self._log = log
         self._unix_now = unix_now
         self._changed = trio.Event()
@@ -69,6 +74,8 @@ class Invitations:
         self._open_at: tuple[str, int] | None = None
         """The address and port of the join listener while it is open."""
         self._storing = trio.Lock()
+        self._proposing = trio.Lock()
+        """A lock that makes concurrent joins take turns, because each change would invalidate the others."""
         self._opening = trio.Lock()
         """A lock that keeps two tasks from loading the TLS certificate or opening the TCP port for joining nodes at
         once.
@@ -77,9 +84,9 @@ class Invitations:
         self.tickets = self._load()
 
     async def invite(
-        self, cluster: str, ttl_s: int, node_name: str | None, votes: int, *, witness: bool = False
+        self, cluster: str, ttl_s: int, node_name: str | None, votes: int, *, witness: bool = False, uses: int = 1
     ) -> Ticket:
-        """Create, store and return a ticket with which one new node, or a witness, can join the cluster.
+        """Create, store and return a ticket with which `uses` new nodes, or a witness, can join the cluster.
 
         Raises OperatorError or MachineError, for example if the TCP port for joining nodes cannot be opened.
         """
@@ -91,9 +98,19 @@ class Invitations:
         now = self._unix_now()
         # Prefer the open listener, as in earlier tickets, even if the configured port has changed since.
         where = self._open_at or self._listen_address()
-        ticket = Ticket((where,), fingerprint, os.urandom(SECRET_SIZE), cluster, now + ttl_s, votes, witness=witness)
+        ticket = Ticket(
+            (where,),
+            fingerprint,
+            os.urandom(SECRET_SIZE),
+            cluster,
+            now + ttl_s,
+            votes,
+            witness=witness,
+            cluster_id=self._cluster_id,
+            uses=uses,
+        )
         try:
-            issued = IssuedTicket(ticket.digest, ticket.expires, node_name, votes=votes, witness=witness)
+            issued = IssuedTicket(ticket.digest, ticket.expires, node_name, votes=votes, witness=witness, max_uses=uses)
             self.tickets.add(issued, now)
         except TooManyTickets:
             raise OperatorError(
@@ -162,7 +179,7 @@ class Invitations:
         server = JoinServer(
             context,
             lambda: self._new_sponsor(self.tickets, fingerprint),
-            self._propose_and_store,
+            self._propose_in_turn,
             self._log,
             self._enrol,
         )
@@ -176,6 +193,16 @@ class Invitations:
                     await changed.wait()
             nursery.cancel_scope.cancel()
         self._log("info", f"no valid join tickets remain: TCP port {port} is closed")
+
+    async def _propose_in_turn(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
+        with trio.move_on_after(TURN_TIMEOUT_S if kind == "join" else inf) as waiting:
+            await self._proposing.acquire()
+        if waiting.cancelled_caught:
+            return sponsor.undecided("other nodes are joining")
+        try:
+            return await self._propose_and_store(sponsor, kind)
+        finally:
+            self._proposing.release()
 
     async def _propose_and_store(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         # The ticket's holder must be on disk before the ticket admits anyone.

@@ -13,7 +13,7 @@ from totemd.ipc.native.ports import ClusterPort
 from totemd.ipc.native.ports import Done as Done
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
-from totemd.limits import LINKS_MAX, PROCESSOR_COUNT_MAX, TICKET_TTL_MAX_S, VOTES_MAX
+from totemd.limits import LINKS_MAX, PROCESSOR_COUNT_MAX, TICKET_TTL_MAX_S, TICKET_USES_MAX, VOTES_MAX
 
 NAME_CHARACTERS_MAX: Final = 255
 
@@ -73,7 +73,8 @@ def _cluster(services: Services) -> ClusterPort:
 
 
 def _invite(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).invite(given["ttl_s"], given["node_name"], given["votes"], deferred_answer(client, ident))
+    port = _cluster(services)
+    port.invite(given["ttl_s"], given["node_name"], given["votes"], deferred_answer(client, ident), given["uses"])
     return LATER
 
 
@@ -144,6 +145,7 @@ CLUSTER_REQUESTS = (
             Argument("ttl_s", integer(1, TICKET_TTL_MAX_S), False, 600),
             Argument("node_name", text(NAME_CHARACTERS_MAX), False, None),
             Argument("votes", integer(0, VOTES_MAX), False, 1),
+            Argument("uses", integer(1, TICKET_USES_MAX), False, 1),
         ),
         _invite,
         administrative=True,

@@ -150,7 +150,7 @@ class ClusterPort(Protocol):
     `done`. The argument `who` names the requesting user, for the configuration history.
     """
 
-    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
+    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1) -> None:
         """Create a one-time ticket with which a new node with at most `votes` votes can join. Reply: {ticket, id,
         expires, contacts}.
         """

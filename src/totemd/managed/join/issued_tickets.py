@@ -1,7 +1,7 @@
-"""A member's record of the one-time join tickets that it has issued, and of their use (STATE_DIR/tickets).
+"""A member's record of the join tickets that it has issued, and of their use (STATE_DIR/tickets).
 
-A ticket is used up when a node has been added to the nodelist with it. Only that node may present the ticket again, to
-resume its join after a crash. If the join is aborted, the ticket becomes usable again.
+A ticket admits one node, or a given number. When it is used up, only those nodes may present it again, to resume their
+joins after a crash. An aborted join gives its use back.
 
 Older totemd versions do not know about revocation, so the file marks a revoked ticket as expired too.
 """
@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from totemd.ids import NodeId
+from totemd.limits import TICKET_USES_MAX
 from totemd.managed.change import clipped
 from totemd.managed.identity import UUID_SIZE
 from totemd.managed.join.ticket import ticket_ident
@@ -25,11 +26,11 @@ KEPT_S: Final = 86400
 
 # Each aborted join adds two entries to the configuration history. The limit keeps them from flooding it.
 ABORTED_MAX: Final = 5
-"""Maximum number of aborted joins with one join ticket, after which the ticket is refused."""
+"""Maximum number of aborted joins for each node that a ticket admits, after which the ticket is refused."""
 
 
 USES_MAX: Final = 3
-"""Maximum number of join attempts recorded per ticket, to bound the size of the tickets file."""
+"""Maximum number of join attempts recorded for a single-use ticket. Each further use allows one more."""
 WHO_MAX: Final = 112
 """Maximum size in bytes of the peer's name and address that are stored for an attempt to use a join ticket."""
 WHAT_MAX: Final = 80
@@ -59,7 +60,7 @@ class IssuedTicket:
 
     - `digest`: the hash of its secret.
     - `node_name`: the only node that may use it, or None for any holder.
-    - `used_by`: the uuid of the node that used it.
+    - `used_by`: the uuid of the node that took its last use; None while it has uses left.
     - `votes`: the maximum votes for the joining node.
     - `aborted`: the number of joins with it that had to be undone.
     """
@@ -74,6 +75,21 @@ class IssuedTicket:
     uses: tuple[TicketUse, ...] = ()
     witness: bool = False
     """Whether the ticket admits a witness instead of a node. `used_by` is then the witness id."""
+    max_uses: int = 1
+    """The number of nodes that the ticket admits."""
+    # Kept apart from `used_by`, so that an older release reads a partly used ticket as an unused single-use ticket.
+    earlier_users: tuple[bytes, ...] = ()
+    """The uuids of the nodes that have used the ticket, except `used_by`."""
+
+    @property
+    def users(self) -> tuple[bytes, ...]:
+        """The uuids of all nodes that have used the ticket."""
+        return self.earlier_users if self.used_by is None else (*self.earlier_users, self.used_by)
+
+    def with_users(self, users: tuple[bytes, ...]) -> "IssuedTicket":
+        """Return a copy of the ticket that exactly the nodes `users` have used."""
+        last = users[-1] if len(users) >= self.max_uses else None
+        return replace(self, earlier_users=users[: self.max_uses - 1], used_by=last)
 
     @property
     def ident(self) -> str:
@@ -88,7 +104,7 @@ class IssuedTicket:
             return "used"
         if self.expires <= now:
             return "expired"
-        return "void" if self.aborted >= ABORTED_MAX else "open"
+        return "void" if self.aborted >= ABORTED_MAX * self.max_uses else "open"
 
 
 class TooManyTickets(Exception):
@@ -104,7 +120,7 @@ class Tickets:
         self.busy: set[bytes] = set()
         """The public keys and ticket hashes of the nodes that are being added to the cluster right now.
 
-        A ticket is a new node's one-time credential. The set prevents two concurrent joins with the same key or ticket.
+        The set prevents two concurrent joins with the same key, or with the same single-use ticket.
         """
 
     def add(self, ticket: IssuedTicket, now: int) -> None:
@@ -127,8 +143,8 @@ class Tickets:
     def use(self, digest: bytes, uuid: bytes) -> None:
         """Mark a ticket as used by the node `uuid`."""
         known = self._tickets.get(digest)
-        if known is not None:
-            self._tickets[digest] = replace(known, used_by=uuid)
+        if known is not None and uuid not in known.users:
+            self._tickets[digest] = known.with_users((*known.users, uuid))
 
     def release(self, uuid: bytes, *, aborted: bool = False) -> None:
         """Make the one-time ticket of node `uuid` usable again, because its attempt to join the cluster has failed.
@@ -137,8 +153,9 @@ class Tickets:
         ABORTED_MAX such failures.
         """
         for ticket in list(self._tickets.values()):
-            if ticket.used_by == uuid:
-                self._tickets[ticket.digest] = replace(ticket, used_by=None, aborted=ticket.aborted + aborted)
+            if uuid in ticket.users:
+                others = tuple(user for user in ticket.users if user != uuid)
+                self._tickets[ticket.digest] = replace(ticket.with_users(others), aborted=ticket.aborted + aborted)
 
     def note(self, digest: bytes, use: TicketUse) -> None:
         """Record a join attempt in the usage log of its ticket."""
@@ -149,7 +166,7 @@ class Tickets:
             return
         use = replace(use, who=clipped(use.who, WHO_MAX), what=clipped(use.what, WHAT_MAX))
         uses = [kept for kept in known.uses if (kept.who, kept.what) != (use.who, use.what)]
-        if len(uses) >= USES_MAX:
+        if len(uses) >= USES_MAX + known.max_uses - 1:
             uses.remove(next((kept for kept in uses if not kept.nodeid), uses[0]))
         self._tickets[digest] = replace(known, uses=(*uses, use))
 
@@ -197,6 +214,8 @@ class Tickets:
                 "aborted": ticket.aborted,
                 "revoked": ticket.revoked,
                 "witness": ticket.witness,
+                "max_uses": ticket.max_uses,
+                "earlier_users": [user.hex() for user in ticket.earlier_users],
                 "uses": [[use.when, use.who, use.what, use.nodeid] for use in ticket.uses],
             }
             for ticket in self._tickets.values()
@@ -224,17 +243,29 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
     aborted = row.get("aborted", 0)
     if type(aborted) is not int:
         raise ValueError("a stored join ticket has an invalid count of aborted joins")
-    uuid = None if used_by is None else bytes.fromhex(used_by)
-    if uuid is not None and len(uuid) != UUID_SIZE:
-        raise ValueError(
-            f"a stored join ticket has an invalid uuid in used_by: {len(uuid)} bytes, expected {UUID_SIZE}"
-        )
-    # Older versions write neither field.
-    revoked, uses = row.get("revoked", False) is True, tuple(_read_use(use) for use in row.get("uses", [])[:USES_MAX])
-    digest = bytes.fromhex(row["digest"])
+    max_uses, earlier_users = row.get("max_uses", 1), tuple(map(_read_uuid, row.get("earlier_users", [])))
+    if type(max_uses) is not int or not len(earlier_users) < max_uses <= TICKET_USES_MAX:
+        raise ValueError("a stored join ticket has an invalid number of uses")
     return IssuedTicket(
-        digest, row["expires"], name, uuid, row["votes"], aborted, revoked, uses, witness=row.get("witness") is True
+        digest=bytes.fromhex(row["digest"]),
+        expires=row["expires"],
+        node_name=name,
+        used_by=None if used_by is None else _read_uuid(used_by),
+        votes=row["votes"],
+        aborted=aborted,
+        revoked=row.get("revoked") is True,
+        uses=tuple(map(_read_use, row.get("uses", [])[: USES_MAX + max_uses - 1])),
+        witness=row.get("witness") is True,
+        max_uses=max_uses,
+        earlier_users=earlier_users,
     )
+
+
+def _read_uuid(text: Any) -> bytes:
+    uuid = bytes.fromhex(text)
+    if len(uuid) != UUID_SIZE:
+        raise ValueError(f"a stored join ticket has an invalid uuid: {len(uuid)} bytes, expected {UUID_SIZE}")
+    return uuid
 
 
 def _read_use(use: Any) -> TicketUse:

@@ -13,7 +13,7 @@ from totemd.ids import NodeId
 from totemd.managed.editing.nodelist import Links, ListedNode, add_node, check_node_name, drop_node
 from totemd.managed.join.authentication import IdentityVerifier
 from totemd.managed.join.conflicts import Candidate, free_nodeid, objections
-from totemd.managed.join.issued_tickets import ABORTED_MAX, IssuedTicket, Tickets, TicketUse
+from totemd.managed.join.issued_tickets import IssuedTicket, Tickets, TicketUse
 from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Close, Propose, Send, SponsorAction
 from totemd.managed.join.messages import (
     KNOWS_LINKS,
@@ -121,6 +121,8 @@ class Sponsor:
         """The instructions sent to the joining node for testing that it reaches the members on each link but link 0."""
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
+        self._exclusive: set[bytes] = set()
+        """The public key and the hash of a single-use ticket that no other connection may use during this join."""
         self._claimed = False
         """Whether the joining node's one-time credential (its ticket) is provisionally marked as used.
 
@@ -228,13 +230,13 @@ class Sponsor:
     def forget(self) -> None:
         """Mark a new node's attempt to join the cluster as over, so that another attempt may use the same credentials.
 
-        Only one attempt at a time may use a given join ticket or public key.
+        Only one attempt at a time may use a given single-use ticket or public key.
         """
-        if self._hello is not None:
-            self._tickets.busy -= _claims(self._hello)
+        self._tickets.busy -= self._exclusive
+        self._exclusive = set()
 
     def undecided(self, reason: str) -> list[SponsorAction]:
-        """Tell the joining node to retry, because the proposal to add it to corosync.conf has no known outcome yet."""
+        """Tell the joining node to retry, because the cluster has not decided yet whether to add it."""
         # The change may still be committed, so the node must retry with the same ticket and identity.
         self._claimed = False
         if self._state is _SponsorState.DONE:
@@ -252,7 +254,7 @@ class Sponsor:
         found = self._ticket_for(self._hello)
         if isinstance(found, Refused):
             return self._refuse(found.code, *found.reasons)
-        # Marking the ticket first ensures that only one node is admitted if several present the same ticket.
+        # Marking the ticket first ensures that it admits no more nodes than it allows, even if they come at once.
         self._tickets.use(found.digest, self._hello.uuid)
         self._claimed = True
         self._state = _SponsorState.RESERVING
@@ -270,9 +272,9 @@ class Sponsor:
             return Refused("revoked", ("this ticket was revoked; ask for a new one (totemctl cluster invite)",))
         if ticket.expires <= self._unix_now():
             return Refused("expired", ("this ticket has expired; ask for a new one (totemctl cluster invite)",))
-        if ticket.used_by is not None and ticket.used_by != hello.uuid:
+        if ticket.used_by is not None and hello.uuid not in ticket.users:
             return Refused("used", ("this ticket has been used; ask for a new one (totemctl cluster invite)",))
-        if ticket.aborted >= ABORTED_MAX and ticket.used_by is None:
+        if ticket.state(self._unix_now()) == "void" and hello.uuid not in ticket.users:
             text = f"{ticket.aborted} joins with this ticket were aborted; ask for a new one (totemctl cluster invite)"
             return Refused("void", (text,))
         return ticket
@@ -320,22 +322,26 @@ class Sponsor:
         hello, examiner = self._challenge
         if not examiner.is_proven(proof):
             return self._refuse("identity", "this host does not have the private key of the node that it claims to be")
-        if _claims(hello) & self._tickets.busy:
+        ticket = self._ticket_for(hello)
+        if isinstance(ticket, Refused):
+            return self._refuse(ticket.code, *ticket.reasons)
+        exclusive = {hello.public_key, ticket.digest} if ticket.max_uses == 1 else {hello.public_key}
+        if exclusive & self._tickets.busy:
             return self._refuse("busy", "an earlier attempt with this ticket or by this node is still in progress")
-        self._tickets.busy |= _claims(hello)
-        self._hello = hello
-        return self._admit(hello)
+        self._tickets.busy |= exclusive
+        self._hello, self._exclusive = hello, exclusive
+        return self._admit(hello, ticket)
 
-    def _admit(self, hello: Hello) -> list[SponsorAction]:
+    def _admit(self, hello: Hello, ticket: IssuedTicket) -> list[SponsorAction]:
         """Continue the join of a node that has proven its identity, or refuse it.
 
         A node that an earlier attempt already added to the nodelist gets the configuration and keys. A new node is told
         to test its connectivity to the members.
         """
-        ticket = self._ticket_for(hello)
-        if isinstance(ticket, Refused):
-            return self._refuse(ticket.code, *ticket.reasons)
         if not self._cluster.quorate:
+            if any(user != hello.uuid for user in ticket.users):
+                # Quorum can lapse briefly while another user of this ticket enters the ring.
+                return self._refuse("busy", "the cluster has no quorum at the moment")
             return self._refuse("no_quorum", "the cluster has no quorum, so nothing can be changed; try again later")
         try:
             check_node_name(hello.name)
@@ -423,12 +429,3 @@ class Sponsor:
 
 def _candidate(hello: Hello, links: Links = ()) -> Candidate:
     return Candidate(hello.name, hello.address, hello.uuid, hello.public_key, hello.nodeid, links)
-
-
-def _claims(hello: Hello) -> set[bytes]:
-    """Return the credentials in a node's join request `hello` that only one join at a time may use.
-
-    They are the node's public key and the hash of its ticket, the one-time secret that authorizes the join.
-    """
-    # Two joins that have either value in common must not run at the same time.
-    return {hello.public_key, secret_digest(hello.secret)}

@@ -3,7 +3,9 @@
     totemd1- and, in base64url without padding, msgpack of
     {c: [[address, port], ...], f: SHA-256 of the member's certificate, s: secret, n: cluster name, e: expiry, v: votes}
 
-Anyone who has the text may join once, until it expires. The member stores only a hash of the secret.
+The optional keys are i (the cluster id), u (the number of uses) and r (the name of the node to replace).
+
+Anyone who has the text may join, until it is used up or expires. The member stores only a hash of the secret.
 """
 
 import base64
@@ -16,7 +18,7 @@ from typing import Any, Final
 import msgpack
 
 from totemd.errors import OperatorError
-from totemd.limits import VOTES_MAX
+from totemd.limits import TICKET_USES_MAX, VOTES_MAX
 from totemd.managed.pasted_codes import candidates
 from totemd.record import record, replace
 
@@ -28,6 +30,7 @@ TICKET_SIZE_MAX: Final = 2048
 CLUSTER_SIZE_MAX: Final = 64
 """Maximum length of a cluster's name in characters."""
 
+CLUSTER_ID_SIZE: Final = 16
 SECRET_SIZE: Final = 32
 FINGERPRINT_SIZE: Final = 32
 CONTACTS_MAX: Final = 16
@@ -54,6 +57,12 @@ class Ticket:
     votes: int = 1
     witness: bool = False
     """Whether the ticket admits a witness instead of a node."""
+    cluster_id: bytes | None = None
+    """The value of totem.cluster_id; None in a ticket from an older release."""
+    uses: int = 1
+    """The number of nodes that the ticket admits."""
+    replaces: str | None = None
+    """The name of the dead node whose place the new host takes."""
 
     def to_text(self) -> str:
         """Encode the join ticket as one line of text for an operator to copy and paste."""
@@ -65,6 +74,8 @@ class Ticket:
             "e": self.expires,
             "v": self.votes,
         }
+        optional = {"i": self.cluster_id, "u": self.uses if self.uses > 1 else None, "r": self.replaces}
+        fields |= {key: value for key, value in optional.items() if value is not None}
         prefix = WITNESS_PREFIX if self.witness else PREFIX
         return prefix + base64.urlsafe_b64encode(msgpack.packb(fields)).decode().rstrip("=")
 
@@ -140,6 +151,11 @@ def _read(fields: dict[Any, Any]) -> Ticket:
         raise ValueError("the join ticket is damaged: its expiry time is invalid")
     if type(votes) is not int or not 0 <= votes <= VOTES_MAX:
         raise ValueError("the join ticket is damaged: its number of votes is invalid")
+    uses, replaces = fields.get("u", 1), fields.get("r")
+    if type(uses) is not int or not 1 <= uses <= TICKET_USES_MAX:
+        raise ValueError("the join ticket is damaged: its number of uses is invalid")
+    if replaces is not None and not (type(replaces) is str and replaces.isprintable()):
+        raise ValueError("the join ticket is damaged: its node name is invalid")
     return Ticket(
         contacts=tuple(_contact(contact) for contact in contacts),
         fingerprint=_octets(fields.get("f"), FINGERPRINT_SIZE),
@@ -147,6 +163,9 @@ def _read(fields: dict[Any, Any]) -> Ticket:
         cluster=cluster,
         expires=expires,
         votes=votes,
+        cluster_id=_octets(fields["i"], CLUSTER_ID_SIZE) if "i" in fields else None,
+        uses=uses,
+        replaces=replaces,
     )
 
 
@@ -161,5 +180,5 @@ def _contact(value: object) -> tuple[str, int]:
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise ValueError(f"invalid fingerprint or secret in the ticket: expected {size} bytes")
+        raise ValueError(f"invalid fingerprint, secret or cluster id in the ticket: expected {size} bytes")
     return value
