@@ -67,6 +67,7 @@ nav:
       - service.md
       - clusters.md
       - witness.md
+      - nodes.md
       - corosync.md
       - migration.md
       - pvecm.md

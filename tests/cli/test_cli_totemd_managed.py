@@ -68,10 +68,10 @@ def test_config_check_warns_if_the_file_differs_from_the_active_version(
 
 
 def test_an_unusable_version_is_reported_with_a_remedy(machine: Machine, capsys: pytest.CaptureFixture[str]) -> None:
-    machine.commit(machine.text.replace("127.9.8.1", "192.0.2.1"), 4)
+    machine.commit(machine.text.replace("127.9.8.1", "0.0.0.0"), 4)
     assert machine.run() == 1
     told = capsys.readouterr().err
-    assert "this host is not in the nodelist" in told
+    assert "is not the address of a single host" in told
     assert "This error is in version 4 of the cluster's configuration" in told
     assert f"move {machine.state / 'changes'} away" in told
 

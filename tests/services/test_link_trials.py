@@ -82,7 +82,7 @@ def test_a_membership_change_ends_the_trial():
     ("function", "fields"),
     [
         (Function.BEGIN, [b"short", 1, ADDRESSES]),
-        (Function.BEGIN, [b"a" * 16, 0, ADDRESSES]),
+        (Function.BEGIN, [b"a" * 16, -1, ADDRESSES]),
         (Function.BEGIN, [b"a" * 16, 8, ADDRESSES]),
         (Function.BEGIN, [b"a" * 16, 1, {1: "hake"}]),
         (Function.BEGIN, [b"a" * 16, 1, {1: 7}]),

@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NoReturn, cast
@@ -14,6 +15,7 @@ from totemd.cli.deferred import defer
 from totemd.cli.host_configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
 from totemd.config import Configuration
 from totemd.config.document import Document
+from totemd.config.nodes import address_advice
 from totemd.errors import AddressAway, ConfigError, MachineError, OperatorError
 from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
 
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from totemd.config.model import LoggingSettings
     from totemd.daemon.last_will import CrashNotifier
     from totemd.daemon.main import Daemon
+    from totemd.daemon.managed.own_address import AddressSearch
     from totemd.daemon.managed.tasks import Managed
     from totemd.managed.change import Change
 
@@ -191,7 +194,58 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
         # One usable address is enough. The other links come up when their addresses appear.
         return next(filter(may_bind, found[0].local.bind_addresses.values()), first), found
 
-    return wait_for_own_address(find, lambda text: print(f"totemd: {text}", file=sys.stderr, flush=True))
+    def tell(text: str) -> None:
+        print(f"totemd: {text}", file=sys.stderr, flush=True)
+
+    def start_search() -> "AddressSearch | None":
+        state_dir = state_dir_of(options.config, options.state_dir)
+        committed = _committed(state_dir)
+        if committed is None:
+            return None
+        from totemd.daemon.managed.own_address import AddressSearch
+
+        text = committed.text
+        known = read_committed(options.config, text, state_dir, options.node, options.keyfile, address_needed=False)
+        return AddressSearch(known, text, state_dir, tell) if known.allows_address_changes else None
+
+    configuration, committed = wait_for_own_address(find, tell, start_search)
+    for link, address in configuration.local.bind_addresses.items():
+        if configuration.allows_address_changes and not may_bind(address):
+            advice = address_advice(configuration.local, link)
+            tell(f"starting without link {link}, because no interface has the address {address} yet; {advice}")
+    return configuration, committed
+
+
+def read_committed(
+    path: str,
+    text: str,
+    state_dir: Path,
+    node: str | None = None,
+    keyfile: str | None = None,
+    *,
+    address_needed: bool = True,
+) -> Configuration:
+    """Parse a managed cluster's committed `text` for this host, with the provisional addresses in `state_dir`.
+
+    Raise ConfigError or MachineError. If `address_needed`, raise AddressAway while the host lacks the node's address.
+    """
+    from totemd.daemon.managed.own_address import own_node
+
+    text = _with_provisional(text, state_dir)
+    node = own_node(text, state_dir, node)
+    try:
+        return read_configuration(path, node, keyfile=keyfile, text=text)
+    except AddressAway as error:
+        if address_needed:
+            raise
+        return read_configuration(path, node, (error.address,), keyfile, text)
+
+
+def _with_provisional(text: str, state_dir: Path) -> str:
+    from totemd.daemon.managed.provisional_files import load_provisional
+    from totemd.managed.editing.provisional import with_addresses
+
+    return with_addresses(text, load_provisional(state_dir))
 
 
 def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
@@ -214,7 +268,9 @@ def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, 
             raise problem
         return configuration, None
     try:
-        active = read_configuration(options.config, options.node, keyfile=options.keyfile, text=committed.text)
+        active = read_committed(
+            options.config, committed.text, _state_dir(options, configuration), options.node, options.keyfile
+        )
     except AddressAway:
         raise
     except ConfigError as error:
@@ -255,10 +311,20 @@ def _check_not_removed(committed: "Change", state_dir: Path) -> None:
 
 
 def _state_dir(options: argparse.Namespace, configuration: Configuration | None) -> Path:
-    if options.state_dir is not None:
-        return Path(options.state_dir)
-    written = None if configuration is None else configuration.system.state_dir
-    return Path(written or DEFAULT_STATE_DIR)
+    if configuration is None:
+        return state_dir_of(options.config, options.state_dir)
+    return Path(options.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)
+
+
+def state_dir_of(path: str, option: Path | str | None) -> Path:
+    """Return the state directory: the --state-dir `option`, else the one named in the file `path`, else the default.
+
+    The file need not be valid for this host.
+    """
+    if option is None:
+        with suppress(OSError, ConfigError):
+            option = Document(read_text(Path(path)), path).table("system").text("state_dir")
+    return Path(option or DEFAULT_STATE_DIR)
 
 
 def _committed(state_dir: Path) -> "Change | None":
@@ -343,11 +409,13 @@ def _serve(
     enable_fatal_traceback()
     os.umask(0o022)
     logger = Logger(_log_settings(configuration, state_dir))
-    nodeid, address = configuration.local.nodeid, configuration.local.address
+    nodeid = str(configuration.local.nodeid)
 
     def read(text: str | None = None) -> Configuration:
-        running_at = address if text is None else None
-        return read_configuration(options.config, str(nodeid), (address,), options.keyfile, text, running_at)
+        own = daemon.address
+        if text is None:
+            return read_configuration(options.config, nodeid, (own,), options.keyfile, running_at=own)
+        return read_configuration(options.config, nodeid, (own,), options.keyfile, _with_provisional(text, state_dir))
 
     try:
         managed = None

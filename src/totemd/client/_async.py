@@ -450,6 +450,7 @@ class Client(BaseClient):
     cluster_revoke = awaited(requests.cluster_revoke)
     cluster_remove = awaited(requests.cluster_remove)
     cluster_leave = awaited(requests.cluster_leave)
+    cluster_set_node = awaited(requests.cluster_set_node)
     cluster_add_link = awaited(requests.cluster_add_link)
     cluster_remove_link = awaited(requests.cluster_remove_link)
     config_show = awaited(requests.config_show)

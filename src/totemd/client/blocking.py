@@ -171,6 +171,7 @@ class BlockingClient(BlockingConnection):
     cluster_revoke = answered(requests.cluster_revoke)
     cluster_remove = answered(requests.cluster_remove)
     cluster_leave = answered(requests.cluster_leave)
+    cluster_set_node = answered(requests.cluster_set_node)
     cluster_add_link = answered(requests.cluster_add_link)
     cluster_remove_link = answered(requests.cluster_remove_link)
     config_show = answered(requests.config_show)

@@ -333,6 +333,25 @@ def cluster_leave() -> Request[dict[str, Any]]:
     return Request("cluster_leave", {}, records.as_map)
 
 
+def cluster_set_node(
+    node: str,
+    *,
+    address: str | None = None,
+    link: int = 0,
+    name: str | None = None,
+    votes: int | None = None,
+    force: bool = False,
+) -> Request[dict[str, Any]]:
+    """Change the address on `link`, the name or the votes of the node with the name or id `node`.
+
+    `force` sets an address that fails the network test. Returns a map with the node's `nodeid`, `name`, `link`,
+    `address` and `votes`, whether it is a `member`, whether anything `changed`, the configuration `version`, and the
+    test's `problems`. The daemon must have the feature "node_set".
+    """
+    given = {"node": node, "address": address, "link": link, "name": name, "votes": votes, "force": force}
+    return Request("cluster_set_node", given, records.as_map)
+
+
 def cluster_add_link(addresses: Mapping[str, str], *, force: bool = False) -> Request[dict[str, Any]]:
     """Add a redundant network link to the cluster, after the nodes have tested it.
 

@@ -423,6 +423,15 @@ class Configuration:
         return next((node for node in self.nodes if node.nodeid == nodeid), None)
 
     @property
+    def allows_address_changes(self) -> bool:
+        """Whether a listed node's address may change while the ring runs.
+
+        This needs a replicated configuration, so that all nodes switch together, and encryption, which identifies a
+        packet's sender independently of its address.
+        """
+        return self.cluster_id is not None and self.seal is not None
+
+    @property
     def uses_several_networks(self) -> bool:
         """Whether the transport supports failover between links.
 

@@ -1,5 +1,6 @@
 """The nodelist: each node's addresses and id, and identification of the local node."""
 
+import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import TypeAlias, cast
 
@@ -375,6 +376,17 @@ def _by_hostname(nodes: Sequence[NodeEntry], hostname: str) -> list[NodeEntry]:
 def describe(node: NodeEntry) -> str:
     """Format a node for messages, as its name or id and its address."""
     return f"{node.name or node.nodeid} ({node.address})"
+
+
+def address_advice(node: NodeEntry, link: int = 0) -> str:
+    """Return what to do if the host of a managed cluster's `node` no longer has its address on `link`."""
+    # A name from a hand-written file may contain characters that a shell would interpret.
+    name = node.name if node.name and re.fullmatch(r"\w[\w.-]*", node.name) else node.nodeid
+    option = f" --link {link}" if link else ""
+    return (
+        f"if the address has changed, run this on a running node: totemctl cluster node set {name}{option} --address "
+        "NEW_ADDRESS (if the cluster has no quorum, add --without-quorum and run it on every node)"
+    )
 
 
 def shown(items: Iterable[str]) -> str:

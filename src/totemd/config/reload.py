@@ -4,7 +4,7 @@ Some keys are read only at startup. They keep their old values, and a warning sa
 restart. The rest of the file is still applied. corosync does the same, so rejecting the file would leave totemd and
 corosync nodes with different nodelists. A restarted node would use the file anyway.
 
-A change that contradicts the running ring, such as a new address for a listed node, fails the whole reload.
+A change that contradicts the running ring, such as a new id for a running node, fails the whole reload.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -99,12 +99,15 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
         errors.append(error)
     written = {*dict(old.lines), *dict(new.lines), *old.after_restart}
     after_restart = tuple(change.key for change in kept if change.key in written)
+    transport = _knet_in_force(old.transport, new.transport)
+    if _may_move(old, new):
+        transport = replace(transport, local_address=new.transport.local_address)
     configuration = replace(
         new,
         cluster_name=old.cluster_name,
         totem=replace(new.totem, netmtu_bytes=old.totem.netmtu_bytes),
         transport=replace(
-            _knet_in_force(old.transport, new.transport),
+            transport,
             block_unlisted_ips=new.transport.block_unlisted_ips,
             links=links,
         ),
@@ -141,6 +144,12 @@ def _reload(key: str) -> Reload:
     return Reload.EFFECTIVE if directive is None else directive.reload
 
 
+def _may_move(old: Configuration, new: Configuration) -> bool:
+    """Return whether nodes may have other addresses in `new` than in the running configuration `old`."""
+    same_family = all((":" in address) == old.transport.ipv6 for _, address in new.local.links)
+    return old.allows_address_changes and same_family
+
+
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
     """Return the knet transport settings to run with after corosync.conf is reloaded.
 
@@ -168,12 +177,13 @@ def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[Lin
 def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, ...]:
     """Return the prefixes of cmap keys that normally need a restart, but that a reload from `old` to `new` may change.
 
-    There are two such exceptions: the totem.interface keys of a link that is being added or removed and, if both
-    configurations use knet, the encryption settings.
+    These are the totem.interface keys of a link that is being added or removed, the encryption settings if both
+    configurations use knet, and bindnetaddr if this node's address may change.
     """
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
-    return (*protection, *(f"totem.interface.{number}." for number in sorted(numbers)))
+    bound = [f"totem.interface.{number}.bindnetaddr" for number, _ in new.local.links if _may_move(old, new)]
+    return (*protection, *bound, *(f"totem.interface.{number}." for number in sorted(numbers)))
 
 
 def _changes(
@@ -215,7 +225,7 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
     reported = {before.nodeid for before, _ in renumbered}
     for node in new.nodes:
         earlier = old.node(node.nodeid)
-        if earlier is not None and node.nodeid not in reported:
+        if earlier is not None and node.nodeid not in reported and not _may_move(old, new):
             errors += _address_errors(new, earlier, node)
     if old.local.uuid is not None and new.local.uuid != old.local.uuid:
         text = (
@@ -232,8 +242,6 @@ def _address_errors(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> 
     what = "remove the node" if new.transport.knet is None or len(node.links) < 2 else "remove the link"
     remedy = f"{what} and reload, then add it with the new address and reload again; or restart all nodes"
     for number, address in node.links:
-        if number and new.cluster_id is not None:
-            remedy = f"totemctl cluster link remove {number}, then totemctl cluster link add with the new addresses"
         before = addresses.get(number, address)
         if before != address:
             text = (
@@ -251,6 +259,9 @@ def _renumbered(
     listed = {node.address: node for node in new.nodes} | {old.local.address: new.local}
     running = [node for node in old.nodes if members is None or node.nodeid in members or node == old.local]
     pairs = [(node, listed[node.address]) for node in running if node.address in listed]
+    if _may_move(old, new):
+        # A node with another uuid has merely taken over the address.
+        pairs = [(before, after) for before, after in pairs if before.uuid == after.uuid]
     return [(before, after) for before, after in pairs if before.nodeid != after.nodeid]
 
 

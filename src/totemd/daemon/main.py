@@ -170,6 +170,11 @@ class Daemon:
         self._ended = trio.Event()
 
     @property
+    def address(self) -> str:
+        """This node's current address on its first link."""
+        return self._configuration.local.address
+
+    @property
     def ended(self) -> bool:
         """Whether the daemon has decided to exit."""
         return self._exit is not None
@@ -302,6 +307,9 @@ class Daemon:
             self._node.api.renew_session = self._renew_session
         if self._managed is not None:
             self._managed.attach(self._node, self._logger, self._take_configuration, self._pump)
+            if self._configuration.allows_address_changes:
+                assert isinstance(self._transport, Transport)
+                self._managed.on_versions = self._transport.listen_for
         self._stalls.on_stall = self._on_stall
         self._stalls.on_sample = self._sample_pressure
         self._node.machine_statistics = self._statistics
@@ -398,6 +406,7 @@ class Daemon:
 
     def _start_host_prober(self) -> None:
         self._host_prober: HostProber | None = None
+        self._probing = trio.CancelScope()
         self._neighbours_due = 0.0
         try:
             self._host_prober = HostProber(self._configuration.transport, self._on_host_reply)
@@ -409,8 +418,11 @@ class Daemon:
         self._node.paths.enable(self._host_prober.port)
         self._host_prober.on_datagram = self._on_side_port
         self._host_prober.on_prohibited = lambda nodeid: self._node.paths.peer(nodeid).prohibited(trio.current_time())
-        self._opened.callback(self._host_prober.close)
-        self._nursery.start_soon(self._host_prober.watch)
+        self._nursery.start_soon(self._run_host_prober, self._host_prober, self._probing)
+
+    async def _run_host_prober(self, prober: HostProber, scope: trio.CancelScope) -> None:
+        with closing(prober), scope:
+            await prober.watch()
 
     def _update_last_will(self) -> None:
         if self._crash_notifier is not None and self._will is not None:
@@ -537,7 +549,14 @@ class Daemon:
 
     def _take_configuration(self) -> None:
         """Apply the settings that concern the process itself: logging, and when to report a blocked event loop."""
-        self._configuration = self._node.configuration
+        before, self._configuration = self._configuration, self._node.configuration
+        if (
+            before.allows_address_changes
+            and before.local.bind_addresses[0] != self._configuration.local.bind_addresses[0]
+        ):
+            self._probing.cancel()
+            self._start_host_prober()
+            self._nursery.start_soon(self._check_new_interface)
         self._set_stall_bound()
         self._configure_logs(self._configuration.logging)
 
@@ -576,7 +595,7 @@ class Daemon:
 
     async def _watch_interface(self) -> None:
         """Watch the network interfaces, and tell the node when its IP address goes down or comes back."""
-        # Sockets are never rebound to a different address.
+        # Unlike corosync, the daemon does not fall back to the loopback address.
         with ExitStack() as opened:
             changes = None
             with suppress(OSError):
@@ -603,6 +622,10 @@ class Daemon:
             interface = interface_of(self._configuration.transport.local_address)
             if interface is not None:
                 self._node.interface_carries(interface.name, interface.mtu_bytes, trio.current_time())
+
+    async def _check_new_interface(self) -> None:
+        """Check the interface of this node's new address. This is a task, so that the node is not re-entered."""
+        self._check_interface()
 
     def _check_interface(self) -> None:
         first = address_is_up(self._configuration.transport)

@@ -4,7 +4,7 @@ import select
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from totemd.errors import AddressAway
 from totemd.host.addresses import AddressMonitor, machine_addresses, may_bind
@@ -19,19 +19,37 @@ POLL_INTERVAL_S: Final = 1.0
 BOOT_S: Final = 15.0
 """Seconds after which the daemon tells systemd that it is ready, even if the host still lacks the node's IP address."""
 
+SEARCH_INTERVAL_S: Final = 0.1
+"""Interval for reading the other nodes' replies while asking them for this node's address."""
+
 Found = TypeVar("Found")
 
 
-def wait_for_own_address(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
+class Search(Protocol):
+    """A search for the node's new address that runs while the daemon waits. `advice` is a hint for the log."""
+
+    advice: str
+
+    def poll(self) -> None: ...
+
+    def close(self) -> None: ...
+
+
+def wait_for_own_address(
+    find: Callable[[], tuple[str, Found]],
+    tell: Callable[[str], None],
+    start_search: Callable[[], Search | None] = lambda: None,
+) -> Found:
     """Block, without a timeout, until this host has the node's IP address.
 
     Call `find` repeatedly to get (address, result), and return `result` once that address can be bound. Progress
-    messages are passed to `tell`.
+    messages are passed to `tell`. `start_search` is called once if the address is missing.
     """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S
     with ExitStack() as opened:
         changes: AddressMonitor | None = None
+        search: Search | None = None
         while True:
             try:
                 address, found = find()
@@ -43,20 +61,29 @@ def wait_for_own_address(find: Callable[[], tuple[str, Found]], tell: Callable[[
             if not awaited:
                 with suppress(OSError):
                     changes = opened.enter_context(closing(AddressMonitor()))
+                search = start_search()
+                if search is not None:
+                    opened.callback(search.close)
             if address != awaited:
                 awaited = address
                 has = ", ".join(machine_addresses()) or "none"
                 tell(f"waiting for this node's address {address}, which no interface has yet; this host has {has}")
-            _wait(address, changes, is_late=time.monotonic() >= ready_at)
+                if search is not None:
+                    tell(search.advice)
+            _wait(address, changes, search, is_late=time.monotonic() >= ready_at)
     if awaited:
         tell(f"the address {address} is now available")
     return found
 
 
-def _wait(address: str, changes: AddressMonitor | None, *, is_late: bool) -> None:
+def _wait(address: str, changes: AddressMonitor | None, search: Search | None, *, is_late: bool) -> None:
     status = f"STATUS={one_line(f'waiting for the address {address}')}"
     # The watchdog is also active when a running daemon loses its address and starts over.
     notify_service_manager(status, "WATCHDOG=1", *(["READY=1"] if is_late else []), wait_s=0)
-    select.select([] if changes is None else [changes], [], [], POLL_INTERVAL_S)
+    end = time.monotonic() + POLL_INTERVAL_S
+    interval_s = POLL_INTERVAL_S if search is None else SEARCH_INTERVAL_S
+    while time.monotonic() < end and not select.select([] if changes is None else [changes], [], [], interval_s)[0]:
+        if search is not None:
+            search.poll()
     if changes is not None:
         changes.forget()

@@ -7,6 +7,7 @@ which members it has heard. That shows what arrives for each pair and direction.
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
+from totemd.config.addresses import without_zone
 from totemd.ids import NodeId
 from totemd.managed.join.probe import ASK_MULTICAST, ASK_UNICAST, IGMP_ADVICE, Probe, parse_probe, probe_key
 from totemd.record import record
@@ -91,7 +92,8 @@ class Participant:
         An address of None means the multicast group.
         """
         sends: list[tuple[str | None, bytes]] = [
-            (self._trial.addresses[nodeid], self._datagram(ASK_UNICAST)) for nodeid in sorted(self._others)
+            (without_zone(self._trial.addresses[nodeid]), self._datagram(ASK_UNICAST))
+            for nodeid in sorted(self._others)
         ]
         return sends if self._network.group is None else [*sends, (None, self._datagram(ASK_MULTICAST))]
 

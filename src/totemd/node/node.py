@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from totemd import __version__
 from totemd.config.model import Configuration, KnetSettings, TotemParameters
+from totemd.config.nodes import address_advice
 from totemd.errors import BadPacket
 from totemd.groups.api import QueueLevel
 from totemd.groups.layer import Groups
@@ -705,6 +706,8 @@ class Node:
                 "TOTEM",
                 f"the address {address} is gone (interface down or address removed); this node is isolated",
             )
+            if self.context.configuration.allows_address_changes:
+                self.log("notice", "TOTEM", f"{address_advice(self.context.configuration.local)}; then restart totemd")
 
     def interface_carries(self, name: str, mtu_bytes: int, now: float) -> None:
         """Record the MTU of the network interface that the ring uses. Called at startup and whenever the MTU
@@ -969,6 +972,9 @@ class Node:
         """Apply a validated configuration's nodelist, Totem timeouts, client access rules and quorum settings."""
         self.context.configuration = configuration
         self.nodelists.configured(configuration)
+        if configuration.allows_address_changes:
+            for nodeid in self.context.members:
+                self.cmap.publish_addresses(nodeid)
         self._use_timing(configuration.totem)
         self.access.settings = configuration.access
         if self.votequorum is not None:

@@ -91,7 +91,7 @@ class LinkTrials:
                 text=f"a link test message has an invalid test id: expected {IDENT_SIZE} bytes",
             )
         if function is Function.BEGIN:
-            trial = Trial(ident, _number(fields[1], LINKS_MAX - 1), _addresses(fields[2]))
+            trial = Trial(ident, _number(fields[1], LINKS_MAX - 1, least=0), _addresses(fields[2]))
             if self.trial is None:
                 self.trial = trial
                 self.on_change(trial)
@@ -124,11 +124,11 @@ def _ignore(trial: Trial | None) -> None:
     """Ignore the start or end of a link test. This is the default until a real callback is set."""
 
 
-def _number(value: object, most: int) -> int:
-    if type(value) is not int or not 1 <= value <= most:
+def _number(value: object, most: int, least: int = 1) -> int:
+    if type(value) is not int or not least <= value <= most:
         raise BadPacket(
             "bad message about a trial",
-            text=f"a link test message has an invalid link number or node id: expected an integer from 1 to {most}",
+            text=f"a link test message has an invalid link number or node id: expected {least} to {most}",
         )
     return value
 

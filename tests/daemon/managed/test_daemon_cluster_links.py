@@ -38,7 +38,7 @@ def test_a_removed_member_is_left_out_of_the_link_trial():
         return []
 
     text = cluster(nodes=2)
-    made = front(text, (1, 2, 3), SimpleNamespace(seal=SimpleNamespace(shown_by=lambda nodeid: None)))
+    made = front(text, (1, 2, 3), SimpleNamespace(members_without=lambda feature: []))
     made._trier = SimpleNamespace(problems=problems)
     plan = plan_link(loaded(text), {"n1": "198.51.100.1", "n2": "198.51.100.2"})
     assert trio.run(made._try, plan) == []
@@ -85,11 +85,11 @@ def test_concurrent_link_removals_leave_a_working_link(gone, told):
         assert trio.run(work[0]) == {"number": 1, "version": 7}
 
 
-def test_changing_a_link_address_is_rejected_with_a_remedy():
+def test_a_link_address_can_change():
     before = cluster(SECOND, nodes=2)
-    after = before.replace("198.51.100.2", "198.51.100.77").replace("config_version: 1", "config_version: 2")
-    (error,) = compare(loaded(before), loaded(after)).errors
-    assert "totemctl cluster link remove 1, then totemctl cluster link add" in str(error)
+    plan = compare(loaded(before), loaded(before.replace("198.51.100.2", "198.51.100.77")))
+    assert plan.accepted
+    assert plan.configuration.node(2).bind_addresses[1] == "198.51.100.77"
 
 
 def test_port_too_high_for_a_new_link_is_rejected():

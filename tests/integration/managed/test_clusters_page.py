@@ -14,12 +14,12 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
 import pytest
 
+from totemd_lab.console import Step, steps
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.places import SLOWNESS
 
@@ -66,50 +66,6 @@ stop*) {home}/bin/halt ;;
 *) exit 1 ;;
 esac
 """
-
-
-@dataclass
-class Step:
-    """A command of the page, and what it shows of its output."""
-
-    line: int
-    host: str
-    command: str
-    shown: list[str] = field(default_factory=list)
-    status: int = 0
-
-    @property
-    def pattern(self) -> re.Pattern[str]:
-        """The output that is shown, `...` for anything; the end may be missing."""
-        lines = [
-            "(?:.*\n)*?"
-            if line == "..."
-            else ".*".join(map(re.escape, line.split("..."))) + ".*\n"
-            if "..." in line
-            else re.escape(line.rstrip()) + " *\n"
-            for line in self.shown
-        ]
-        return re.compile("".join(lines))
-
-
-def steps() -> Iterator[Step]:
-    step: Step | None = None
-    inside = False
-    for number, line in enumerate(PAGE.read_text().splitlines(), 1):
-        if line.startswith("```"):
-            inside = line == "```console"
-            if step is not None:
-                yield step
-            step = None
-        elif inside and (prompt := re.match(rf"({'|'.join(HOSTS)})# (.*)", line)):
-            if step is not None:
-                yield step
-            step = Step(number, prompt[1], prompt[2])
-        elif inside and step is not None:
-            if exit_status := re.fullmatch(r"\(exit status (\d+)\)", line):
-                step.status = int(exit_status[1])
-            else:
-                step.shown.append(line)
 
 
 class Machines:
@@ -214,7 +170,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
 
 
 def test_the_page_has_procedures() -> None:
-    commands = " ".join(step.command for step in steps())
+    commands = " ".join(step.command for step in steps(PAGE))
     for word in (
         "create",
         "invite",
@@ -232,7 +188,7 @@ def test_the_page_has_procedures() -> None:
 
 @pytest.mark.slow
 def test_the_procedures_work(machines: Machines) -> None:
-    for step in steps():
+    for step in steps(PAGE):
         deadline = time.monotonic() + PATIENCE_S
         while True:
             status, output = machines.run(step)

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from totemd.config.model import LinkSettings
+from totemd.config.model import LinkSettings, NodeEntry
 from totemd.knet.link import NO_ANSWER
 from totemd.node.context import NodeContext
 from totemd.node.links.networks import PING, PONG, Networks
@@ -42,7 +42,14 @@ class Ring:
         self.now = 100.0
         links = tuple(LinkSettings(number, 5405 + 2 * number, 0.5, 1.5, mtu_bytes=1500) for number in (0, 1))
         nodes = [
-            SimpleNamespace(nodeid=nodeid, links=tuple((number, f"10.0.{number}.{nodeid}") for number in (0, 1)))
+            NodeEntry(
+                nodeid - 1,
+                nodeid,
+                None,
+                (),
+                f"10.0.0.{nodeid}",
+                links=tuple((number, f"10.0.{number}.{nodeid}") for number in (0, 1)),
+            )
             for nodeid in range(1, 5)
         ]
         transport = SimpleNamespace(links=links, mcast_address=group)

@@ -24,9 +24,9 @@ Each node writes the current version to its corosync.conf for people and other p
 no effect: the daemon reports that it differs and keeps using the current version. `config diff` shows such an edit, and
 `config apply` turns it into a new version.
 
-If no daemon can start with the current version (for example, because all addresses have changed), stop all daemons.
-Then, on every node, edit the file, raise its config_version and move STATE_DIR/changes away. The file then becomes the
-first version.
+If no daemon can start with the current version, stop all daemons. Then, on every node, edit the file, raise its
+config_version and move STATE_DIR/changes away. The file then becomes the first version. For changed addresses, use
+`totemctl cluster node set` instead.
 
 examples:
   totemctl cluster config edit

@@ -70,8 +70,8 @@ example:
         "remove",
         "cli.cluster.link:remove",
         "remove a link from the cluster",
-        "Remove a link while the cluster is running. The last link cannot be removed, nor can link 0, whose "
-        "addresses identify the nodes.",
+        "Remove a link while the cluster is running. The last link cannot be removed, nor can link 0, but "
+        "`totemctl cluster node set` can move it to other addresses.",
         f"""\
 Without --force, this is refused while the link is this node's only path to another node.
 

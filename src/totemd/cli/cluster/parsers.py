@@ -8,6 +8,7 @@ import argparse
 from totemd.cli.cluster import config_parsers as cluster_config_parsers
 from totemd.cli.cluster import join_parsers as cluster_join_parsers
 from totemd.cli.cluster import link_parsers as cluster_link_parsers
+from totemd.cli.cluster.node import parsers as cluster_node_parsers
 from totemd.cli.command_line import Commands, add_config_option, add_file_options, number, seconds, time_up_to
 from totemd.witness.parsers import add_cluster_commands as add_witness_commands
 
@@ -21,6 +22,7 @@ def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     _add_views(commands)
     _add_quorum(commands)
     add_witness_commands(commands, common)
+    cluster_node_parsers.add(commands, common)
     cluster_link_parsers.add(commands, common)
     cluster_config_parsers.add(commands, common)
     _add_maintenance(commands)

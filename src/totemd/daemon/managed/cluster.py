@@ -16,12 +16,14 @@ import trio
 from totemd.config.model import Configuration, TransportKind
 from totemd.daemon.managed.invitations import Invitations
 from totemd.daemon.managed.link_trials import LinkTester
+from totemd.daemon.managed.node_settings import NodeEditor
 from totemd.daemon.managed.proposals import Proposer, explained
 from totemd.daemon.managed.slow_requests import answer
 from totemd.daemon.witness.enrolment import WitnessEnroller
 from totemd.errors import Code, OperatorError, ServiceError
 from totemd.ids import NodeId
 from totemd.ipc.native.cluster_requests import Done
+from totemd.ipc.native.ports import NodeChange
 from totemd.managed.change import Change, Kind
 from totemd.managed.completion import AlreadyCompleted, Completion, CompletionPlanner
 from totemd.managed.editing.links import NewLink, check_removable, link_numbers, plan_link, without_link
@@ -107,6 +109,9 @@ class ClusterFront:
             node.sealing.on_unencrypted = self._stranger
         assert node.trials is not None, "managed"
         self._trier = LinkTester(node, node.trials, cluster_id, self._secrets, pump)
+        self._editor = NodeEditor(
+            node, changes, proposer, self._trier, state_dir, name_of=self._name_of, check_accepted=self._check_accepted
+        )
         node.quorum.track_start(self, MODEL_MEMBERSHIP, current=False, changes=True)
 
     async def run(self, nursery: trio.Nursery) -> None:
@@ -117,6 +122,7 @@ class ClusterFront:
         self._nursery = nursery
         if self._node.sealing is not None:
             self._trier.serve(nursery)
+            nursery.start_soon(self._editor.commit_provisional, lambda: self._changed)
         nursery.start_soon(self._invitations.run)
         await self._complete()
 
@@ -126,6 +132,7 @@ class ClusterFront:
 
     def notice(self) -> None:
         """Wake the tasks that wait for a change of membership, quorum or configuration."""
+        self._invitations.configuration_changed()
         self._changed.set()
         self._changed = trio.Event()
 
@@ -202,6 +209,13 @@ class ClusterFront:
 
         self._answer(leave, done)
 
+    def set_node(self, change: NodeChange, who: str, done: Done) -> None:
+        async def set_node() -> dict[str, object]:
+            await self._check_quorum()
+            return await self._editor.change(change, who)
+
+        self._answer(set_node, done)
+
     def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
         async def add() -> dict[str, object]:
             await self._check_quorum()
@@ -227,8 +241,7 @@ class ClusterFront:
         """
         assert self._node.sealing is not None, "else there is no plan"
         members = self._listed_members()
-        shown = {nodeid: self._node.sealing.seal.shown_by(nodeid) for nodeid in members if nodeid != self._node.nodeid}
-        early = [self._name_of(nodeid) for nodeid, one in shown.items() if one and not one.features & KNOWS_LINKS]
+        early = [self._name_of(nodeid) for nodeid in self._node.sealing.members_without(KNOWS_LINKS)]
         if early:
             raise OperatorError(
                 f"{', '.join(early)}: an earlier version of totemd runs there, which knows one network only; install "
@@ -529,6 +542,7 @@ class ClusterFront:
         """
         if not data.startswith(MAGIC):
             return False
+        self._trier.receive(data)
         answer = self._responder.answer(data, trio.current_time())
         if answer is not None:
             self._node.emit(SendNow(*answer))

@@ -97,7 +97,7 @@ class Invitations:
                 (await self._listen()).socket.close()
         now = self._unix_now()
         # Prefer the open listener, as in earlier tickets, even if the configured port has changed since.
-        where = self._open_at or self._listen_address()
+        where = self._listen_address() if self._open_at is None or self._has_moved else self._open_at
         ticket = Ticket(
             (where,),
             fingerprint,
@@ -136,6 +136,15 @@ class Invitations:
         self._notify()
         await self.store()
         return revoked
+
+    def configuration_changed(self) -> None:
+        """Move the listener for joining nodes if this node's address has changed."""
+        if self._has_moved:
+            self._notify()
+
+    @property
+    def _has_moved(self) -> bool:
+        return self._open_at is not None and self._open_at[0] != self._listen_address()[0]
 
     def _notify(self) -> None:
         self._changed.set()
@@ -187,12 +196,13 @@ class Invitations:
         self._log("info", f"listening for joining nodes at {address} TCP port {port} while a ticket is valid")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.serve, listener)
-            while (until := self.tickets.open_until(self._unix_now())) or server.busy:
+            while (until := 0 if self._has_moved else self.tickets.open_until(self._unix_now())) or server.busy:
                 changed = self._changed
                 with trio.move_on_after(max(1, min(EXPIRY_CHECK_S, until - self._unix_now()))):
                     await changed.wait()
             nursery.cancel_scope.cancel()
-        self._log("info", f"no valid join tickets remain: TCP port {port} is closed")
+        if not self._has_moved:
+            self._log("info", f"no valid join tickets remain: TCP port {port} is closed")
 
     async def _propose_in_turn(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         with trio.move_on_after(TURN_TIMEOUT_S if kind == "join" else inf) as waiting:

@@ -1,4 +1,4 @@
-"""Testing a new link with the other members, on temporary sockets, before it is added to the configuration."""
+"""Tests a new link, or a node's new address, with the other members before it is put into the configuration."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -25,6 +25,7 @@ from totemd.managed.link_trial import (
     trial_problems,
 )
 from totemd.node import Node
+from totemd.node.effects import SendNow
 from totemd.services.link_trials import LinkTrials
 
 ANSWER_S: Final = TRIAL_TIMEOUT_S + 3.0
@@ -52,6 +53,8 @@ class LinkTester:
         self._secrets = secrets
         self._pump = pump
         self._sockets: RingSockets | None = None
+        """The temporary sockets of the running test; None if this node takes part with the ring's own sockets."""
+        self._participant: Participant | None = None
 
     def serve(self, nursery: trio.Nursery) -> None:
         """From now on, take part in every test of a new link that includes this node. The tests run as tasks in
@@ -86,6 +89,11 @@ class LinkTester:
         finally:
             self._call_node(lambda: self._trials.end(trial))
 
+    def receive(self, data: bytes) -> None:
+        """Handle a test datagram that has arrived on the ring's own sockets."""
+        if self._participant is not None and self._sockets is None:
+            self._participant.receive(data)
+
     def _is_current(self, trial: Trial) -> bool:
         current = self._trials.trial
         return current is not None and current.ident == trial.ident
@@ -99,32 +107,44 @@ class LinkTester:
         configuration = self._node.configuration
         network = _link_under_test(configuration, trial.number)
         own = trial.addresses[self._node.nodeid]
-        try:
-            sockets = RingSockets(replace(configuration.transport, local_address=own, port=network.port))
-        except MachineError as error:
-            unable = TrialResult(problem=str(error))
-            self._call_node(lambda: self._trials.tell(trial, unable))
-            return
         if not self._is_current(trial):
-            sockets.close()
             return
-        self._sockets = sockets
+        if own != configuration.local.bind_addresses.get(trial.number):
+            try:
+                self._sockets = RingSockets(replace(configuration.transport, local_address=own, port=network.port))
+            except MachineError as error:
+                unable = TrialResult(problem=str(error))
+                self._call_node(lambda: self._trials.tell(trial, unable))
+                return
         participant = Participant(self._node.nodeid, trial, network, self._cluster_id, self._secrets)
+        self._participant = participant
         deadline = trio.current_time() + TRIAL_TIMEOUT_S
         next_at, reported = 0.0, False
         # The sockets are closed when all members have reported or the membership changes.
-        while self._sockets is sockets:
+        while self._participant is participant:
             now = trio.current_time()
             if now >= next_at:
                 next_at = now + PERIOD_S
-                _send(participant, sockets, network.port)
-            _receive(participant, sockets)
+                self._send(participant, trial.number, network.port)
+            if self._sockets is not None:
+                _receive(participant, self._sockets)
             if not reported and (participant.complete or now >= deadline):
                 reported = True
                 self._call_node(lambda: self._trials.tell(trial, participant.heard))
             await trio.sleep(POLL_INTERVAL_S)
 
+    def _send(self, participant: Participant, link: int, port: int) -> None:
+        sockets = self._sockets
+        for target, data in participant.due():
+            if sockets is None:
+                self._node.emit(SendNow(target, data, link))
+                continue
+            # Ignore send errors: the path will show up as missing in the result.
+            with suppress(OSError):
+                sockets.sender.sendto(data, sockets.multicast_target if target is None else (target, port))
+
     def _close(self) -> None:
+        self._participant = None
         if self._sockets is not None:
             self._sockets.close()
             self._sockets = None
@@ -137,13 +157,6 @@ def _link_under_test(configuration: Configuration, number: int) -> TriedLink:
         group=transport.mcast_address if transport.kind is TransportKind.UDP else None,
         size_bytes=min(configuration.totem.netmtu_bytes, 65507) - IP_UDP_HEADERS[transport.ipv6],
     )
-
-
-def _send(participant: Participant, sockets: RingSockets, port: int) -> None:
-    for target, data in participant.due():
-        # Ignore send errors: the path will show up as missing in the result.
-        with suppress(OSError):
-            sockets.sender.sendto(data, sockets.multicast_target if target is None else (target, port))
 
 
 def _receive(participant: Participant, sockets: RingSockets) -> None:

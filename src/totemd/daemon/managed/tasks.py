@@ -45,6 +45,8 @@ class Managed:
     def __init__(self, *, file: Path, state_dir: Path, committed: Change | None, parse: ParseText) -> None:
         """Load the node's uuid and key pair. Raises MachineError or OperatorError if they cannot be read."""
         self.identity = load_identity(state_dir)
+        self.on_versions: Callable[[list[Configuration]], None] = lambda configurations: None
+        """Called at each step of a configuration change, with the configurations that members may be running with."""
         self._file = file
         self._state_dir = state_dir
         self._committed = committed
@@ -125,6 +127,7 @@ class Managed:
         a new configuration becomes active.
         """
         assert node.changes is not None
+        self._changes = node.changes
         for warning in self._warnings:
             logger.log("warning", "CONFIG", warning)
 
@@ -190,6 +193,7 @@ class Managed:
         elif self._writer is None:
             self._early.append(effect)
         else:
+            self.on_versions(self._changes.possibly_active())
             self._writer.perform(effect)
 
     @property

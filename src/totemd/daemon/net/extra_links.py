@@ -11,6 +11,7 @@ from totemd.config.model import Configuration
 from totemd.daemon.net.receiver import drain
 from totemd.daemon.net.sender import SendSocket
 from totemd.daemon.net.sockets import RingSockets
+from totemd.daemon.net.standby import StandbySockets
 from totemd.errors import MachineError
 from totemd.host.addresses import address_is_up
 
@@ -36,6 +37,8 @@ class ExtraLinks:
         self.outlets: dict[int, SendSocket] = {}
         self._sockets: dict[int, RingSockets] = {}
         self._receivers: dict[int, socket.socket] = {}
+        self.standby = StandbySockets(self._watch, self._unwatch)
+        """The sockets at this node's other address during a move, also for link 0. `receive` reads them too."""
 
     def configure(self, configuration: Configuration) -> None:
         """Open the configured links where possible, and close all others."""
@@ -52,14 +55,21 @@ class ExtraLinks:
             if number in self._sockets:
                 continue
             try:
-                sockets = self._sockets[number] = RingSockets(settings)
+                sockets = self._sockets[number] = self.standby.open_link(settings)
             except MachineError as error:
                 self._cannot_open(number, str(error))
                 continue
             self.outlets[number] = SendSocket(sockets.sender, self._lost_on(number))
             for receiver in sockets.receivers:
-                self._receivers[receiver.fileno()] = receiver
-                self._ready.register(receiver.fileno(), select.EPOLLIN)
+                self._watch(receiver)
+
+    def _watch(self, receiver: socket.socket) -> None:
+        self._receivers[receiver.fileno()] = receiver
+        self._ready.register(receiver.fileno(), select.EPOLLIN)
+
+    def _unwatch(self, receiver: socket.socket) -> None:
+        self._ready.unregister(receiver.fileno())
+        del self._receivers[receiver.fileno()]
 
     def look(self, configuration: Configuration) -> None:
         """Reopen the sockets of redundant links whose local address went down or moved to another interface."""
@@ -75,19 +85,20 @@ class ExtraLinks:
     def _close(self, number: int) -> None:
         sockets = self._sockets.pop(number)
         for receiver in sockets.receivers:
-            del self._receivers[receiver.fileno()]
-        sockets.close()
+            self._unwatch(receiver)
+        self.standby.close_link(sockets)
         del self.outlets[number]
 
     def receive(self, errors: Counter[str]) -> tuple[list[tuple[bytes, str]], bool]:
         """Return the waiting datagrams with their source addresses, and whether the sockets were drained."""
         datagrams: list[tuple[bytes, str]] = []
         exhausted = True
-        for descriptor, _ in self._ready.poll(0):
+        for descriptor, _ in self._ready.poll(0) if self._receivers else ():
             exhausted &= drain(self._receivers[descriptor], datagrams, len(datagrams) + BATCH_MAX, errors)
         return datagrams, exhausted
 
     def close(self) -> None:
         for number in list(self._sockets):
             self._close(number)
+        self.standby.close()
         self._ready.close()

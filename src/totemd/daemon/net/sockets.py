@@ -34,19 +34,24 @@ TOKEN_PRIORITY = 6
 class RingSockets:
     """The UDP sockets on which this node sends and receives ring traffic over one link, with transport udp or udpu."""
 
-    def __init__(self, settings: TransportSettings, *, may_be_away: bool = False) -> None:
+    def __init__(
+        self, settings: TransportSettings, *, may_be_away: bool = False, receiver: socket.socket | None = None
+    ) -> None:
         """Open and bind the ring's UDP sockets, or raise MachineError.
 
         If `may_be_away` is true, this succeeds even if the node's address is not configured on the host yet. The
         sockets then carry no traffic, and must be reopened once the address exists.
+
+        `receiver` is a socket to take over, if one is already bound to the node's address and the link's port.
         """
         self.settings = settings
         self.away = may_be_away and not may_bind(settings.local_address)
         """Whether the host lacked this node's address when the sockets were opened."""
         self.multicast_receiver: socket.socket | None = None
         self._interface = _interface_at(settings.local_address)
-        self._opened: list[socket.socket] = []
+        self._opened: list[socket.socket] = [] if receiver is None else [receiver]
         try:
+            self.token_receiver = receiver or self._socket(settings.local_address, settings.port)
             self._open(settings)
         except OSError as error:
             self.close()
@@ -56,7 +61,6 @@ class RingSockets:
             ) from error
 
     def _open(self, settings: TransportSettings) -> None:
-        self.token_receiver = self._socket(settings.local_address, settings.port)
         if settings.kind is TransportKind.UDPU:
             self.sender = self.token_receiver
             coalesce(self.token_receiver)
@@ -121,6 +125,15 @@ class RingSockets:
         opened = open_socket(address, port, self.settings.dscp, scope=scope, shared=shared, prepare=prepare)
         self._opened.append(opened)
         return opened
+
+    @property
+    def is_open(self) -> bool:
+        return bool(self._opened)
+
+    def detach_receiver(self) -> socket.socket:
+        """Hand the socket that receives unicasts over to the caller, so that `close` leaves it open."""
+        self._opened.remove(self.token_receiver)
+        return self.token_receiver
 
     def close(self) -> None:
         """Close all sockets. This is idempotent."""

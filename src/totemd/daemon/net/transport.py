@@ -12,11 +12,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from totemd.config.model import Configuration, TransportKind
+from totemd.config.transport import link_port
 from totemd.daemon.last_will import CrashNotice
 from totemd.daemon.net.receiver import drain
 from totemd.daemon.net.segments import SEGMENTS_MAX
 from totemd.daemon.net.sender import SendSocket, send_over
 from totemd.daemon.net.sockets import RingSockets
+from totemd.errors import MachineError
 from totemd.ids import NodeId
 from totemd.node.links.arrival import ReadOrder
 from totemd.node.links.envelope import Datagram
@@ -89,20 +91,59 @@ class Transport:
             node.nodeid: (node.address, settings.port) for node in configuration.nodes
         }
         self._others = [target for nodeid, target in self._targets.items() if nodeid != configuration.local.nodeid]
+        if self._has_new_address:
+            try:
+                self._move()
+            except MachineError as error:
+                # The old sockets stay in use until `reopen` succeeds.
+                self._cannot_send("other nodes from the new address", str(error))
         self._configure_links()
 
-    def _configure_links(self) -> None:
-        """Open or close the additional links to match the configuration."""
-        networks = self._networks
-        self._multilink = networks if networks is not None and networks.several else None
-        if self._multilink is not None and self._extra_links is None:
+    @property
+    def _has_new_address(self) -> bool:
+        return self._sockets.settings.local_address != self._settings.local_address
+
+    def _move(self) -> None:
+        """Switch link 0 to this node's new address. Raises MachineError."""
+        self.flush()
+        standby, old = self._open_extra_links().standby, self._sockets
+        self._sockets = standby.open_link(self._settings, may_be_away=True)
+        for descriptor in (self.token_descriptor, self.data_descriptor):
+            if descriptor >= 0:
+                self._epoll.unregister(descriptor)
+        standby.close_link(old)
+        self._register()
+
+    def listen_for(self, configurations: list[Configuration]) -> None:
+        """Also receive unicasts at the addresses that this node has in `configurations`, which peers may be using."""
+        own, port = self._configuration.local.bind_addresses, self._settings.port
+        in_use = {(address, link_port(port, number)) for number, address in own.items()}
+        wanted = {
+            (address, link_port(port, number))
+            for configuration in configurations
+            for number, address in configuration.local.bind_addresses.items()
+            if number in own
+        }
+        if not wanted <= in_use:
+            self._open_extra_links().standby.listen_at(wanted, in_use, self._settings.dscp)
+        elif self._extra_links is not None:
+            self._extra_links.standby.close()
+
+    def _open_extra_links(self) -> "ExtraLinks":
+        if self._extra_links is None:
             from totemd.daemon.net.extra_links import ExtraLinks
 
             self._extra_links = ExtraLinks(self._lost_on, self._cannot_open)
             self.further_descriptor = self._extra_links.descriptor
             self._epoll.register(self.further_descriptor, select.EPOLLIN)
-        if self._extra_links is not None:
-            self._extra_links.configure(self._configuration)
+        return self._extra_links
+
+    def _configure_links(self) -> None:
+        """Open or close the additional links to match the configuration."""
+        networks = self._networks
+        self._multilink = networks if networks is not None and networks.several else None
+        if self._multilink is not None or self._extra_links is not None:
+            self._open_extra_links().configure(self._configuration)
         if self._sockets.away:
             self._cannot_open(0, f"this host does not have the address {self._settings.local_address} yet")
 
@@ -145,7 +186,7 @@ class Transport:
     @property
     def has_moved(self) -> bool:
         """Whether this node's address has moved to another interface, so that `reopen` is needed."""
-        return self._sockets.have_moved
+        return self._has_new_address or self._sockets.have_moved
 
     def reopen(self) -> None:
         """Close and reopen the ring's sockets, to rejoin the multicast group after an interface change.

@@ -9,7 +9,7 @@ from typing import Final
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, Kind, integer, text
 from totemd.ipc.native.client import Client
-from totemd.ipc.native.ports import ClusterPort
+from totemd.ipc.native.ports import ClusterPort, NodeChange
 from totemd.ipc.native.ports import Done as Done
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
@@ -118,6 +118,12 @@ def _leave(services: Services, client: Client, ident: int, given: Arguments) -> 
     return LATER
 
 
+def _set_node(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    change = NodeChange(given["node"], given["address"], given["link"], given["name"], given["votes"], given["force"])
+    _cluster(services).set_node(change, describe_caller(services, client), deferred_answer(client, ident))
+    return LATER
+
+
 def _add_link(services: Services, client: Client, ident: int, given: Arguments) -> object:
     port = _cluster(services)
     port.add_link(given["addresses"], given["force"], describe_caller(services, client), deferred_answer(client, ident))
@@ -167,6 +173,19 @@ CLUSTER_REQUESTS = (
         administrative=True,
     ),
     Request("cluster_leave", (), _leave, administrative=True),
+    Request(
+        "cluster_set_node",
+        (
+            Argument("node", text(NAME_CHARACTERS_MAX)),
+            Argument("address", text(NAME_CHARACTERS_MAX), False, None),
+            Argument("link", integer(0, LINKS_MAX - 1), False, 0),
+            Argument("name", text(NAME_CHARACTERS_MAX), False, None),
+            Argument("votes", integer(0, VOTES_MAX), False, None),
+            Argument("force", BOOLEAN, False, False),
+        ),
+        _set_node,
+        administrative=True,
+    ),
     Request(
         "cluster_add_link",
         (

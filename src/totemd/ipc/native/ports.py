@@ -143,6 +143,19 @@ Done: TypeAlias = Callable[[Mapping[str, object] | ServiceError], None]
 """A callback that completes a client's request. It is called once, with the reply's value or the error."""
 
 
+@record
+class NodeChange:
+    """A request to change the node with the name or id `node`. A value of None leaves that setting as it is."""
+
+    node: str
+    address: str | None
+    link: int
+    name: str | None
+    votes: int | None
+    force: bool
+    """Whether to set the address even if it fails the network test."""
+
+
 class ClusterPort(Protocol):
     """The interface through which client requests invite or remove nodes and add or remove links.
 
@@ -178,6 +191,9 @@ class ClusterPort(Protocol):
         """Remove this node from the nodelist, and stop its daemon. The reply has the same fields as that of
         `remove`.
         """
+
+    def set_node(self, change: NodeChange, who: str, done: Done) -> None:
+        """Change a node's address, name or votes. The reply has the resulting values, and whether any `changed`."""
 
     def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
         """Add a link to all nodes. `addresses` maps each node's name or id to its address on the new link.

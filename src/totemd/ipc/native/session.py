@@ -37,7 +37,17 @@ from totemd.limits import READERS_MAX
 
 PROTOCOL_VERSION: Final = 1
 
-FEATURES: Final = ("quiet", "whisper", "presence", "link_matrix", "keepalive", "api_tokens", "witness", "ticket_uses")
+FEATURES: Final = (
+    "quiet",
+    "whisper",
+    "presence",
+    "link_matrix",
+    "keepalive",
+    "api_tokens",
+    "witness",
+    "node_set",
+    "ticket_uses",
+)
 """The optional protocol features that the daemon announces to each new client. Older daemons may lack them."""
 
 FRAMES_PER_TURN_MAX: Final = 256

@@ -1,16 +1,21 @@
 """Adding and removing links in a running cluster: address validation and edits to the configuration text."""
 
+import re
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from totemd.config.addresses import is_loopback, numeric, same_address
 from totemd.config.model import Configuration
-from totemd.config.transport import PORT_MAX, link_port
+from totemd.config.transport import BROADCAST_ADDRESS, PORT_MAX, link_port
 from totemd.errors import OperatorError
 from totemd.ids import NodeId
 from totemd.limits import LINKS_MAX
 from totemd.managed.editing.editor import EditedText
 from totemd.managed.removal import find_listed
 from totemd.record import record
+
+_ADDRESS: Final = re.compile(r"[0-9A-Fa-f:.]+(%[A-Za-z0-9_.-]{1,15})?")
+"""The characters of an IP address. Python's own parser accepts any text as an IPv6 zone, even line breaks."""
 
 
 @record
@@ -61,16 +66,23 @@ def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink
         node = find_listed(configuration, wanted)
         if node.nodeid in addresses:
             raise OperatorError(f"node {node.name or node.nodeid} is named twice; give one address per node")
-        addresses[node.nodeid] = _checked(configuration, address, addresses)
+        usable = usable_address(configuration, address)
+        if any(same_address(usable, other) for other in addresses.values()):
+            raise OperatorError(f"{usable} is given to two nodes; each node needs its own address")
+        addresses[node.nodeid] = usable
     missing = [f"{node.name or node.nodeid}=ADDRESS" for node in configuration.nodes if node.nodeid not in addresses]
     if missing:
         raise OperatorError(f"every node needs an address on the new link; missing: {', '.join(missing)}")
     return NewLink(number, addresses)
 
 
-def _checked(configuration: Configuration, given: str, others: Mapping[NodeId, str]) -> str:
-    parsed = numeric(given)
-    if parsed is None or parsed.is_unspecified or parsed.is_multicast:
+def usable_address(configuration: Configuration, given: str, owner: NodeId | None = None) -> str:
+    """Return the IP address `given` in canonical form.
+
+    Raises OperatorError if it does not suit the cluster's other addresses, or if a node other than `owner` has it.
+    """
+    parsed = numeric(given) if _ADDRESS.fullmatch(given) else None
+    if parsed is None or parsed.is_unspecified or parsed.is_multicast or given == BROADCAST_ADDRESS:
         raise OperatorError(f'"{given[:80]}" is not the IP address of a host; host names are not resolved')
     address, first = str(parsed), configuration.local.address
     if (":" in address) != (":" in first):
@@ -80,31 +92,33 @@ def _checked(configuration: Configuration, given: str, others: Mapping[NodeId, s
             f"{address if is_loopback(address) else first} is a loopback address, but the other addresses are not; "
             "a cluster's links cannot mix loopback and other addresses"
         )
-    if any(same_address(address, other) for other in others.values()):
-        raise OperatorError(f"{address} is given to two nodes; each node needs its own address")
     for node in configuration.nodes:
         for number, known in node.links:
-            if same_address(known, address):
+            if node.nodeid != owner and same_address(known, address):
                 who = node.name or node.nodeid
                 raise OperatorError(f"{address} is already the address of {who} on link {number}")
     return address
 
 
-def check_removable(configuration: Configuration, number: int) -> None:
-    """Check that link `number` can be removed. If not, raise OperatorError that says what to do instead."""
+def check_link_exists(configuration: Configuration, number: int) -> None:
+    """Raise OperatorError if the cluster has no link `number`."""
     numbers = [known for known, _ in configuration.local.links]
     if number not in numbers:
         raise OperatorError(f"there is no link {number}; existing links: {_listed(numbers)}")
-    if len(numbers) == 1:
+
+
+def check_removable(configuration: Configuration, number: int) -> None:
+    """Check that link `number` can be removed. If not, raise OperatorError that says what to do instead."""
+    check_link_exists(configuration, number)
+    if len(configuration.local.links) == 1:
         raise OperatorError(
             f"cannot remove link {number}: it is the only link; add another first (totemctl cluster link add)"
         )
     if number == 0:
         raise OperatorError(
-            "link 0 cannot be removed while the daemons are running, because its addresses identify the nodes. If it "
-            "has only failed, leave it: the other links are used automatically. To replace it, stop all daemons; on "
-            "every node change ring0_addr in corosync.conf, raise config_version and move STATE_DIR/changes away; "
-            "then start the daemons"
+            "link 0 cannot be removed, because new nodes join over it. If it has only failed, leave it: the other "
+            "links are used automatically. To move it to another network, run totemctl cluster node set NODE "
+            "--address ADDRESS for each node"
         )
 
 

@@ -6,7 +6,7 @@ validated here, so that they cannot inject lines. `totemd.config.load` validates
 
 import base64
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from typing import Final, TypeAlias
 
@@ -189,6 +189,14 @@ def set_votes(text: str, nodeid: NodeId, votes: int, *, joins: bool = False) -> 
     joining = [line for key, _, line in block.settings if key == JOINING_VOTES]
     for line in reversed(() if joins else joining):
         del file.lines[line]
+    return file.checked()
+
+
+def with_settings(text: str, nodeid: NodeId, settings: Mapping[str, str]) -> str:
+    """Return the corosync.conf `text` with these keys set in a node's entry. The caller must validate the values."""
+    file = EditedText(text)
+    for key, value in settings.items():
+        file.set(file.node(nodeid), key, value)
     return file.checked()
 
 

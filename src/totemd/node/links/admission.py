@@ -29,7 +29,13 @@ The host sends test packets, and this node puts a secret in its replies. Knowing
 KNOWS_LINKS: Final = 2
 """Feature bit: the node supports rings with several networks (protocol/, chapter "Joining")."""
 
-ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS
+MOVES_NODES: Final = 16
+"""Feature bit: the node applies changes of node addresses while it runs (protocol/, chapter "Changing a node")."""
+
+ASKS_FOR_ADDRESS: Final = 32
+"""Feature bit: the daemon's host lacks its configured address, and the session serves only to ask for a new one."""
+
+ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS | MOVES_NODES
 """Bit mask of the protocol features, both required and optional, that this node announces in the encryption
 handshake.
 """
@@ -113,6 +119,12 @@ class Admission:
 
     def _version(self, shown: Credentials) -> Verdict:
         theirs, mine = shown.config_version, self.configuration.config_version
+        if theirs == 0 and shown.features & ASKS_FOR_ADDRESS:
+            return refused(
+                Reason.STALE,
+                "is waiting for its configured address, which its host does not have",
+                f"if the address has changed, run totemctl cluster node set {shown.nodeid} --address NEW_ADDRESS",
+            )
         if theirs < mine:
             return refused(
                 Reason.STALE,

@@ -211,6 +211,11 @@ class EncryptedEnvelope(Envelope):
         self._send(None)
         return sent
 
+    def members_without(self, feature: int) -> list[NodeId]:
+        """Return the other members of the ring that did not announce the `feature` bit in their handshakes."""
+        shown = {nodeid: self.seal.shown_by(nodeid) for nodeid in self._context.members}
+        return [nodeid for nodeid, credentials in shown.items() if credentials and not credentials.features & feature]
+
     def monitored_links(self) -> MonitoredLinks | None:
         return self.networks if self.networks.several else None
 
@@ -277,7 +282,10 @@ class EncryptedEnvelope(Envelope):
                 if source not in self._listed:
                     self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_ADDRESS, source)
                 emit(SendNow(source, data))
-            elif address is None and nodeid in self._reply_addresses:
+            elif source is not None:
+                self._reply_addresses.pop(nodeid, None)
+            elif nodeid in self._reply_addresses and not self.seal.admitted(nodeid):
+                # One of the two nodes may have missed a change of address, and must still be able to download it.
                 emit(SendNow(self._reply_addresses[nodeid], data))
 
     def _remember(self, nodeid: NodeId, source: str) -> None:

@@ -50,6 +50,7 @@ class Networks:
         self._record_change = record_change
         self._seal = seal
         self._links: dict[NodeId, dict[int, Link]] = {}
+        self._own_addresses: dict[int, str] = {}
         self._unicast_links: dict[NodeId, list[Link]] = {}
         self._to_all: dict[int, MulticastTarget] = {}
         self.ways_to_all: list[MulticastTarget] | list[Link] = []
@@ -75,6 +76,7 @@ class Networks:
         self._to_all = {}
         if group is not None:
             self._to_all = {number: MulticastTarget(number, (group, link.port)) for number, link in settings.items()}
+        before, self._own_addresses = self._own_addresses, configuration.local.bind_addresses
         links: dict[NodeId, dict[int, Link]] = {}
         for node in configuration.nodes:
             if node.nodeid == self._context.nodeid or not self.several:
@@ -83,7 +85,7 @@ class Networks:
             links[node.nodeid] = {}
             for number, address in node.links or ((0, node.address),):
                 link = known.get(number)
-                if link is None or link.address != address:
+                if link is None or link.address != address or before.get(number) != self._own_addresses.get(number):
                     link = Link(node.nodeid, number, address, settings[number], now)
                 link.configure(settings[number], now, self)
                 links[node.nodeid][number] = link

@@ -66,6 +66,21 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
     return _max_new_votes(old.votes, new.votes, left) < new.quorum
 
 
+def with_votes(rights: VotingRights, nodeid: NodeId, votes: int) -> VotingRights:
+    """Return `rights` after one node's votes have been set to `votes`. Quorum must be a plain majority."""
+    changed = {**rights.votes, nodeid: votes}
+    return VotingRights(changed, sum(changed.values()) // 2 + 1, rights.options)
+
+
+def next_votes(rights: VotingRights, nodeid: NodeId, target: int) -> int:
+    """Return the votes that a node can get in one change, on the way to `target`, without a risk of split brain."""
+    current = rights.votes[nodeid]
+    direction, step = (1 if target > current else -1), abs(target - current)
+    while step > 1 and not overlap(rights, with_votes(rights, nodeid, current + direction * step)):
+        step //= 2
+    return current + direction * step
+
+
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
     """Return the most votes that a minority partition could hold after the nodes' quorum votes are reassigned.
 

@@ -132,6 +132,17 @@ class ReplicatedConfiguration:
         """Return the version of corosync.conf in use: the latest, or the previous one after an automatic rollback."""
         return self._store.ledger.active
 
+    def possibly_active(self) -> list[Configuration]:
+        """Return the configurations that any member may be running with now.
+
+        Besides the latest version, these are a change that this node has voted for, and the previous version until the
+        latest is confirmed.
+        """
+        ledger = self._store.ledger
+        voted_for = None if ledger.accepted is None else ledger.accepted.change
+        changes = (ledger.current, voted_for, None if ledger.confirmed else ledger.previous)
+        return [parsed for parsed in map(self._store.meaning, changes) if parsed is not None]
+
     def obstacle(self) -> str:
         """Return why this partition cannot change corosync.conf now, such as a lack of quorum; "" if it can."""
         return self._environment.obstacle()

@@ -284,15 +284,19 @@ class Cmap:
                 if nodeid in change.joined or not self.is_joined(nodeid):
                     self._publish_joined(nodeid)
 
-    def _publish_joined(self, nodeid: NodeId) -> None:
-        prefix = f"runtime.members.{nodeid}"
+    def publish_addresses(self, nodeid: NodeId) -> None:
+        """Write a member's current IP addresses to runtime.members.NODEID.ip."""
         found = self._addresses_of(nodeid)
         # The first release took a function that returns one address or None.
         addresses = (found,) if isinstance(found, str) else found or ()
         # As in corosync, addresses are numbered by position, not by link number, and each is followed by a space.
         text = "".join(f"r({count}) ip({address}) " for count, address in enumerate(addresses))
         if text:
-            self.publish(f"{prefix}.ip", CmapEntry(CmapType.STRING, text))
+            self.publish(f"runtime.members.{nodeid}.ip", CmapEntry(CmapType.STRING, text))
+
+    def _publish_joined(self, nodeid: NodeId) -> None:
+        prefix = f"runtime.members.{nodeid}"
+        self.publish_addresses(nodeid)
         count = self._store.find(f"{prefix}.join_count")
         joins = count.value if count is not None and count.type is CmapType.U32 else 0
         assert isinstance(joins, int)

@@ -1,0 +1,1 @@
+"""`totemctl cluster node`: commands that change a listed node."""

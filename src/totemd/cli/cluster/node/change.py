@@ -1,0 +1,81 @@
+"""`totemctl cluster node set`: change a node's address, name or votes."""
+
+from argparse import Namespace
+from typing import Any
+
+from totemd.cli.cluster.members import ask
+from totemd.cli.command import CommandError, NoQuorumError, connect, counted, print_result, progress
+from totemd.cli.command_line import WrongUsage
+from totemd.cli.interrupted import report_pending_change
+from totemd.client import requests
+from totemd.client.errors import CannotConnect
+from totemd.errors import printable
+
+
+def set_node(arguments: Namespace) -> int:
+    """Run `totemctl cluster node set`."""
+    _check_usage(arguments)
+    try:
+        found = _ask_cluster(arguments)
+    except (CannotConnect, NoQuorumError) as error:
+        daemon_runs = isinstance(error, NoQuorumError)
+        if arguments.without_quorum:
+            # Imported here because it loads the daemon's modules.
+            from totemd.cli.cluster.node.provisional import set_provisional
+
+            return set_provisional(arguments, daemon_runs=daemon_runs)
+        if arguments.address is None:
+            raise
+        raise (NoQuorumError if daemon_runs else CommandError)(
+            f"{error}\nRun this command on a node that has quorum. If changed addresses have cost the cluster its "
+            "quorum, add --without-quorum and run it on every node."
+        ) from None
+    print_result(arguments, "\n".join(map(printable, _report(arguments, found))), **found, provisional=False)
+    return 0
+
+
+def _check_usage(arguments: Namespace) -> None:
+    name_or_votes = arguments.name is not None or arguments.votes is not None
+    if arguments.address is None:
+        if not name_or_votes:
+            raise WrongUsage("nothing to change: give --address, --name or --votes")
+        if arguments.link is not None or arguments.force:
+            raise WrongUsage("--link and --force apply only to --address")
+    if arguments.without_quorum and name_or_votes:
+        raise WrongUsage("--without-quorum applies only to --address: changing a name or votes needs quorum")
+
+
+def _ask_cluster(arguments: Namespace) -> dict[str, Any]:
+    with connect(arguments) as client:
+        if "node_set" not in client.welcome.features:
+            raise CommandError("the running daemon is too old to change nodes: upgrade and restart it")
+    request = requests.cluster_set_node(
+        arguments.node,
+        address=arguments.address,
+        link=arguments.link or 0,
+        name=arguments.name,
+        votes=arguments.votes,
+        force=arguments.force,
+    )
+    progress(arguments, f"checking and applying the change, waiting up to {arguments.timeout:g} s")
+    with report_pending_change(arguments):
+        return ask(arguments, request, arguments.timeout)
+
+
+def _report(arguments: Namespace, found: dict[str, Any]) -> list[str]:
+    link = f" on link {found['link']}" if found["link"] else ""
+    parts = (
+        (arguments.name, f"the name {found['name']}"),
+        (arguments.address, f"the address {found['address']}{link}"),
+        (arguments.votes, counted(found["votes"], "vote")),
+    )
+    values = " and ".join(text for given, text in parts if given is not None)
+    node = f"Node {found['nodeid']}" + (f" ({found['name']})" if found["name"] and arguments.name is None else "")
+    if not found["changed"]:
+        return [f"{node} already has {values}. Nothing was changed."]
+    lines = [f"{node} has {values} in configuration version {found['version']}."]
+    if found["problems"]:
+        lines += ["The network test found these problems:", *(f"  {problem}" for problem in found["problems"])]
+    elif arguments.address is not None and not found["member"]:
+        lines.append("It is not in the ring now. It rejoins when its daemon starts or restarts with that address.")
+    return lines

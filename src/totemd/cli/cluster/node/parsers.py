@@ -1,0 +1,58 @@
+"""The parser of `totemctl cluster node set`."""
+
+import argparse
+
+from totemd.cli.command_line import Commands, add_file_options, number, seconds
+from totemd.limits import LINKS_MAX, VOTES_MAX
+
+
+def add(commands: Commands, common: argparse.ArgumentParser) -> None:
+    """Add `node`, with its subcommand `set`, to `totemctl cluster`."""
+    node = commands.add(
+        "node",
+        None,
+        "change a node's address, name or votes",
+        "Change a node while the cluster is running. `totemctl cluster nodes` lists the nodes.",
+        """\
+example:
+  totemctl cluster node set ling --address 198.51.100.2""",
+    )
+    change = Commands(node, common, "actions").add(
+        "set",
+        "cli.cluster.node.change:set_node",
+        "change a node's address, name or votes",
+        "Change the address, name or votes of a running or stopped node. The node keeps its id and identity, and no "
+        "daemon restarts.",
+        """\
+To move a running node, add the new address to its host, run this command, and then remove the old address. The members
+test the new address first. A stopped node asks the others for its new address when it starts.
+
+If addresses have already changed and the cluster has lost quorum, run the command with --without-quorum on every node.
+
+Votes change in steps that cannot give two partitions quorum. Repeat an interrupted command to finish it.
+
+Exit status: 0 done or nothing to change, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted.
+
+examples:
+  totemctl cluster node set ling --address 198.51.100.2
+  totemctl cluster node set 3 --name pike --votes 2""",
+    )
+    change.add_argument("node", metavar="NODE", help="the node's current name, or its id")
+    change.add_argument("--address", metavar="ADDRESS", help="the new IP address")
+    change.add_argument(
+        "--link",
+        metavar="NUMBER",
+        type=number(0, "link number", LINKS_MAX - 1),
+        help="the link on which the address changes (default: 0)",
+    )
+    change.add_argument("--name", metavar="NAME", help="the new name")
+    change.add_argument("--votes", metavar="N", type=number(0, "number of votes", VOTES_MAX), help="the new votes")
+    change.add_argument("--force", action="store_true", help="set the address even if it fails the network test")
+    change.add_argument(
+        "--without-quorum",
+        action="store_true",
+        help="if this node has no quorum or its daemon is not running, use the address on this host now, and commit "
+        "it when quorum returns",
+    )
+    change.add_argument("--timeout", metavar="SECONDS", type=seconds, default=120.0, help="time limit (default: 120)")
+    add_file_options(change)

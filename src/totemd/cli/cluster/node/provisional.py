@@ -1,0 +1,49 @@
+"""`totemctl cluster node set --without-quorum`: use a node's new address on this host until it can be committed."""
+
+from argparse import Namespace
+
+from totemd.cli.command import CommandError, connect, print_result
+from totemd.cli.daemon import read_committed, state_dir_of
+from totemd.daemon.managed.configuration_files import committed_change
+from totemd.daemon.managed.provisional_files import delete_provisional, store_provisional
+from totemd.errors import printable
+from totemd.host.addresses import machine_addresses, may_bind
+from totemd.managed.editing.node_settings import checked_address, find_changeable
+from totemd.managed.editing.nodelist import setting
+from totemd.managed.editing.provisional import ProvisionalAddress
+
+
+def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
+    """Store the new address in the state directory, and make a running daemon use it."""
+    state_dir, link = state_dir_of(arguments.config, arguments.state_dir), arguments.link or 0
+    committed = committed_change(state_dir)
+    if committed is None:
+        raise CommandError(
+            f"{state_dir} holds no managed cluster's configuration; give this node's state directory with --state-dir"
+        )
+    configuration = read_committed(arguments.config, committed.text, state_dir, address_needed=False)
+    node = find_changeable(configuration, arguments.node)
+    new = checked_address(configuration, node, link, arguments.address)
+    if node == configuration.local and not may_bind(new) and (daemon_runs or not arguments.force):
+        raise CommandError(
+            f"node {arguments.node} is this host, which does not have the address {new}; add the address first, or "
+            f"choose one of {', '.join(machine_addresses())}"
+        )
+    old = setting(committed.text, node.nodeid, f"ring{link}_addr") or ""
+    address = ProvisionalAddress(node.nodeid, link, old, new)
+    label = printable(f"node {node.nodeid} ({node.name or old})")
+    if new == old:
+        delete_provisional(state_dir, address)
+        text = f"This host uses the configured address {new} for {label}."
+    else:
+        store_provisional(state_dir, address)
+        text = (
+            f"This host now uses the address {new} for {label}.\n"
+            "Run the same command on the other nodes. The address is committed when quorum returns."
+        )
+    if daemon_runs:
+        with connect(arguments) as client:
+            client.reload(local=True)
+    facts = {"nodeid": node.nodeid, "name": node.name, "link": link, "address": new, "version": committed.version}
+    print_result(arguments, text, **facts, changed=new != node.bind_addresses[link], provisional=new != old)
+    return 0

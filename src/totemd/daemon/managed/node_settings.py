@@ -1,0 +1,267 @@
+"""Carries out `totemctl cluster node set`, and commits provisional addresses (protocol/, chapter "Changing a node")."""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from totemd.config.model import NodeEntry
+from totemd.daemon.managed.link_trials import LinkTester
+from totemd.daemon.managed.proposals import Compose, Proposer
+from totemd.daemon.managed.provisional_files import delete_provisional, load_provisional
+from totemd.errors import MachineError, OperatorError, ServiceError
+from totemd.ids import NodeId
+from totemd.ipc.native.ports import NodeChange
+from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, Change
+from totemd.managed.completion import AlreadyCompleted
+from totemd.managed.editing.links import check_link_exists
+from totemd.managed.editing.node_settings import (
+    check_name,
+    check_plain_majority,
+    checked_address,
+    find_changeable,
+    links_with,
+)
+from totemd.managed.editing.nodelist import set_votes, setting, with_settings
+from totemd.managed.editing.provisional import ProvisionalAddress, applicable, with_addresses
+from totemd.managed.link_trial import Trial
+from totemd.node import Node
+from totemd.node.links.admission import MOVES_NODES
+from totemd.services.changes.api import Outcome
+from totemd.services.changes.majorities import VotingRights, next_votes, voting_rights, with_votes
+from totemd.services.changes.service import ReplicatedConfiguration
+from totemd.services.link_trials import IDENT_SIZE
+
+CONFIRM_TIMEOUT_S: Final = ROLLBACK_AFTER_DEFAULT_S + 10.0
+"""How long a request waits for a configuration version to be either confirmed or rolled back."""
+POLL_INTERVAL_S: Final = 0.05
+QUORUM_POLL_S: Final = 1.0
+"""Interval at which a node with provisional addresses checks whether it can commit them."""
+RETRY_S: Final = 60.0
+"""Delay before provisional addresses are proposed again after the cluster has rejected them."""
+
+
+class NodeEditor:
+    """Changes the address, name and votes of listed nodes. `check_accepted` raises the error for a failed change."""
+
+    def __init__(
+        self,
+        node: Node,
+        changes: ReplicatedConfiguration,
+        proposer: Proposer,
+        tester: LinkTester,
+        state_dir: Path,
+        *,
+        name_of: Callable[[NodeId], str],
+        check_accepted: Callable[[Outcome], None],
+    ) -> None:
+        self._node = node
+        self._changes = changes
+        self._proposer = proposer
+        self._tester = tester
+        self._state_dir = state_dir
+        self._name_of = name_of
+        self._check_accepted = check_accepted
+
+    async def change(self, wanted: NodeChange, who: str) -> dict[str, object]:
+        """Validate all parts of a request, apply them, and return the reply. Raises OperatorError or ServiceError."""
+        self._check_releases()
+        nodeid = find_changeable(self._node.configuration, wanted.node).nodeid
+        votes = self._entry(nodeid).quorum_votes
+        if wanted.votes is not None and wanted.votes != votes:
+            self._checked_rights(nodeid, wanted.votes)
+        settings = self._new_settings(nodeid, wanted)
+        address = settings.get(f"ring{wanted.link}_addr")
+        problems = [] if address is None else await self._test(nodeid, wanted.link, address)
+        if problems and not wanted.force:
+            lines = "\n  ".join(problems)
+            raise OperatorError(
+                f"nothing was changed because the address {address} does not work (use --force to set it anyway):"
+                f"\n  {lines}"
+            )
+        if settings:
+            values = " and ".join(f"{key} {value}" for key, value in settings.items())
+            await self._commit(
+                # Validate again on each attempt, because a concurrent change may have taken the name or address.
+                lambda base: with_settings(base.text, nodeid, self._new_settings(nodeid, wanted)),
+                who,
+                f"node {nodeid} ({self._name_of(nodeid)}) has {values}",
+            )
+        if address is not None:
+            await self._confirm_address(nodeid, wanted)
+        elif wanted.address is not None:
+            await self._drop_provisional(nodeid, wanted.link)
+        if wanted.votes is not None:
+            await self._change_votes(nodeid, wanted.votes, who)
+        node = self._entry(nodeid)
+        return {
+            "nodeid": nodeid,
+            "name": node.name,
+            "link": wanted.link,
+            "address": node.bind_addresses.get(wanted.link),
+            "votes": node.quorum_votes,
+            "member": nodeid in self._node.context.members,
+            "changed": bool(settings) or node.quorum_votes != votes,
+            "version": self._changes.current().version,
+            "problems": problems,
+        }
+
+    def _entry(self, nodeid: NodeId) -> NodeEntry:
+        node = self._node.configuration.node(nodeid)
+        if node is None:
+            raise OperatorError(f"node {nodeid} is no longer in the nodelist: another change removed it")
+        return node
+
+    def _check_releases(self) -> None:
+        """Raise OperatorError if any member's totemd is too old to change nodes."""
+        sealing = self._node.sealing
+        older = [] if sealing is None else sealing.members_without(MOVES_NODES)
+        if older:
+            raise OperatorError(
+                f"nothing was changed because an older release of totemd runs on {', '.join(map(self._name_of, older))}"
+                "; upgrade all nodes first (see totemctl cluster nodes --versions)"
+            )
+
+    async def _commit(self, compose: Compose, who: str, what: str) -> None:
+        self._check_accepted(await self._proposer.propose("edit", compose, who=who, what=what))
+
+    # Name and address
+
+    def _new_settings(self, nodeid: NodeId, wanted: NodeChange) -> dict[str, str]:
+        """Validate the wanted name and address. Return the nodelist keys and values that are not committed yet."""
+        configuration, node = self._node.configuration, self._entry(nodeid)
+        settings = {}
+        if wanted.name is not None:
+            check_name(configuration, node, wanted.name)
+            settings["name"] = wanted.name
+        if wanted.address is not None:
+            settings[f"ring{wanted.link}_addr"] = checked_address(configuration, node, wanted.link, wanted.address)
+        text = self._changes.current().text
+        return {key: value for key, value in settings.items() if setting(text, nodeid, key) != value}
+
+    async def _test(self, nodeid: NodeId, link: int, address: str) -> list[str]:
+        """Test a running node's new address with all members, and return the problems found."""
+        # Until the previous change is confirmed, the node may have a standby socket at this address.
+        await self._wait_confirmed()
+        configuration = self._node.configuration
+        members = [node for node in configuration.nodes if self._node.context.in_ring(node.nodeid)]
+        node = self._entry(nodeid)
+        if node not in members:
+            return []
+        # If another link already works at this address, it carries the ring until all nodes have moved there.
+        others = [number for number in links_with(node, address) if number != link]
+        if others and all(self._node.envelope.reaches(member.nodeid, others) for member in members):
+            return []
+        check_link_exists(configuration, link)
+        addresses = {member.nodeid: member.bind_addresses[link] for member in members} | {nodeid: address}
+        return await self._tester.problems(Trial(os.urandom(IDENT_SIZE), link, addresses), self._name_of)
+
+    async def _wait_confirmed(self) -> None:
+        with trio.move_on_after(CONFIRM_TIMEOUT_S):
+            while not self._changes.confirmed:
+                await trio.sleep(POLL_INTERVAL_S)
+
+    async def _confirm_address(self, nodeid: NodeId, wanted: NodeChange) -> None:
+        """Wait until the new address can no longer be rolled back. Raise OperatorError if it did not last."""
+        await self._wait_confirmed()
+        if not self._changes.confirmed or self._new_settings(nodeid, wanted):
+            raise OperatorError(
+                f"the address {wanted.address} was set, but the cluster lost quorum or changed it again; keep the old "
+                "address on the host, and see totemctl cluster config history"
+            )
+
+    # Votes
+
+    async def _change_votes(self, nodeid: NodeId, target: int, who: str) -> None:
+        """Bring a node's votes to `target`, in as many configuration changes as are needed to rule out split brain."""
+
+        def compose(votes: int, rights: VotingRights, base: Change) -> str:
+            if self._checked_rights(nodeid, target).votes != rights.votes:
+                raise OperatorError("another command is changing votes; check totemctl cluster nodes, and try again")
+            return set_votes(base.text, nodeid, votes)
+
+        while self._entry(nodeid).quorum_votes != target:
+            rights = self._checked_rights(nodeid, target)
+            # With thousands of votes, this takes too long for the token to wait.
+            votes = await trio.to_thread.run_sync(next_votes, rights, nodeid, target)
+            what = f"node {nodeid} ({self._name_of(nodeid)}) has quorum_votes {votes}"
+            await self._commit(partial(compose, votes, rights), who, what)
+
+    def _checked_rights(self, nodeid: NodeId, target: int) -> VotingRights:
+        """Return all nodes' current votes. Raise OperatorError if it is unsafe to give `nodeid` `target` votes."""
+        configuration, votequorum = self._node.configuration, self._node.votequorum
+        check_plain_majority(configuration)
+        if votequorum is not None and votequorum.forced.now is not None:
+            raise OperatorError(
+                "votes cannot be changed while the expected votes are forced, because the absent nodes could have "
+                "quorum too; start those nodes, or remove them (totemctl cluster remove)"
+            )
+        rights = voting_rights(configuration)
+        final = with_votes(rights, nodeid, target)
+        present = final.present(self._node.context.members)
+        if present < final.quorum:
+            raise OperatorError(
+                f"the votes of {self._name_of(nodeid)} cannot be set to {target}: the running nodes would have "
+                f"{present} of {final.total} votes and lose quorum; first start more nodes, or give them more votes"
+            )
+        return rights
+
+    # Provisional addresses
+
+    async def commit_provisional(self, next_event: Callable[[], trio.Event]) -> None:
+        """Commit this host's provisional addresses once there is quorum, and delete obsolete ones. Runs forever.
+
+        `next_event()` returns an event that is set at the next change of membership, quorum or configuration.
+        """
+        propose_at = 0.0
+        while True:
+            changed = next_event()
+            pending = []
+            try:
+                pending = await trio.to_thread.run_sync(_prune, self._state_dir, self._changes.current().text)
+                if pending and trio.current_time() >= propose_at and not self._changes.obstacle():
+                    await self._commit_addresses(pending)
+            except (MachineError, OperatorError, ServiceError) as error:
+                propose_at = trio.current_time() + RETRY_S
+                self._node.log("warning", "CONFIG", f"cannot commit the addresses set with --without-quorum: {error}")
+            with trio.move_on_after(QUORUM_POLL_S if pending else inf):
+                await changed.wait()
+
+    async def _drop_provisional(self, nodeid: NodeId, link: int) -> None:
+        """Go back to a node's committed address, if this host uses a provisional one."""
+        for each in await trio.to_thread.run_sync(load_provisional, self._state_dir):
+            if (each.nodeid, each.link) == (nodeid, link):
+                await trio.to_thread.run_sync(delete_provisional, self._state_dir, each)
+                await self._reload()
+
+    async def _reload(self) -> None:
+        send, receive = trio.open_memory_channel[str | None](1)
+        self._node.request_reload(send.send_nowait)
+        if error := await receive.receive():
+            raise OperatorError(error)
+
+    async def _commit_addresses(self, pending: list[ProvisionalAddress]) -> None:
+        def compose(base: Change) -> str:
+            if not applicable(base.text, pending):
+                raise AlreadyCompleted("another node has committed the addresses")
+            return with_addresses(base.text, pending)
+
+        self._check_releases()
+        what = ", ".join(f"node {each.nodeid} has ring{each.link}_addr {each.new}" for each in pending)
+        with suppress(AlreadyCompleted):
+            await self._commit(compose, f"node {self._node.nodeid}", what)
+
+
+def _prune(state_dir: Path, text: str) -> list[ProvisionalAddress]:
+    """Delete the stored provisional addresses that do not apply to the corosync.conf `text`, and return the others."""
+    stored = load_provisional(state_dir)
+    pending = applicable(text, stored) if stored else []
+    for each in stored:
+        if each not in pending:
+            delete_provisional(state_dir, each)
+    return pending

@@ -1,0 +1,61 @@
+"""Sockets that receive at this node's other address while a change of its address takes effect.
+
+The members apply a configuration change one after another, as the token reaches them. Meanwhile some send to the old
+address and some to the new one, so the node must listen on both, or the token would be lost.
+"""
+
+import socket
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import TypeAlias
+
+from totemd.config.model import TransportSettings
+from totemd.daemon.net.sockets import RingSockets, open_socket
+
+Endpoint: TypeAlias = tuple[str, int]
+
+
+class StandbySockets:
+    """The receive-only unicast sockets of a node. `watch` and `unwatch` start and stop reading from one."""
+
+    def __init__(self, watch: Callable[[socket.socket], None], unwatch: Callable[[socket.socket], None]) -> None:
+        self._watch = watch
+        self._unwatch = unwatch
+        self._sockets: dict[Endpoint, socket.socket] = {}
+        self._wanted: Collection[Endpoint] = ()
+
+    def listen_at(self, wanted: Collection[Endpoint], in_use: Collection[Endpoint], dscp: int) -> None:
+        """Have a socket at each `wanted` endpoint that is not `in_use` by a link, and close all others."""
+        self._wanted = wanted
+        for endpoint in self._sockets.keys() - wanted:
+            self._release(endpoint).close()
+        for endpoint in wanted:
+            if endpoint not in self._sockets and endpoint not in in_use:
+                # The host may no longer have its old address.
+                with suppress(OSError):
+                    self._keep(endpoint, open_socket(*endpoint, dscp))
+
+    def open_link(self, settings: TransportSettings, *, may_be_away: bool = False) -> RingSockets:
+        """Open a link's sockets, reusing the standby socket at its address so that no queued datagram is lost."""
+        endpoint = settings.local_address, settings.port
+        receiver = self._release(endpoint) if endpoint in self._sockets else None
+        return RingSockets(settings, may_be_away=may_be_away, receiver=receiver)
+
+    def close_link(self, sockets: RingSockets) -> None:
+        """Close a link's sockets, but keep the unicast receiver as a standby socket if its address is still wanted."""
+        endpoint = sockets.settings.local_address, sockets.settings.port
+        if endpoint in self._wanted and sockets.is_open:
+            self._keep(endpoint, sockets.detach_receiver())
+        sockets.close()
+
+    def close(self) -> None:
+        self.listen_at((), (), 0)
+
+    def _keep(self, endpoint: Endpoint, receiver: socket.socket) -> None:
+        self._sockets[endpoint] = receiver
+        self._watch(receiver)
+
+    def _release(self, endpoint: Endpoint) -> socket.socket:
+        receiver = self._sockets.pop(endpoint)
+        self._unwatch(receiver)
+        return receiver

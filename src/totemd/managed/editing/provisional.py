@@ -1,0 +1,64 @@
+"""Provisional addresses: node addresses that one host uses before its copy of the configuration has them.
+
+They let nodes with changed addresses find each other, which they must do before they can commit or download a new
+configuration (protocol/, chapter "Changing a node").
+"""
+
+from collections.abc import Collection
+
+from totemd.ids import NodeId
+from totemd.limits import LINKS_MAX
+from totemd.managed.editing.editor import EditedText
+from totemd.record import record
+
+
+@record
+class ProvisionalAddress:
+    """A replacement for one node's address on one link. It applies only while the configuration has `old` there."""
+
+    nodeid: NodeId
+    link: int
+    old: str
+    new: str
+
+
+def written_addresses(text: str) -> dict[tuple[NodeId, int], str]:
+    """Return the ringX_addr values of a corosync.conf text, by node id and link number."""
+    return {
+        (block.nodeid, link): address
+        for block in EditedText(text).nodes
+        for link in range(LINKS_MAX)
+        if block.nodeid is not None and (address := block.value(f"ring{link}_addr"))
+    }
+
+
+def applicable(text: str, addresses: Collection[ProvisionalAddress]) -> list[ProvisionalAddress]:
+    """Return the provisional addresses whose old address is still in the corosync.conf `text`."""
+    written = written_addresses(text)
+    return [each for each in addresses if written.get((each.nodeid, each.link)) == each.old]
+
+
+def with_addresses(text: str, addresses: Collection[ProvisionalAddress]) -> str:
+    """Return the corosync.conf `text` with the applicable provisional addresses filled in."""
+    if not addresses:
+        return text
+    file = EditedText(text)
+    for each in applicable(text, addresses):
+        file.set(file.node(each.nodeid), f"ring{each.link}_addr", each.new)
+    return file.checked()
+
+
+def address_changes(outdated: str, current: str) -> list[ProvisionalAddress]:
+    """Return the provisional addresses that give the nodes of an `outdated` corosync.conf their `current` addresses."""
+    before, after = written_addresses(outdated), written_addresses(current)
+    changes = [ProvisionalAddress(*key, old, after[key]) for key, old in before.items() if after.get(key, old) != old]
+    # A node may have taken over the address of a removed node. A nodelist must not have duplicates, so the removed
+    # node gets one of the addresses that have become free.
+    taken = {(each.link, each.new) for each in changes}
+    freed = [each for each in changes if (each.link, each.old) not in taken]
+    for (nodeid, link), old in before.items():
+        if (nodeid, link) not in after and (link, old) in taken:
+            donor = next(each for each in freed if each.link == link)
+            freed.remove(donor)
+            changes.append(ProvisionalAddress(nodeid, link, old, donor.old))
+    return changes
