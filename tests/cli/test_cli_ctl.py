@@ -237,7 +237,13 @@ def test_reload_names_what_is_not_in_effect(
     assert "all nodes must change it at once: totem.transport.\nStop the daemons on all nodes" in text
     assert text.endswith("until the daemon is restarted: system.state_dir.\n")
     assert ctl_run("--json", "reload") == 0
-    assert json.loads(capsys.readouterr().out) == {"reloaded": True, **keys, "refused": [], "silent": []}
+    assert json.loads(capsys.readouterr().out) == {
+        "reloaded": True,
+        **keys,
+        "refused": [],
+        "silent": [],
+        "changed": True,
+    }
 
 
 def test_reload_names_nodes_that_rejected_their_file(ctl_run, daemon, capsys):

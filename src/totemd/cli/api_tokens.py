@@ -18,7 +18,7 @@ def create(arguments: Namespace) -> int:
     with connect(arguments) as client:
         check_support(client.welcome)
         secret = client.token_create(arguments.name, arguments.role, arguments.ttl and round(arguments.ttl))
-    print_result(arguments, secret, token=secret, name=arguments.name, role=arguments.role)
+    print_result(arguments, secret, token=secret, name=arguments.name, role=arguments.role, changed=True)
     progress(arguments, f"the token has the role {arguments.role}; save it now, because it cannot be shown again")
     return EXIT_OK
 
@@ -48,5 +48,5 @@ def revoke(arguments: Namespace) -> int:
     if absent:
         nodeids = ", ".join(str(node.nodeid) for node in absent)
         text += f" These nodes are absent, and accept the token until they return or you revoke it there: {nodeids}."
-    print_result(arguments, text, name=arguments.name, absent=[node.nodeid for node in absent])
+    print_result(arguments, text, name=arguments.name, absent=[node.nodeid for node in absent], changed=True)
     return EXIT_OK

@@ -103,6 +103,7 @@ def expected(arguments: Namespace) -> int:
         f"All members were told to expect {counted(arguments.votes, 'vote')}.",
         expected_votes=arguments.votes,
         warnings=warnings,
+        changed=True,
     )
     return 0
 
@@ -118,6 +119,7 @@ def votes(arguments: Namespace) -> int:
         f"Node {label} has {counted(arguments.votes, 'vote')} now.",
         nodeid=node.nodeid,
         votes=arguments.votes,
+        changed=True,
     )
     return 0
 
@@ -141,7 +143,7 @@ def kill(arguments: Namespace) -> int:
         raise CommandError(f"node {label} was told to exit, but has not left the ring within {arguments.wait:g} s")
     what = "exited" if node.local else "left"
     text = f"Node {label} was told to exit; it {what} after {took_s:.1f} s."
-    print_result(arguments, text, nodeid=node.nodeid, took_s=round(took_s, 3))
+    print_result(arguments, text, nodeid=node.nodeid, took_s=round(took_s, 3), changed=True)
     return 0
 
 
@@ -165,7 +167,7 @@ def shutdown(arguments: Namespace) -> int:
         reason = client.wait_closed(arguments.wait)
     if reason is None:
         raise CommandError(f"the daemon did not exit within {arguments.wait:g} s; check its log")
-    print_result(arguments, f"Node {nodeid} has left the ring; its daemon is exiting.", nodeid=nodeid)
+    print_result(arguments, f"Node {nodeid} has left the ring; its daemon is exiting.", nodeid=nodeid, changed=True)
     return 0
 
 
@@ -173,7 +175,7 @@ def pause(arguments: Namespace) -> int:
     with connect(arguments) as client:
         client.pause(arguments.seconds)
     text = f"The other members wait for this node for {arguments.seconds} s. No messages flow while it is paused."
-    print_result(arguments, text, seconds=arguments.seconds)
+    print_result(arguments, text, seconds=arguments.seconds, changed=True)
     return 0
 
 
@@ -199,7 +201,7 @@ def reload(arguments: Namespace) -> int:
     after_restart, all_at_once = (configuration.after_restart, configuration.all_at_once) if configuration else ((), ())
     facts = {"reloaded": True, "after_restart": after_restart, "all_at_once": all_at_once}
     refused = [{"nodeid": nodeid, "name": names.get(nodeid), "reason": reason} for nodeid, reason in others.refused]
-    print_result(arguments, "\n".join([text, *waiting]), **facts, refused=refused, silent=others.silent)
+    print_result(arguments, "\n".join([text, *waiting]), **facts, refused=refused, silent=others.silent, changed=True)
     for nodeid, reason in () if arguments.json else others.refused:
         print(
             f"totemctl: {render.node_label(nodeid, names)} rejected its file and keeps its previous configuration: "

@@ -96,7 +96,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     away_s = time.monotonic() - begun
     kind = "corosync" if arguments.undo else "totemd"
     text = f"{REPLACING_UNIT} runs {kind}, and this node rejoined after {away_s:.0f} s. Continue with the next node."
-    print_result(arguments, text, unit=REPLACING_UNIT, enabled=enabled, away_s=round(away_s, 1))
+    print_result(arguments, text, unit=REPLACING_UNIT, enabled=enabled, away_s=round(away_s, 1), changed=True)
 
 
 @contextmanager
@@ -193,8 +193,11 @@ def _install_replacement() -> dict[str, Any]:
     if not replaces_corosync():
         _check_stopped()
     # Rewrite the unit even if it exists, because an upgrade may have changed it. A running daemon is unaffected.
-    write_file(REPLACING_FILE, files("totemd.cli").joinpath(REPLACING_UNIT).read_bytes(), PUBLIC)
+    unit = files("totemd.cli").joinpath(REPLACING_UNIT).read_bytes()
+    changed = not REPLACING_FILE.is_file() or REPLACING_FILE.read_bytes() != unit
+    write_file(REPLACING_FILE, unit, PUBLIC)
     if not is_masked(OWN_UNIT):
+        changed = True
         enabled = is_enabled(OWN_UNIT)
         _systemctl("disable", OWN_UNIT)
         _systemctl("mask", OWN_UNIT)
@@ -207,7 +210,7 @@ def _install_replacement() -> dict[str, Any]:
     else:
         next_step = f"systemctl {'start' if enabled else 'enable --now'} corosync"
         text = f"{REPLACING_UNIT} will run totemd. Next, unless pcs or crmsh do it: {next_step}"
-    return {"text": text, "unit": REPLACING_UNIT, "enabled": enabled}
+    return {"text": text, "unit": REPLACING_UNIT, "enabled": enabled, "changed": changed}
 
 
 def _restore_corosync() -> dict[str, Any]:
@@ -223,7 +226,7 @@ def _restore_corosync() -> dict[str, Any]:
 {REPLACING_UNIT} will run corosync again. Neither corosync nor totemd starts at boot until you enable one:
   systemctl enable --now totemd
   systemctl enable --now corosync"""
-    return {"text": text, "unit": OWN_UNIT, "enabled": False}
+    return {"text": text, "unit": OWN_UNIT, "enabled": False, "changed": True}
 
 
 def _check_stopped() -> None:

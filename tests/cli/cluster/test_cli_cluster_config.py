@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fake_daemon import SILENCE, FakeConnection, FakeDaemon, FakeRefusal, Frame
+from fake_daemon import SILENCE, STATUS, FakeConnection, FakeDaemon, FakeRefusal, Frame
 from totemd.cli import ctl
 from totemd.cli.cluster import change as cluster_change
 from totemd.cli.cluster import config as cluster_config
@@ -511,7 +511,7 @@ def test_edit_without_a_change(run: Run, capsys: pytest.CaptureFixture[str], mon
 def test_renew_session_reports_success(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.on("renew_session", {})
     assert run("--json", "renew-session") == 0
-    assert json.loads(capsys.readouterr().out) == {"renewed": True}
+    assert json.loads(capsys.readouterr().out) == {"renewed": True, "changed": True}
 
 
 def test_keygen(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -576,7 +576,7 @@ def test_the_temporary_copy_is_named_however_the_edit_ends(
     def interrupted(*_: object) -> int:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(cluster_change, "_change", interrupted)
+    monkeypatch.setattr(cluster_change, "run_change", interrupted)
     assert run("config", "edit", "--yes") == 130
     told = capsys.readouterr().err
     assert [str(path) in told for path in tmp_path.glob("totemctl-*/corosync.conf")].count(True) == 1
@@ -750,3 +750,47 @@ def test_control_characters_do_not_reach_a_terminal(
     out, err = capsys.readouterr()
     assert out.startswith("#\tä\\")
     assert control not in out + err
+
+
+def test_get_tells_unset_keys_from_unknown_ones(run, capsys):
+    assert [run("config", "get", f"totem.{name}") for name in ("token", "join", "tokn")] == [0, 3, 1]
+    assert capsys.readouterr() == (
+        "1000\n",
+        "totemctl: totem.join is not set (default: 50 ms)\ntotemctl: unknown key totem.tokn; did you mean token?\n",
+    )
+
+
+@pytest.mark.parametrize("words", ["set totem.token 1000", "unset totem.join", "set totem.token 2000 --dry-run"])
+def test_set_and_unset_propose_nothing_needlessly(run, daemon, capsys, words):
+    assert run("--json", "config", *words.split()) == 0
+    assert json.loads(capsys.readouterr().out)["changed"] is False
+    assert not asked(daemon, "config_propose")
+
+
+def test_set_does_not_trust_a_value_without_quorum(run, daemon):
+    daemon.on("status", {**STATUS, "quorate": False})
+    assert run("config", "set", "totem.token", "1000") == 2
+
+
+@pytest.mark.parametrize("as_error", [False, True])
+def test_set_keeps_a_concurrent_change(run, daemon, as_error):
+    def overtake(connection, ident, arguments):
+        daemon.on("config_show", {**SHOWN, "version": 8, "text": TEXT.replace("1000", "2000")})
+        accept(daemon, "config_propose")
+        if as_error:
+            raise FakeRefusal("invalid_param", "the change is based on version 7")
+        return REFUSED
+
+    daemon.handlers["config_propose"] = overtake
+    assert run("config", "set", "totem.join", "60") == 0
+    first, second = asked(daemon, "config_propose")
+    assert (first["base_version"], second["base_version"]) == (7, 8)
+    assert "    token: 2000\n    join: 60\n" in second["text"]
+
+
+@pytest.mark.parametrize(("undecided", "changed"), [(False, False), (True, None)])
+def test_set_does_not_repeat_a_failed_change(run, daemon, capsys, undecided, changed):
+    daemon.on("config_propose", {**REFUSED, "undecided": undecided})
+    assert run("--json", "config", "set", "totem.join", "60") == 1
+    assert json.loads(capsys.readouterr().out)["changed"] is changed
+    assert len(asked(daemon, "config_propose")) == 1

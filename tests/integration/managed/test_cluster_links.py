@@ -63,6 +63,7 @@ def test_links_are_added_and_removed_while_the_cluster_runs(machines: Machines) 
         "number": 1,
         "version": ling.status()["configuration"]["version"],
         "problems": [],
+        "changed": True,
     }
     settled(members)
     for machine in members:

@@ -117,7 +117,7 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
             f"\nNot switched over yet: {printable(', '.join(absent))}. The cluster continues without them; on each, "
             "run totemctl cluster adopt --finish"
         )
-    print_result(arguments, text, **facts, without_quorum_s=round(without_quorum_for_s, 1))
+    print_result(arguments, text, **facts, without_quorum_s=round(without_quorum_for_s, 1), changed=True)
     return 0
 
 
@@ -192,5 +192,5 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
         raise CommandError(f"the daemon is not responding after {arguments.timeout:g} s: see its log")
     files.forget()
     text = "This node is back in its previous ring. Continue with the next node: the side with most nodes has quorum."
-    print_result(arguments, text, undone=True)
+    print_result(arguments, text, undone=True, changed=True)
     return 0

@@ -60,26 +60,28 @@ def apply(arguments: Namespace) -> int:
         warnings = new_warnings(client, text, path)
         if arguments.dry_run:
             outcome = client.config_validate(text)
-            return _print_dry_run(arguments, now, path, text, outcome, warnings)
+            return print_dry_run(arguments, now, path, text, outcome, warnings)
     what = arguments.message or f"{path} applied"
-    return _change(arguments, lambda client: _propose(client, text, base, what, arguments.rollback_after), warnings)
+    return run_change(
+        arguments, lambda client: propose_text(client, text, base, what, arguments.rollback_after), warnings
+    )
 
 
 def rollback(arguments: Namespace) -> int:
     """Run `totemctl cluster config rollback`."""
-    return _change(arguments, lambda client: client.config_rollback(arguments.version))
+    return run_change(arguments, lambda client: client.config_rollback(arguments.version))
 
 
 def rotate_key(arguments: Namespace) -> int:
     """Run `totemctl cluster rotate-key`."""
-    return _change(arguments, lambda client: client.config_rotate_key())
+    return run_change(arguments, lambda client: client.config_rotate_key())
 
 
 def renew_session(arguments: Namespace) -> int:
     """Run `totemctl cluster renew-session`: start a new encryption session after this VM was cloned or restored."""
     with connect(arguments) as client:
         client.renew_session()
-    print_result(arguments, "This node started a new encryption session.", renewed=True)
+    print_result(arguments, "This node started a new encryption session.", renewed=True, changed=True)
     return EXIT_OK
 
 
@@ -115,7 +117,7 @@ def _edit_and_change(arguments: Namespace, copy: Path, now: ConfigurationVersion
     if text is None:
         return _nothing_to_do(arguments, "Nothing was changed: there is nothing to do.", now.version)
     what = arguments.message or "edited"
-    return _change(arguments, lambda client: _propose(client, text, now.version, what, arguments.rollback_after))
+    return run_change(arguments, lambda client: propose_text(client, text, now.version, what, arguments.rollback_after))
 
 
 def _is_unchanged(copy: Path, text: str) -> bool:
@@ -124,7 +126,8 @@ def _is_unchanged(copy: Path, text: str) -> bool:
     return False
 
 
-async def _propose(client: Client, text: str, base: int, what: str, rollback_after_s: float) -> ChangeOutcome:
+async def propose_text(client: Client, text: str, base: int, what: str, rollback_after_s: float) -> ChangeOutcome:
+    """Propose `text` as the next configuration. The daemon refuses it unless `base` is still the current version."""
     seconds = max(1, round(rollback_after_s))
     return await client.config_propose(text, base_version=base, what=what, rollback_after_s=seconds)
 
@@ -157,13 +160,14 @@ def _nothing_to_do(arguments: Namespace, message: str, version: int) -> int:
     return 0
 
 
-def _print_dry_run(
+def print_dry_run(
     arguments: Namespace, now: ConfigurationVersion, path: str, text: str, outcome: ChangeOutcome, warnings: list[str]
 ) -> int:
+    """Print the diff of a proposed configuration and whether the nodes would accept it. Return the exit status."""
     lines = difference(now.text or "", text, f"version {now.version}", path)
     if arguments.json:
         facts = {"accepted": outcome.accepted, "dry_run": True, "difference": lines, "reasons": outcome.reasons}
-        print_json({**facts, "warnings": warnings})
+        print_json({**facts, "changed": False, "warnings": warnings})
     else:
         sys.stdout.write(shown(lines))
         if outcome.accepted:
@@ -229,18 +233,21 @@ def _run_editor(copy: Path) -> None:
 # Progress of a change
 
 
-def _change(arguments: Namespace, propose: Propose, warnings: Sequence[str] = ()) -> int:
-    """Propose a configuration change to the cluster, print its progress, and return the command's exit status."""
+def run_change(arguments: Namespace, propose: Propose, warnings: Sequence[str] = (), **facts: object) -> int:
+    """Propose a configuration change to the cluster, print its progress, and return the command's exit status.
+
+    `facts` are added to the JSON result of an accepted change.
+    """
     with report_pending_change(arguments):
-        return running.run(_Change(arguments, propose, warnings).run)
+        return running.run(_Change(arguments, propose, {**facts, "warnings": warnings}).run)
 
 
 class _Change:
     """One run of a command that proposes a configuration change and prints its progress and outcome."""
 
-    def __init__(self, arguments: Namespace, propose: Propose, warnings: Sequence[str]) -> None:
+    def __init__(self, arguments: Namespace, propose: Propose, facts: dict[str, object]) -> None:
         self._arguments = arguments
-        self._warnings = warnings
+        self._facts = facts
         self._propose = propose
         self._names: dict[int, str] = {}
         self._last_line = ""
@@ -262,7 +269,7 @@ class _Change:
         if self._arguments.json:
             facts = {"accepted": True, "changed": True, "version": outcome.version, "confirmed": confirmed}
             waiting = {"after_restart": outcome.after_restart, "not_stored": outcome.reasons}
-            print_json({**facts, **waiting, "warnings": self._warnings})
+            print_json({**facts, **waiting, **self._facts})
         elif confirmed:
             print("Confirmed: the cluster has quorum with this version.")
             print_restart_notice(outcome)
@@ -329,7 +336,8 @@ class _Change:
     def _print_refusal(self, outcome: ChangeOutcome) -> int:
         status = REFUSED if outcome.quorate else NOT_QUORATE
         if self._arguments.json:
-            print_json({"accepted": False, "undecided": outcome.undecided, **_reasons(outcome)})
+            changed = None if outcome.undecided else False
+            print_json({"accepted": False, "changed": changed, "undecided": outcome.undecided, **_reasons(outcome)})
         elif outcome.undecided:
             print_refusal("the outcome is not known yet (see totemctl cluster config history)", outcome)
         else:

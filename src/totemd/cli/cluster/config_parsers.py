@@ -34,6 +34,7 @@ examples:
     )
     actions = Commands(config, common, "actions")
     _add_views(actions)
+    _add_settings(actions)
     _add_changes(actions)
     _add_keys(commands)
 
@@ -99,6 +100,56 @@ own because there was no quorum), rolled-back (the cluster agreed to go back).""
     )
 
 
+def _add_settings(actions: Commands) -> None:
+    get = actions.add(
+        "get",
+        "cli.cluster.unattended.settings:get",
+        "print the value of one key",
+        "Print the value of KEY as it is written in the current configuration.",
+        """\
+If the key is not set, its default is described on standard error.
+
+Exit status: 0 set, 1 error, 3 not set, 64 usage error.
+
+example:
+  totemctl cluster config get totem.transport""",
+    )
+    assign = actions.add(
+        "set",
+        "cli.cluster.unattended.settings:change",
+        "set one key on all nodes",
+        "Set KEY to VALUE on all nodes. If it already has that value, succeed without creating a new version.",
+        f"""\
+Comments and other keys are preserved, including keys that someone else changes at the same time. Nodes, links and the
+witness have their own commands.
+
+{_EXIT}
+
+examples:
+  totemctl cluster config set totem.silence 2000
+  totemctl cluster config set totem.interface.0.ttl 2 --dry-run
+  totemctl cluster config set logging.logger_subsys.CPG.debug on""",
+    )
+    unset = actions.add(
+        "unset",
+        "cli.cluster.unattended.settings:change",
+        "reset one key to its default on all nodes",
+        "Remove KEY from the configuration on all nodes. If it is not set, succeed without creating a new version.",
+        f"""\
+{_EXIT}
+
+example:
+  totemctl cluster config unset totem.silence""",
+    )
+    for parser in (get, assign, unset):
+        parser.add_argument("key", metavar="KEY", help="the setting's section and name, such as totem.token")
+    assign.add_argument("value", metavar="VALUE", help="the new value, as it is written in corosync.conf")
+    unset.set_defaults(value=None)
+    for parser in (assign, unset):
+        _add_change_options(parser)
+        _add_dry_run(parser)
+
+
 def _add_changes(actions: Commands) -> None:
     edit = actions.add(
         "edit",
@@ -138,11 +189,7 @@ examples:
     )
     apply.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     _add_change_options(apply)
-    apply.add_argument(
-        "--dry-run",
-        action="store_true",
-        help="only show the diff and whether the nodes would accept the new configuration",
-    )
+    _add_dry_run(apply)
     apply.add_argument("--force", action="store_true", help="accept a file with an outdated config_version")
     rollback = actions.add(
         "rollback",
@@ -161,6 +208,14 @@ Removed nodes stay removed and keys do not change. A version from before a node'
         nargs="?",
         type=number(0, "version"),
         help="configuration version to restore (default: the previous one)",
+    )
+
+
+def _add_dry_run(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--dry-run",
+        action="store_true",
+        help="only show the diff and whether the nodes would accept the new configuration",
     )
 
 

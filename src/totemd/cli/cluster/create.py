@@ -11,6 +11,7 @@ from typing import Final
 
 from totemd.cli.cluster import replica_setup
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
+from totemd.cli.cluster.unattended.existing_node import report_existing_node
 from totemd.cli.command import CommandError, print_result
 from totemd.config.addresses import is_loopback, multicast_address, needs_zone, numeric
 from totemd.config.knet import DEFAULT_PORT
@@ -27,6 +28,8 @@ LISTEN_S: Final = 1.0
 def create(arguments: Namespace) -> int:
     disable_core_dumps()
     files = NodeFiles.of(arguments)
+    if arguments.if_needed and report_existing_node(arguments, files, arguments.name):
+        return 0
     check_cluster_name(arguments.name)
     if not arguments.dry_run:
         files.check_unused("create")
@@ -54,7 +57,7 @@ def create(arguments: Namespace) -> int:
     )
     files.check_text(text, str(arguments.node_id))
     if arguments.dry_run:
-        print_result(arguments, text.rstrip("\n"), dry_run=True, configuration=text)
+        print_result(arguments, text.rstrip("\n"), dry_run=True, configuration=text, changed=False)
         return 0
     warnings = _subnet_warnings(addresses) + _multicast_warnings(arguments, address)
     files.write_new_cluster(text, identity)
@@ -68,7 +71,7 @@ def create(arguments: Namespace) -> int:
         "files": [str(file) for file in (files.config, files.key, files.identity)],
         "warnings": warnings,
     }
-    print_result(arguments, _report(arguments, files, name, addresses, warnings), **facts)
+    print_result(arguments, _report(arguments, files, name, addresses, warnings), **facts, changed=True)
     return 0
 
 

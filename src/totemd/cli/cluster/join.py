@@ -18,6 +18,7 @@ from typing import Final
 from totemd.cli.cluster import probing as cluster_probing
 from totemd.cli.cluster import replica_setup
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
+from totemd.cli.cluster.unattended.existing_node import report_existing_node
 from totemd.cli.command import CommandError, NoQuorumError, print_result, progress
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import report_interrupt
@@ -81,6 +82,8 @@ def _join(arguments: Namespace, signals: Signals) -> int:
     _check_options(arguments, ticket)
     files = NodeFiles.of(arguments)
     begun = not arguments.replace and files.has_begun(ticket.cluster)
+    if arguments.if_needed and not begun and report_existing_node(arguments, files, ticket.cluster, ticket.cluster_id):
+        return 0
     deadline = time.monotonic() + arguments.timeout
     if begun and (running := _running_node(arguments)) is not None:
         nodeid, cluster = running
@@ -106,7 +109,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
         text = f"This host is node {finish.nodeid} ({name}) of {ticket.cluster}, without votes until it is a member.\n"
         text += f"Start its daemon within {finish.patience_s} s:\n  {hint}{_replica_hint(files)}"
         facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": ticket.cluster, "put_aside": aside}
-        print_result(arguments, text, **facts, counted=False, start=hint)
+        print_result(arguments, text, **facts, counted=False, start=hint, changed=True)
         return 0
     return _finish(arguments, files, finish, deadline, name, ticket.cluster, aside)
 
@@ -129,7 +132,7 @@ def _finish(
     files.end_joining()
     facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": cluster, "put_aside": aside}
     text = f"This host is node {finish.nodeid} ({name}) of {cluster}.{_replica_hint(files)}"
-    print_result(arguments, text, **facts, counted=True)
+    print_result(arguments, text, **facts, counted=True, changed=True)
     return 0
 
 

@@ -25,7 +25,7 @@ def _add_create(commands: Commands) -> None:
         "cli.cluster.create:create",
         "make this host the first node of a new cluster",
         "Create a cluster with this host as its only node: write the configuration, the key and the node's identity. "
-        "Nothing is started. Refused if a configuration, key or identity already exists.",
+        "Nothing is started. Refused if a configuration, key or identity already exists, but see --if-needed.",
         """\
 NAME consists of 1 to 15 letters, digits and inner hyphens, and cannot be changed later. The default multicast address
 is derived from it, so clusters on the same network need different names.
@@ -60,6 +60,11 @@ examples:
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")
+    create.add_argument(
+        "--if-needed",
+        action="store_true",
+        help="succeed without changing anything if this host is already a node of a cluster named NAME",
+    )
     _add_files(create)
 
 
@@ -165,7 +170,14 @@ examples:
         "--start", metavar="COMMAND", help="shell command that starts the daemon (default: systemctl, if available)"
     )
     start.add_argument("--no-start", action="store_true", help="do not start the daemon; print how to start it")
-    join.add_argument(
+    existing = join.add_mutually_exclusive_group()
+    existing.add_argument(
+        "--if-needed",
+        action="store_true",
+        help="succeed without changing anything if this host is already a node of the ticket's cluster, even if the "
+        "ticket is used or expired",
+    )
+    existing.add_argument(
         "--replace",
         action="store_true",
         help="if this host was in a cluster before, move its old files to a backup directory and join as a new node",

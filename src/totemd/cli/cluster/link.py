@@ -54,7 +54,7 @@ def add(arguments: Namespace) -> int:
         lines += ["Remaining problems on this link:", *(f"  {printable(problem)}" for problem in found["problems"])]
     else:
         lines.append("All members reach each other on it.")
-    print_result(arguments, "\n".join(lines), **found)
+    print_result(arguments, "\n".join(lines), **found, changed=True)
     return 0
 
 
@@ -76,7 +76,7 @@ def remove(arguments: Namespace) -> int:
     with report_pending_change(arguments):
         found = ask(arguments, requests.cluster_remove_link(arguments.number, force=arguments.force), arguments.timeout)
     text = f"Removed link {found['number']} in configuration version {found['version']}."
-    print_result(arguments, text, **found)
+    print_result(arguments, text, **found, changed=True)
     return 0
 
 

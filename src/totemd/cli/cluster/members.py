@@ -146,7 +146,9 @@ def _report_removal(arguments: Namespace, text: str, found: dict[str, Any], **mo
     # Older daemons send no advice.
     advice = f"\n{found['advice']}." if found.get("advice") else ""
     secrets = replica_setup.secrets()
-    print_result(arguments, text + advice + replica_setup.about_secrets(secrets), **found, **more, secrets=secrets)
+    print_result(
+        arguments, text + advice + replica_setup.about_secrets(secrets), **found, **more, secrets=secrets, changed=True
+    )
 
 
 def ask(arguments: Namespace, request: "Request[dict[str, Any]]", timeout_s: float) -> dict[str, Any]:

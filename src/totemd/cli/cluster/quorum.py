@@ -37,7 +37,8 @@ def expected(arguments: Namespace) -> int:
     if arguments.json:
         absent = [node for node in nodes if node.state != "member"]
         facts = {"expected_votes": votes, "configured": configured, "present": present, "seconds": seconds}
-        print_json({**facts, "quorum": votes // 2 + 1, "done": bool(arguments.yes), "risk": risky, "absent": absent})
+        done = {"done": arguments.yes, "changed": arguments.yes}
+        print_json({**facts, "quorum": votes // 2 + 1, **done, "risk": risky, "absent": absent})
         return 0
     for line in _explain(status, nodes, votes, configured, seconds):
         print(line)

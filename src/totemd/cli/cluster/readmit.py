@@ -36,5 +36,5 @@ def readmit(arguments: Namespace) -> int:
                 ) from None
             raise
     text = f"Ended the quarantine wait of node {label}. It rejoins after a probation of about a second if its links"
-    print_result(arguments, f"{text} are clean.", nodeid=node.nodeid, name=node.name)
+    print_result(arguments, f"{text} are clean.", nodeid=node.nodeid, name=node.name, changed=True)
     return EXIT_OK

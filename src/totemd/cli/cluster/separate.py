@@ -43,12 +43,19 @@ def separate(arguments: Namespace) -> int:
         text = f"To leave {name}, these files would be moved to {files.aside}:\n{listed}\n"
         text += f"{_keyfile_hint(document, keyfile)}{_next_steps()}\n"
         text += f"Nothing was changed. To proceed: totemctl cluster separate{_options(arguments)} --yes"
-        print_result(arguments, text, done=False, aside=str(files.aside), files=[str(path) for path in (*found, *kept)])
+        print_result(
+            arguments,
+            text,
+            changed=False,
+            done=False,
+            aside=str(files.aside),
+            files=[str(path) for path in (*found, *kept)],
+        )
         return 0
     files.put_aside()
     moved = [str(files.aside / path.name) for path in (*kept, *found)]
     text = f"This node is no longer a member of {name}; its files are in {files.aside}.\n{_next_steps()}"
-    print_result(arguments, text, done=True, aside=str(files.aside), files=moved)
+    print_result(arguments, text, done=True, aside=str(files.aside), files=moved, changed=True)
     return 0
 
 

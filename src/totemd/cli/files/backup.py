@@ -242,5 +242,7 @@ def import_(arguments: Namespace) -> int:
         is_atomic = upload_tree(uploader, items, "/", replaces=arguments.replace)
     text = f"Imported {count} entries from {source}."
     refused = report_refused(arguments, uploader, "/")
-    print_result(arguments, text, source=str(source), entries=count, atomic=is_atomic, metadata_refused=refused)
+    print_result(
+        arguments, text, source=str(source), entries=count, atomic=is_atomic, metadata_refused=refused, changed=True
+    )
     return 0

@@ -38,7 +38,7 @@ def put(arguments: Namespace) -> int:
             steps.append({"do": "rights", "path": arguments.path, "mode": mode})
         version = files.change(steps)
     text = f"Wrote {printable(arguments.path)}: {len(data)} bytes, version {version}."
-    print_result(arguments, text, path=arguments.path, size=len(data), version=version)
+    print_result(arguments, text, path=arguments.path, size=len(data), version=version, changed=True)
     return 0
 
 
@@ -81,7 +81,7 @@ def _put_directory(arguments: Namespace) -> int:
     count = len(items) - 1
     text = f"Copied {printable(str(top))} to {printable(path)}: {count} entries."
     refused = report_refused(arguments, uploader, directory)
-    print_result(arguments, text, path=path, entries=count, atomic=is_atomic, metadata_refused=refused)
+    print_result(arguments, text, path=path, entries=count, atomic=is_atomic, metadata_refused=refused, changed=True)
     return 0
 
 
@@ -100,9 +100,8 @@ def mv(arguments: Namespace) -> int:
         if kind_of(files, to) == "directory":
             to = below(to, arguments.path.rpartition("/")[2])
         version = files.rename(arguments.path, to, replaces=not arguments.no_clobber)
-    print_result(
-        arguments, f"Moved {printable(arguments.path)} to {printable(to)}.", path=arguments.path, to=to, version=version
-    )
+    text = f"Moved {printable(arguments.path)} to {printable(to)}."
+    print_result(arguments, text, path=arguments.path, to=to, version=version, changed=True)
     return 0
 
 
@@ -126,9 +125,10 @@ def ln(arguments: Namespace) -> int:
 
 def _change(arguments: Namespace, steps: list[dict[str, object]], word: str) -> int:
     with connected(arguments) as files:
+        changed = not all(step.get("may_exist") and kind_of(files, str(step["path"])) for step in steps)
         version = files.change(steps)
     text = f"{', '.join(map(printable, arguments.paths))}: {word}."
-    print_result(arguments, text, paths=arguments.paths, version=version)
+    print_result(arguments, text, paths=arguments.paths, version=version, changed=changed)
     return 0
 
 
@@ -136,16 +136,17 @@ def limits(arguments: Namespace) -> int:
     """Run `totemctl files limits`."""
     wanted = {name: getattr(arguments, name) for name in ("file_bytes", "total_bytes", "entries")}
     with connected(arguments) as files:
+        found = before = files.status()
         if any(value is not None for value in wanted.values()):
             files.set_limits(**wanted)
-        found = files.status()
+            found = files.status()
     now = found["limits"]
     text = (
         f"File size:  at most {now['file_bytes']} bytes\n"
         f"Total size: at most {now['total_bytes']} bytes, {found['bytes']} used\n"
         f"Entries:    at most {now['entries']}, {found['entries']} used"
     )
-    print_result(arguments, text, **now)
+    print_result(arguments, text, **now, changed=now != before["limits"])
     return 0
 
 
@@ -170,7 +171,13 @@ def forget(arguments: Namespace) -> int:
                 "totemd-files there first"
             )
         files.forget(replica["nodeid"])
-    print_result(arguments, f"Forgot the replica on {replica['name']}.", nodeid=replica["nodeid"], name=replica["name"])
+    print_result(
+        arguments,
+        f"Forgot the replica on {replica['name']}.",
+        nodeid=replica["nodeid"],
+        name=replica["name"],
+        changed=True,
+    )
     return 0
 
 
@@ -200,5 +207,5 @@ def _forget_lost(arguments: Namespace) -> int:
         sentences.append(f"Writes that are newer than those of the present replicas {verb} given up.")
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")
-    print_result(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes)
+    print_result(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes, changed=arguments.yes)
     return 0

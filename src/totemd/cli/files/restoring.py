@@ -79,7 +79,14 @@ def restore(arguments: Namespace) -> int:
         text = f"Restored {printable(path)} to its state at {at}: {counts}."
     incomplete = [{"path": one, "reason": why.reason, "text": why.text} for one, why in sorted(plan.problems.items())]
     print_result(
-        arguments, text, path=path, at_ns=time_ns, files=restored, directories=directories, incomplete=incomplete
+        arguments,
+        text,
+        path=path,
+        at_ns=time_ns,
+        files=restored,
+        directories=directories,
+        incomplete=incomplete,
+        changed=bool(plan.wanted),
     )
     if not arguments.json:
         _print_problems(plan.problems)

@@ -1,0 +1,1 @@
+"""Idempotent cluster commands for scripts and configuration management."""
