@@ -68,6 +68,7 @@ nav:
       - clusters.md
       - witness.md
       - nodes.md
+      - unattended.md
       - corosync.md
       - migration.md
       - pvecm.md

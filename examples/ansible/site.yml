@@ -1,0 +1,5 @@
+- name: Set up a totemd cluster
+  hosts: totemd
+  become: true
+  gather_facts: false
+  roles: [totemd]
