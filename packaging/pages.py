@@ -220,6 +220,7 @@ LIMITS: Final[Sequence[tuple[str, str, str]]] = (
     ("Votes of a node in a managed cluster", "VOTES_MAX", ""),
     ("Removed nodes that a cluster remembers", "REMOVED_NODES_MAX", "beyond that the oldest is forgotten"),
     ("Lifetime of a ticket", "TICKET_TTL_MAX_S", ""),
+    ("Clusters per witness", "WITNESS_CLUSTERS_MAX", ""),
     ("Message size", "CPG_DATA_MAX", "libcpg fragments larger messages itself"),
     ("Length of a process group name", "CPG_NAME_MAX", ""),
     ("Group memberships per node", "CPG_PROCESSES_PER_NODE_MAX", ""),
@@ -338,7 +339,12 @@ def limits_page() -> str:
             "the link's `mcastport`",
         ),
         (f"UDP {DEFAULT_PORT + UNUSED_PORT_OFFSET}", "probes of an unresponsive host; nothing listens", "`mcastport`"),
-        (f"TCP {JOIN_PORT_DEFAULT}", "joining nodes; open while a ticket is valid", "`join_port`"),
+        (f"TCP {JOIN_PORT_DEFAULT}", "joining nodes and witnesses; open while a ticket is valid", "`join_port`"),
+        (
+            f"TCP {limits.WITNESS_PORT_DEFAULT}",
+            "on a witness only: connections from the nodes",
+            "`witness serve --port`",
+        ),
         (
             f"UDP {DEFAULT_PORT + PORT_DISTANCE}",
             "`totemctl cluster doctor` while it runs; further links use the same offset from their ports",

@@ -18,6 +18,7 @@ LARGE_BYTES: Final = 2 * MESSAGE_SIZE_MAX
 KEPT_BYTES: Final = 8 * MESSAGE_SIZE_MAX
 """The maximum amount of freed memory that the C allocator keeps for reuse instead of returning it to the kernel."""
 
+_ARENA_MAX: Final = -8
 _TRIM_THRESHOLD: Final = -1
 _TOP_PAD: Final = -2
 _MMAP_THRESHOLD: Final = -3
@@ -32,6 +33,12 @@ def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
         choose = ctypes.CDLL(None).mallopt
         choose(_MMAP_THRESHOLD, LARGE_BYTES)
         choose(_TRIM_THRESHOLD, kept_bytes)
+
+
+def share_one_heap() -> None:
+    """Make all threads allocate from one heap, which saves memory, if the C library supports mallopt."""
+    with suppress(AttributeError):
+        ctypes.CDLL(None).mallopt(_ARENA_MAX, 1)
 
 
 def reserve_huge_pages(size: int) -> None:

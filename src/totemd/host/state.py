@@ -14,8 +14,6 @@ from pathlib import Path
 from totemd.errors import MachineError
 from totemd.ids import NodeId
 from totemd.limits import STATE_FILE_BYTES_MAX
-from totemd.totem.core import RING_SEQ_MAX
-from totemd.totem.membership.stored_number import stored_at_start
 
 _RING_SEQ = struct.Struct("=Q")
 
@@ -38,6 +36,10 @@ class StateDirectory:
         This also writes a higher number (`stored_at_start`) back, which reserves a range of ring ids for this run. An
         unwritable disk is therefore detected at startup.
         """
+        # Imported here, so that processes without a ring do not load its code, which takes 2 MiB.
+        from totemd.totem.core import RING_SEQ_MAX
+        from totemd.totem.membership.stored_number import stored_at_start
+
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
         if data is None:
             seq = 0

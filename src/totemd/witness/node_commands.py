@@ -20,7 +20,7 @@ def remove(arguments: Namespace) -> int:
         f"Removed the witness in configuration version {found['version']}. Quorum now needs every voting node.\n"
         f"To delete the cluster's record, run on {found['address']}:\n  totemctl witness forget {found['id']}"
     )
-    print_result(arguments, text, **found)
+    print_result(arguments, text, **found, changed=True)
     return EXIT_OK
 
 

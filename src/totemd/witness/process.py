@@ -15,6 +15,7 @@ from typing import Final
 
 from totemd import __version__
 from totemd.errors import printable
+from totemd.host.allocator import share_one_heap
 from totemd.host.certificates import open_certificate, own_certificate
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.listener import Listener
@@ -29,6 +30,7 @@ CERTIFICATE_FILE: Final = "certificate.pem"
 def serve(arguments: Namespace) -> int:
     """Run the witness until SIGTERM or Ctrl-C."""
     disable_core_dumps()
+    share_one_heap()
     os.umask(0o077)
     directory: Path = arguments.state_dir
     # The socket's lock also keeps a second server from using the same records.

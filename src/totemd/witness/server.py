@@ -1,6 +1,6 @@
 """The witness's TLS server: it authenticates nodes and passes their requests to their cluster's record.
 
-Each connection has a thread, so a slow peer delays no other. Threads also need about 5 MiB less memory than trio.
+Each connection has a thread, so a slow peer delays no other. Not loading trio saves about 5 MiB.
 """
 
 import os
