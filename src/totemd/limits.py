@@ -201,3 +201,9 @@ WITNESS_HANDSHAKES_MAX: Final = 16
 
 WITNESS_CONNECTIONS_PER_NODE_MAX: Final = 2
 """Maximum connections of one node to its witness: the permanent one, and one that tests a new address."""
+
+SERVICES_MAX: Final = 100
+"""The maximum number of highly available services in a cluster."""
+
+SERVICE_PARTS_MAX: Final = 64
+"""The maximum number of systemd units and floating addresses in one highly available service."""

@@ -1,0 +1,51 @@
+"""Converts records to and from the JSON files in which services and leader elections keep their state."""
+
+import json
+from dataclasses import MISSING, asdict, fields, is_dataclass
+from math import isfinite
+from typing import Any, Final, TypeVar, get_args, get_origin
+
+from totemd.errors import OperatorError
+
+T = TypeVar("T")
+
+BLOCK_BYTES: Final = 1024
+"""Files are padded to a multiple of this size, so that they can still be rewritten when the shared files are full."""
+
+INTEGER_MAX: Final = 2**63 - 1
+
+
+class InvalidDocument(OperatorError):
+    """A service's settings or state file is malformed, or has a value that is out of range."""
+
+
+def encode(document: Any) -> bytes:
+    """Return the file content for a record."""
+    text = json.dumps(asdict(document))
+    return f"{text}{' ' * (-(len(text) + 1) % BLOCK_BYTES)}\n".encode()
+
+
+def decode(kind: type[T], data: bytes) -> T:
+    """Parse and validate a file as a record of class `kind`. Unknown keys are ignored. Raises InvalidDocument."""
+    try:
+        value = json.loads(data)
+    except (ValueError, RecursionError) as error:
+        raise InvalidDocument(f"invalid JSON: {error}") from None
+    document: T = _convert(kind, value, "the file")
+    return document
+
+
+def _convert(kind: Any, value: Any, key: str) -> Any:
+    if isinstance(kind, type) and is_dataclass(kind) and isinstance(value, dict):
+        given = [field for field in fields(kind) if field.name in value or field.default is MISSING]
+        made = kind(**{field.name: _convert(field.type, value.get(field.name), field.name) for field in given})
+        if hasattr(made, "validate"):
+            made.validate()
+        return made
+    if get_origin(kind) is tuple and isinstance(value, list):
+        return tuple(_convert(get_args(kind)[0], item, key) for item in value)
+    if type(value) is int and kind in (int, float) and 0 <= value <= INTEGER_MAX:
+        return kind(value)
+    if type(value) is kind and (kind in (str, bool) or (kind is float and isfinite(value))):
+        return value
+    raise InvalidDocument(f"missing or invalid value for {key}")

@@ -1,0 +1,197 @@
+"""The shared files that describe highly available services, and their validation.
+
+/totemd-services/definitions/NAME   a Definition, written by an administrator
+/totemd-services/policy             the Policy, written by an administrator
+/totemd-services/owners/NAME        an OwnerRecord, written by the runners
+/totemd-services/nodes/ID           a NodeReport, written by that node's runner
+"""
+
+import re
+from collections.abc import Mapping
+from ipaddress import ip_interface
+from typing import Final
+from urllib.parse import urlsplit
+
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.ownership import OwnerRecord, Terms
+from totemd.ids import NodeId
+from totemd.limits import SERVICE_PARTS_MAX, SERVICES_MAX
+from totemd.record import record
+
+ROOT: Final = "/totemd-services"
+DEFINITIONS: Final = f"{ROOT}/definitions"
+OWNERS: Final = f"{ROOT}/owners"
+NODES: Final = f"{ROOT}/nodes"
+POLICY: Final = f"{ROOT}/policy"
+
+RUNNERS: Final = b"totemd.services/"
+"""Each runner joins a process group whose name is this prefix followed by the runner's instance id."""
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
+_UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+)?\.(service|mount|socket|timer|path)", re.ASCII)
+_UNIT_LENGTH_MAX: Final = 250
+_CLUSTER_UNIT: Final = re.compile(r"(totemd|corosync)[.@-]")
+_INTERFACE: Final = re.compile(r"(\w[\w.-]{0,14})?", re.ASCII)
+_URL: Final = re.compile(r"[!-~]{1,1000}")
+
+
+def validate_name(name: str) -> None:
+    """Raise InvalidDocument unless `name` is allowed for a service or an election."""
+    if not _NAME.fullmatch(name):
+        raise InvalidDocument(f"invalid name {name!r}: expected a letter or digit, then up to 62 of those, '-' or '_'")
+
+
+@record
+class Resources:
+    """The parts of a service: systemd units in start order, floating addresses, and the URL of a health check."""
+
+    units: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+    interface: str = ""
+    """The network interface for the addresses. By default, each node uses the one that is in the same subnet."""
+    check: str = ""
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if a unit, address, interface or check is malformed."""
+        if not 1 <= len(self.units) + len(self.addresses) <= SERVICE_PARTS_MAX:
+            raise InvalidDocument(f"a service needs 1 to {SERVICE_PARTS_MAX} units and addresses")
+        for unit in self.units:
+            if len(unit) > _UNIT_LENGTH_MAX or not _UNIT.fullmatch(unit):
+                raise InvalidDocument(f"invalid unit {unit!r}: expected NAME.service, .mount, .socket, .timer or .path")
+            if _CLUSTER_UNIT.match(unit):
+                raise InvalidDocument(f"invalid unit {unit!r}: the cluster's own units must run on every node")
+        for address in self.addresses:
+            if not _is_floating_address(address):
+                raise InvalidDocument(
+                    f"invalid address {address!r}: expected a host address with its prefix length, like 192.0.2.10/24"
+                )
+        if len(self.exclusive) < len(self.units) + len(self.addresses):
+            raise InvalidDocument("a unit or address is listed twice")
+        if not _INTERFACE.fullmatch(self.interface):
+            raise InvalidDocument(f"invalid network interface {self.interface!r}: expected a name like eth0")
+        if self.check and not _is_check(self.check):
+            raise InvalidDocument(f"invalid check {self.check!r}: expected tcp://HOST:PORT or http://HOST[:PORT]/PATH")
+
+    @property
+    def exclusive(self) -> set[str]:
+        """The unit names and IP addresses, none of which may belong to a second service."""
+        return {*self.units, *(str(ip_interface(address).ip) for address in self.addresses)}
+
+
+def _is_floating_address(text: str) -> bool:
+    try:
+        address = ip_interface(text)
+    except ValueError:
+        return False
+    ip, network = address.ip, address.network
+    reserved = network.num_addresses > 2 and ip in (network.network_address, network.broadcast_address)
+    special = ip.is_multicast or ip.is_unspecified or ip.is_loopback or not network.prefixlen
+    return "/" in text and "%" not in text and not (reserved or special)
+
+
+def _is_check(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        has_port = bool(parts.port)
+    except ValueError:
+        return False
+    known = parts.scheme == "http" or (parts.scheme == "tcp" and has_port)
+    return known and bool(parts.hostname and _URL.fullmatch(url)) and parts.username is None
+
+
+@record
+class Definition:
+    """An administrator's settings for one service."""
+
+    resources: Resources
+    terms: Terms = Terms()
+    prefer: tuple[NodeId, ...] = ()
+    allow: tuple[NodeId, ...] = ()
+    """The only nodes that may run the service; empty for all nodes."""
+    failback: bool = False
+    started: bool = True
+    revision: int = 0
+    """A number that changes when the settings are replaced. Each node reports which revision it has examined."""
+    request: int = 0
+    """A number that `service move` and `service start` increase. That also resets the failure counts."""
+    target: NodeId = 0
+    """The node that the latest request asks for; 0 for none."""
+
+
+@record
+class Policy:
+    """The settings for all services: the maintenance switch, and the nodes that must not run any."""
+
+    maintenance: bool = False
+    drained: tuple[NodeId, ...] = ()
+
+
+@record
+class Fitness:
+    """One node's report on whether it can run one service."""
+
+    name: str
+    revision: int = 0
+    problem: str = ""
+    """Why this node cannot run the service; empty if it can."""
+    warning: str = ""
+    stray: bool = False
+    """Whether parts of the service are active on this node although it is not the owner."""
+    failures: int = 0
+    last_failure: str = ""
+
+
+@record
+class NodeReport:
+    """The state that a node's runner publishes. It is valid only while the process `instance` is connected."""
+
+    instance: str
+    leaving: bool = False
+    overlap: str = ""
+    services: tuple[Fitness, ...] = ()
+
+
+class Snapshot:
+    """The parsed content of all files about services."""
+
+    def __init__(self, files: Mapping[str, tuple[int, bytes]]) -> None:
+        """`files` maps each absolute path to the file's version and content."""
+        self.versions = {path: version for path, (version, _) in files.items()}
+        self.definitions: dict[str, Definition] = {}
+        self.owners: dict[str, OwnerRecord] = {}
+        self.reports: dict[NodeId, NodeReport] = {}
+        self.policy = Policy()
+        self.invalid: dict[str, str] = {}
+        """The error in each file that cannot be used, by path."""
+        self._users: dict[str, str] = {}
+        # If two definitions conflict, the older one stays valid.
+        for path, (_, data) in sorted(files.items(), key=lambda item: (item[1][0], item[0])):
+            try:
+                self._add(path, data)
+            except InvalidDocument as error:
+                self.invalid[path] = str(error)
+
+    def _add(self, path: str, data: bytes) -> None:
+        directory, _, name = path.rpartition("/")
+        if not _NAME.fullmatch(name):
+            # For example an editor's backup file.
+            return
+        if path == POLICY:
+            self.policy = decode(Policy, data)
+        elif directory == OWNERS:
+            self.owners[name] = decode(OwnerRecord, data)
+        elif directory == NODES and name.isdigit():
+            self.reports[int(name)] = decode(NodeReport, data)
+        elif directory == DEFINITIONS:
+            definition = decode(Definition, data)
+            self.check_room(name, definition.resources)
+            self._users.update(dict.fromkeys(definition.resources.exclusive, name))
+            self.definitions[name] = definition
+
+    def check_room(self, name: str, resources: Resources) -> None:
+        """Raise InvalidDocument if service `name` would be one too many, or share a unit or address with another."""
+        if len(self.definitions.keys() - {name}) >= SERVICES_MAX:
+            raise InvalidDocument(f"a cluster can have at most {SERVICES_MAX} services")
+        for part in sorted(resources.exclusive):
+            if self._users.get(part, name) != name:
+                raise InvalidDocument(f"{part} already belongs to service {self._users[part]}")

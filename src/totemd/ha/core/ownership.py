@@ -1,0 +1,271 @@
+"""Exclusive ownership of a service or of a leader's role: the rules that prevent two owners at once.
+
+Writes decide who owns: a process becomes the owner by a compare-and-swap of one shared file, the owner record.
+Quorum decides who may keep running: the owner polls its daemon, and stops if the daemon no longer confirms the quorum
+lease. The rules OWN-n and their proof are in protocol/, chapter "Service ownership".
+"""
+
+from collections.abc import Callable, Mapping
+from math import inf
+from typing import Final, TypeAlias
+
+from totemd.ha.core.documents import InvalidDocument
+from totemd.ids import NodeId
+from totemd.record import record, replace
+
+AUTOMATIC: Final = "automatic"
+"""The normal mode: an owner stops when it loses quorum, and another node takes over."""
+MANUAL: Final = "manual"
+"""The mode in which an owner stops when it loses quorum, but only an administrator can give the service to another."""
+FROZEN: Final = "frozen"
+"""The mode during maintenance: an owner keeps running without quorum, and no node takes over."""
+
+TIME_MIN_S: Final = 0.5
+TIME_MAX_S: Final = 3600.0
+DRIFT: Final = 1.02
+KILL_MARGIN_S: Final = 0.5
+"""The time allowed for killed processes to exit before another node takes over."""
+POLL_MAX_S: Final = 0.2
+RETRY_S: Final = 0.1
+
+
+@record
+class Terms:
+    """The deadlines that an owner promises to keep when it loses quorum.
+
+    It runs on for `grace_s`, then stops within `stop_s`. `watchdog_s` is the timeout of the watchdog that resets its
+    host if the stop fails, or 0 for no watchdog.
+    """
+
+    grace_s: float = 3.0
+    stop_s: float = 2.0
+    watchdog_s: int = 0
+    mode: str = AUTOMATIC
+
+    @property
+    def takeover_s(self) -> float:
+        """How long other nodes wait after the owner has disappeared, before they may assume that it has stopped."""
+        if self.mode != AUTOMATIC:
+            return inf
+        # The kernel feeds a watchdog once more when its process dies, which can double the timeout.
+        return DRIFT * (self.grace_s + max(self.stop_s, 2 * self.watchdog_s)) + KILL_MARGIN_S
+
+    @property
+    def poll_s(self) -> float:
+        """The interval at which to ask the daemon whether this node still has quorum."""
+        return min(POLL_MAX_S, self.grace_s / 5)
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if a value is out of range."""
+        ranges = [("grace period", self.grace_s, TIME_MIN_S), ("stop timeout", self.stop_s, TIME_MIN_S)]
+        if self.watchdog_s:
+            ranges.append(("watchdog timeout", self.watchdog_s, self.stop_s + 1))
+        for name, value, least in ranges:
+            if not least <= value <= TIME_MAX_S:
+                raise InvalidDocument(f"invalid {name} {value:g} s: expected {least:g} to {TIME_MAX_S:g} s")
+        if self.mode not in (AUTOMATIC, MANUAL, FROZEN):
+            raise InvalidDocument(f"invalid mode {self.mode!r}: expected {AUTOMATIC}, {MANUAL} or {FROZEN}")
+
+
+@record
+class Contender:
+    """A process that can become an owner. `instance` is random for each process, and `machine` identifies its host."""
+
+    instance: str = ""
+    nodeid: NodeId = 0
+    machine: str = ""
+
+
+@record
+class OwnerRecord:
+    """The shared file that names the current owner. If `owner.instance` is empty, the last owner has stopped."""
+
+    owner: Contender
+    terms: Terms
+    previous: int = 0
+    """The file version that this write replaced. A file that was restored from a backup has an outdated value."""
+    token: int = 0
+    """The fencing token. It is 0 in an owner's first write, whose own file version is the token."""
+    state: str = ""
+    reason: str = ""
+    """Why the service is on this node, or why it was stopped."""
+    request: int = 0
+    """The number of the last `service move` or `service start` command that has been carried out."""
+    value: str = ""
+    """The text that the leader of an election publishes, such as its address."""
+
+
+@record
+class LeaseState:
+    """The daemon's reply to a contender that asks whether it may keep running."""
+
+    term: str = ""
+    """An id that stays the same while the process is connected and its node holds the quorum lease; else empty."""
+    quorate: bool = False
+    overlap: str = ""
+    """Why two partitions of this cluster could both have quorum; empty if they cannot."""
+    present: Mapping[str, NodeId] | None = None
+    """The node of each connected contender, by instance id. None without quorum or during a membership change."""
+    members: tuple[NodeId, ...] = ()
+
+
+Done: TypeAlias = Callable[[int, float], None]
+"""A callback for the end of a write: (new file version, current time). The version is 0 unless it was acknowledged."""
+
+
+class Ownership:
+    """One contender's view of one owner record: when it may take over, and when it must stop."""
+
+    def __init__(self, me: Contender, write: Callable[[OwnerRecord, Done], None]) -> None:
+        """`write` starts to write a record, provided that the file still has the record's `previous` version."""
+        self._me = me
+        self._write = write
+        self.record: OwnerRecord | None = None
+        """The latest known owner record; None if the file is missing or invalid."""
+        self.version = 0
+        self.token = 0
+        """The fencing token while this contender is the owner, otherwise 0."""
+        self._promises: dict[Terms, tuple[str, float]] = {}
+        """For each record of this owner that others may be relying on: the lease term, and its last confirmation."""
+        self._submitted: tuple[Terms, str, float] | None = None
+        self._lease = LeaseState()
+        self._polled_at = self._read_at = self._written_at = self._retry_at = -inf
+        self._seen_at = self._absent_at = inf
+        self._distrust_until = -inf
+        self._longest_wait_s = 0.0
+
+    # Input
+
+    def observe(self, found: OwnerRecord | None, version: int, terms: Terms, read_at: float, now: float) -> None:
+        """Handle the owner record as read from a writable replica, by a read that began at `read_at`.
+
+        `terms` are assumed for an owner whose record has been deleted or overwritten.
+        """
+        if read_at < self._written_at:
+            return
+        first, self._read_at = self._read_at == -inf, read_at
+        if version == self.version and not first:
+            return
+        self._longest_wait_s = max(self._longest_wait_s, replace(terms, mode=AUTOMATIC).takeover_s)
+        # OWN-9. A missing file is normal before the first election, but not after this process has seen one.
+        overwritten = (version or self.version) if found is None else found.previous < self.version
+        if overwritten:
+            self._distrust_until = now + self._longest_wait_s
+        self._adopt(found, version, now)
+        if self.token and (overwritten or found is None or found.owner != self._me):
+            self.token, self._submitted = 0, None
+            self._promises = {
+                replace(promised, mode=AUTOMATIC): ("", min(at, now - promised.grace_s))
+                for promised, (_, at) in self._promises.items()
+            }
+
+    def _adopt(self, found: OwnerRecord | None, version: int, now: float) -> None:
+        self.record, self.version, self._seen_at, self._absent_at = found, version, now, inf
+
+    def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
+        """Handle the daemon's reply to a poll that was sent at `sent_at`. Pass `LeaseState()` after a disconnect."""
+        self._lease, self._polled_at = lease, sent_at
+        for terms, (term, _) in self._promises.items():
+            if self._confirms(terms, term):
+                self._promises[terms] = term, sent_at
+        if self._submitted is not None and self._confirms(*self._submitted[:2]):
+            self._submitted = *self._submitted[:2], sent_at
+        # OWN-5: only a poll that was sent after this version was read says anything about its owner.
+        conclusive = lease.term and not lease.overlap and sent_at >= self._seen_at
+        if conclusive and self.record and lease.present is not None and self.record.owner.instance not in lease.present:
+            self._absent_at = min(self._absent_at, now)
+
+    def _confirms(self, terms: Terms, term: str) -> bool:
+        """Return whether the latest poll extends a promise that was written during lease term `term` (OWN-2)."""
+        return bool(term) and term == self._lease.term if terms.mode == AUTOMATIC else self._lease.quorate
+
+    # Queries
+
+    @property
+    def stop_at(self) -> float:
+        """The time at which the owner must begin to stop, unless its quorum is confirmed again (OWN-3)."""
+        return min((at + terms.grace_s for terms, at in self._binding()), default=inf)
+
+    @property
+    def stopped_by(self) -> float:
+        """The time by which the owner must have stopped, unless its quorum is confirmed again (OWN-3)."""
+        return min((at + terms.grace_s + terms.stop_s for terms, at in self._binding()), default=inf)
+
+    @property
+    def watchdog_s(self) -> int:
+        """The shortest watchdog timeout that other nodes may be relying on; 0 if there is none."""
+        return min((terms.watchdog_s for terms, _ in self._binding() if terms.watchdog_s), default=0)
+
+    def _binding(self) -> list[tuple[Terms, float]]:
+        return [(terms, at) for terms, (_, at) in self._promises.items() if terms.mode != FROZEN]
+
+    @property
+    def reread(self) -> bool:
+        """Whether the files have been read since this contender's last acknowledged write."""
+        return self._read_at >= self._written_at
+
+    def may_claim(self, now: float) -> bool:
+        """Return whether every other contender is known to have stopped (OWN-5)."""
+        if self._read_at == -inf or now < self._distrust_until:
+            return False
+        if self.record is None or not self.record.owner.instance or self.record.owner == self._me:
+            return True
+        return not self._lease.overlap and now >= self._absent_at + self.record.terms.takeover_s
+
+    def may_inherit(self, now: float) -> bool:
+        """Return whether the record names a process of this host, so that this host can verify what still runs."""
+        owner = self.record.owner if self.record else Contender()
+        same_host = (owner.nodeid, owner.machine) == (self._me.nodeid, self._me.machine)
+        return bool(owner.instance) and same_host and now >= self._distrust_until
+
+    # Writes. The caller repeats them at every step; they do nothing while an earlier one is in progress.
+
+    def hold(self, wanted: OwnerRecord, now: float) -> None:
+        """Become or remain the owner, writing `wanted` if the record differs or the quorum lease was interrupted."""
+        assert wanted.owner == self._me
+        assert self.token or self.may_claim(now) or self.may_inherit(now), "another owner may still be running"
+        terms, term = wanted.terms, self._lease.term
+        if now < self._retry_at or not self._confirms(terms, term):
+            return
+        if self.token:
+            assert self.record is not None
+            same = replace(self.record, previous=wanted.previous, token=wanted.token) == wanted
+            if same and list(self._promises) == [terms] and self._confirms(terms, self._promises[terms][0]):
+                return
+            # OWN-7: shorter deadlines apply at once, because the write may succeed without an acknowledgement.
+            self._promises.setdefault(terms, (term, self._polled_at))
+        self._submitted = terms, term, self._polled_at
+        self._submit(replace(wanted, token=self.token or wanted.token))
+
+    def release(self, reason: str, now: float) -> None:
+        """Give up the ownership. Call this only when everything that it protects is known to have stopped (OWN-6)."""
+        assert self.token
+        assert self.record is not None
+        if now >= self._retry_at:
+            self.token = 0
+            self.stopped()
+            owner = replace(self._me, instance="")
+            self._submit(OwnerRecord(owner, self.record.terms, reason=reason, request=self.record.request))
+
+    def stopped(self) -> None:
+        """Drop the deadlines of a lost ownership, now that nothing runs here any more."""
+        if not self.token:
+            self._promises = {}
+
+    def _submit(self, wanted: OwnerRecord) -> None:
+        written = replace(wanted, previous=self.version)
+
+        def done(version: int, now: float) -> None:
+            submitted, self._submitted = self._submitted, None
+            self._retry_at = now if version else now + RETRY_S
+            if not version:
+                return
+            self._written_at = now
+            self._adopt(written, version, now)
+            # OWN-1: only an acknowledged write makes an owner.
+            if submitted is not None:
+                self.token = written.token or version
+                self._promises = {written.terms: submitted[1:]}
+
+        self._retry_at = inf
+        self._write(written, done)

@@ -1,0 +1,273 @@
+"""One highly available service on one node: when to claim, start, restart, stop and release it."""
+
+from math import inf
+from typing import Final
+
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import OWNERS, Definition, Fitness
+from totemd.ha.core.ownership import (
+    AUTOMATIC,
+    FROZEN,
+    MANUAL,
+    Contender,
+    LeaseState,
+    OwnerRecord,
+    Ownership,
+    Terms,
+)
+from totemd.ha.core.placement import Placement
+from totemd.ha.core.ports import Condition, Host
+from totemd.record import record, replace
+
+FAILURES_MAX: Final = 2
+"""A service leaves a node after this many recent failures there. So it is restarted once, and then moved."""
+FAILURE_EXPIRY_S: Final = 600.0
+TURN_S: Final = 1.0
+"""How long each candidate node waits for the one before it to claim a service."""
+MOVE_TURNS: Final = 3
+"""The extra turns for which other nodes wait when an administrator has named the target of a move."""
+WARM_UP_S: Final = 5.0
+"""How long a new service, or one after a cold start, waits for the runners of all ring members to report."""
+FAILBACK_S: Final = 30.0
+"""How long a more preferred node must be available before a service with failback returns to it."""
+KILL_LEAD_S: Final = 0.1
+"""The runner kills a service this long before its deadline, at which systemd would kill the runner too."""
+REASON_LENGTH_MAX: Final = 300
+
+_ACTIVE: Final = (Condition.STRAY, Condition.STARTING, Condition.RUNNING, Condition.FAILED)
+
+
+@record
+class Situation:
+    """The state of a node that affects all of its services."""
+
+    now: float
+    lease: LeaseState
+    maintenance: bool
+    leaving: bool
+    watchdog_s: int = 0
+    """The timeout with which the watchdog has just been fed; 0 if it has not."""
+    watchdog_error: str = ""
+
+
+class Service:
+    """Drives one service's units on this node from its definition and its owner record."""
+
+    def __init__(self, me: Contender, host: Host, name: str, definition: Definition, placement: Placement) -> None:
+        self._me = me
+        self._host = host
+        self._name = name
+        self.definition = definition
+        self.placement = placement
+        self.removed = False
+        self.ownership = Ownership(
+            me, lambda new, done: host.write(f"{OWNERS}/{name}", encode(new), new.previous, done)
+        )
+        self.workload = host.workload(name, definition.resources)
+        self._noted = Condition.UNKNOWN
+        self._stop_reason = ""
+        self._placed_reason = ""
+        self._failures: list[tuple[float, str]] = []
+        self._request = definition.request
+        self._quorate_since = self._claimable_since = self._outranked_since = inf
+
+    # Queries
+
+    @property
+    def stopped(self) -> bool:
+        """Whether it is verified that no part of the service is active on this node."""
+        return self.workload.condition is Condition.STOPPED
+
+    def left_running(self, now: float) -> bool:
+        """Return whether this node owned the service when maintenance began, so that a new runner may adopt it."""
+        found = self.ownership.record
+        return found is not None and found.terms.mode == FROZEN and self.ownership.may_inherit(now)
+
+    def watchdog_s(self, situation: Situation) -> int:
+        """Return the watchdog timeout that the service needs now, or 0."""
+        wanted_s = self._terms(situation).watchdog_s if self.ownership.token else 0
+        return min(filter(None, (wanted_s, self.ownership.watchdog_s)), default=0)
+
+    def needs_reset(self, now: float) -> bool:
+        """Return whether the watchdog must not be fed, because the service should have stopped and has not (OWN-4)."""
+        overdue = now >= self.ownership.stop_at or self.workload.condition is Condition.BLOCKED
+        return bool(self.ownership.watchdog_s) and overdue and not self.stopped
+
+    def fitness(self, now: float) -> Fitness | None:
+        """Return this node's report on the service, or None until the host has been examined."""
+        workload = self.workload
+        if workload.condition is Condition.UNKNOWN or workload.resources != self.definition.resources:
+            return None
+        stray = not (self.stopped or self.ownership.token or self.ownership.may_inherit(now))
+        last = self._failures[-1][1] if self._failures else ""
+        revision, failures = self.definition.revision, len(self._failures)
+        return Fitness(self._name, revision, self._problem(), workload.warning, stray, failures, last)
+
+    def _problem(self) -> str:
+        if self.workload.condition is Condition.BLOCKED:
+            return f"the service did not stop there: {self.workload.detail}"
+        if len(self._failures) >= FAILURES_MAX:
+            return f"the service failed repeatedly there: {self._failures[-1][1]}"
+        return self.workload.problem
+
+    def _terms(self, situation: Situation) -> Terms:
+        terms = self.definition.terms
+        # OWN-6: after a failed stop, only the watchdog or an administrator can tell that the service is gone.
+        blocked = self.workload.condition is Condition.BLOCKED and not self.ownership.watchdog_s
+        if situation.maintenance or blocked:
+            return replace(terms, watchdog_s=0, mode=FROZEN if situation.maintenance else MANUAL)
+        return replace(terms, mode=MANUAL if situation.lease.overlap else AUTOMATIC)
+
+    # Decisions
+
+    def step(self, situation: Situation) -> None:
+        """Do whatever is due for this service."""
+        now, ownership = situation.now, self.ownership
+        self._note_condition()
+        self._expire_failures(now)
+        if self.stopped:
+            ownership.stopped()
+            if self.workload.resources != self.definition.resources:
+                self.workload.close()
+                self.workload = self._host.workload(self._name, self.definition.resources)
+        self.workload.expire_at(ownership.stopped_by)
+        if now >= ownership.stop_at:
+            self._stop("this node's quorum was not confirmed in time" if ownership.token else "it has another owner")
+            if now >= ownership.stopped_by - KILL_LEAD_S and self.workload.condition is Condition.STOPPING:
+                self.workload.kill()
+        elif ownership.token and not situation.maintenance:
+            self._operate(situation)
+        if ownership.token:
+            self._claimable_since = inf
+            self._publish(situation)
+        else:
+            self._contend(situation)
+
+    def _note_condition(self) -> None:
+        before, condition = self._noted, self.workload.condition
+        self._noted = condition
+        if condition is before:
+            return
+        if condition is Condition.RUNNING:
+            self._host.note(self._name, "started", self._placed_reason)
+        elif condition is Condition.BLOCKED:
+            self._host.note(self._name, "blocked", self.workload.detail)
+        elif condition is Condition.STOPPED and before is not Condition.UNKNOWN:
+            self._host.note(self._name, "stopped", self._stop_reason)
+
+    def _expire_failures(self, now: float) -> None:
+        is_reset, self._request = self._request != self.definition.request, self.definition.request
+        self._failures = [] if is_reset else [one for one in self._failures if now < one[0] + FAILURE_EXPIRY_S]
+
+    def _stop(self, reason: str) -> None:
+        if self.workload.condition in _ACTIVE:
+            self._stop_reason = reason
+            self.workload.stop()
+
+    def _fail(self, cause: str, now: float) -> None:
+        self._failures.append((now, cause))
+        self._host.note(self._name, "failed", cause)
+        self._stop(cause)
+
+    def _operate(self, situation: Situation) -> None:
+        """Start, restart or hand over the service, as its owner."""
+        workload, ownership = self.workload, self.ownership
+        if reason := self._reason_to_leave(situation):
+            self._stop(reason)
+            if self.stopped:
+                ownership.release(reason[:REASON_LENGTH_MAX], situation.now)
+        elif workload.resources != self.definition.resources:
+            self._stop("its settings have changed")
+        elif workload.condition is Condition.FAILED:
+            self._fail(workload.detail, situation.now)
+        elif self.definition.terms.watchdog_s and situation.watchdog_error:
+            self._fail(situation.watchdog_error, situation.now)
+        elif workload.condition in (Condition.STOPPED, Condition.STRAY):
+            # The definition that led to the claim may have been outdated, so it is read again first.
+            informed = ownership.reread and not self.placement.strays
+            if informed and self._is_fenced(situation):
+                workload.start(ownership.token)
+
+    def _is_fenced(self, situation: Situation) -> bool:
+        """Return whether the watchdog is armed, or the service needs none (OWN-4)."""
+        needed_s = self.watchdog_s(situation)
+        return not needed_s or 0 < situation.watchdog_s <= needed_s
+
+    def _reason_to_leave(self, situation: Situation) -> str:
+        placement, nodeid = self.placement, self._me.nodeid
+        if self.removed or not self.definition.started:
+            return "an administrator stopped it"
+        if placement.target not in (0, nodeid):
+            return "an administrator moved it"
+        # A running service stays where it is while, for example, a package upgrade replaces its unit file.
+        problem = self._problem() if self.stopped or len(self._failures) >= FAILURES_MAX else ""
+        if obstacle := "it is shutting down" if situation.leaving else placement.ban(nodeid) or problem:
+            return f"node {nodeid} gave it up because {obstacle}"
+        outranked = any(placement.preference(other) < placement.preference(nodeid) for other in placement.candidates)
+        self._outranked_since = min(self._outranked_since, situation.now) if outranked else inf
+        if self.definition.failback and situation.now >= self._outranked_since + FAILBACK_S:
+            return "it returned to a preferred node (failback)"
+        return ""
+
+    def _publish(self, situation: Situation) -> None:
+        """Keep the owner record up to date, and rewrite it after an interruption of the quorum lease."""
+        found, condition = self.ownership.record, self.workload.condition
+        assert found is not None
+        # OWN-7: the watchdog is armed before other nodes can rely on it.
+        terms = self._terms(situation) if self._is_fenced(situation) else found.terms
+        moving = self.placement.target not in (0, self._me.nodeid)
+        request = found.request if moving else self.definition.request
+        state, reason = condition.value, self._placed_reason
+        if condition in (Condition.FAILED, Condition.BLOCKED):
+            reason = self.workload.detail
+        elif condition is Condition.STOPPING:
+            reason = self._stop_reason
+        elif condition is not Condition.RUNNING:
+            state = Condition.STARTING.value
+        wanted = OwnerRecord(self._me, terms, state=state, reason=reason[:REASON_LENGTH_MAX], request=request)
+        self.ownership.hold(wanted, situation.now)
+
+    def _contend(self, situation: Situation) -> None:
+        """Stop whatever runs here without ownership, and claim the service when it is this node's turn."""
+        now, ownership, found = situation.now, self.ownership, self.ownership.record
+        self._outranked_since = inf
+        adopting = self.left_running(now)
+        inherits = ownership.may_inherit(now)
+        if not adopting and (inherits or not situation.maintenance):
+            self._stop("it was started outside the cluster's control")
+        if found is not None and inherits:
+            # The write tells other nodes that this host is alive and cleans up, so they do not take over meanwhile.
+            self._placed_reason = self._placed_reason or "it was on this node before the service runner restarted"
+            token = (found.token or ownership.version) if adopting else 0
+            state = found.state if adopting else Condition.STARTING.value
+            ownership.hold(replace(found, owner=self._me, token=token, state=state), now)
+        elif self._has_turn(situation):
+            self._placed_reason = self._claim_reason()[:REASON_LENGTH_MAX]
+            state, request = Condition.STARTING.value, self.definition.request
+            terms = self._terms(situation)
+            ownership.hold(OwnerRecord(self._me, terms, state=state, reason=self._placed_reason, request=request), now)
+
+    def _has_turn(self, situation: Situation) -> bool:
+        now, placement, lease = situation.now, self.placement, situation.lease
+        if lease.quorate:
+            self._quorate_since = min(self._quorate_since, now)
+        wanted = self.definition.started and not (self.removed or situation.maintenance or situation.leaving)
+        able = self.stopped and not self._problem() and self._me.nodeid in placement.candidates
+        informed = placement.fitness.keys() >= set(lease.members) or now >= self._quorate_since + WARM_UP_S
+        if not (wanted and able and informed and not placement.strays and self.ownership.may_claim(now)):
+            self._claimable_since = inf
+            return False
+        self._claimable_since = min(self._claimable_since, now)
+        turn = placement.candidates.index(self._me.nodeid)
+        return now >= self._claimable_since + TURN_S * (turn + MOVE_TURNS if turn and placement.target else turn)
+
+    def _claim_reason(self) -> str:
+        found = self.ownership.record
+        if self.placement.target == self._me.nodeid:
+            return "an administrator moved it"
+        choice = "preferred node" if self._me.nodeid in self.definition.prefer else "node"
+        if found is not None and found.owner.instance:
+            return f"node {found.owner.nodeid} was lost, and this was the first available {choice}"
+        if found is not None and found.reason and found.request == self.definition.request:
+            return found.reason
+        return f"this was the first available {choice}"
