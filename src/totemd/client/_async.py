@@ -443,6 +443,7 @@ class Client(BaseClient):
     readmit = awaited(requests.readmit)
     reload = awaited(requests.reload)
     cluster_invite = awaited(requests.cluster_invite)
+    cluster_invite_replacement = awaited(requests.cluster_invite_replacement)
     cluster_invite_witness = awaited(requests.cluster_invite_witness)
     cluster_remove_witness = awaited(requests.cluster_remove_witness)
     cluster_witness_takeover = awaited(requests.cluster_witness_takeover)

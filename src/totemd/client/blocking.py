@@ -164,6 +164,7 @@ class BlockingClient(BlockingConnection):
     readmit = answered(requests.readmit)
     reload = answered(requests.reload)
     cluster_invite = answered(requests.cluster_invite)
+    cluster_invite_replacement = answered(requests.cluster_invite_replacement)
     cluster_invite_witness = answered(requests.cluster_invite_witness)
     cluster_remove_witness = answered(requests.cluster_remove_witness)
     cluster_witness_takeover = answered(requests.cluster_witness_takeover)

@@ -289,6 +289,14 @@ def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1, use
     return Request("cluster_invite", {"ttl_s": ttl_s, "node_name": node_name, "votes": votes, **more}, records.as_map)
 
 
+def cluster_invite_replacement(node: str, ttl_s: int) -> Request[dict[str, Any]]:
+    """Create a ticket with which a new host takes over the name, id and votes of a dead node.
+
+    Returns the same map as `cluster_invite`, plus the node's `nodeid` and `name`.
+    """
+    return Request("cluster_invite_replacement", {"node": node, "ttl_s": ttl_s}, records.as_map)
+
+
 def cluster_invite_witness(ttl_s: int) -> Request[dict[str, Any]]:
     """Create a ticket for `totemctl witness join`. Returns the same map as `cluster_invite`."""
     return Request("cluster_invite_witness", {"ttl_s": ttl_s}, records.as_map)

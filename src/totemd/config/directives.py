@@ -249,6 +249,7 @@ _NODELIST = (
     _text("nodelist.node", "uuid", "none", _EFFECTIVE, by_commands=True),
     _text("nodelist.node", "public_key", "none", _EFFECTIVE, by_commands=True),
     _integer("nodelist.node", "joining_votes", "none: quorum_votes applies at once", _EFFECTIVE),
+    _integer("nodelist.node", "replaced_in", "0: never replaced", _EFFECTIVE, CmapType.U64),
     _text("nodelist.node", "leaving", "no", _EFFECTIVE, _YES_NO),
 )
 

@@ -89,6 +89,8 @@ class NodeEntry:
     # Kept apart from the addresses, because a zone names an interface and is meaningful only on the node's own host.
     zones: tuple[tuple[int, str], ...] = ()
     """The IPv6 zones of the node's link-local addresses (eth0 in fe80::1%eth0), as (link number, zone) pairs."""
+    replaced_in: int = 0
+    """The configuration version in which the current host took the place of a dead one; 0 for the original host."""
 
     @property
     def bind_addresses(self) -> dict[int, str]:

@@ -137,6 +137,7 @@ def _entry(
         uuid=read_ident(table, "uuid"),
         public_key=read_public_key(table),
         votes_later=votes == 0 and table.number("joining_votes") is not None,
+        replaced_in=table.number("replaced_in") or 0,
     )
 
 

@@ -179,7 +179,8 @@ class CompletionPlanner:
                 self._due.append((-inf, Completion("leave", nodeid, name)))
         elif absent_since is not None:
             # A node with votes has already been a member. It stays listed and gets the rest when it returns.
-            if node.quorum_votes == 0:
+            # A replacement stays listed too, because its entry is what keeps the old host out.
+            if node.quorum_votes == 0 and not node.replaced_in:
                 self._due.append((absent_since + JOIN_TIMEOUT_S, Completion("abort-join", nodeid, name)))
         else:
             wanted = joining_votes(configuration, node) or 0

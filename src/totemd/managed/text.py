@@ -81,6 +81,23 @@ def dropped_tombstones(old: str, new: str) -> list[str]:
     return [_value(section, "name") or f"node {_value(section, 'nodeid')}" for section in lost]
 
 
+def undone_replacements(old: str, new: str) -> list[str]:
+    """Return the names or ids of the replaced nodes in `old` to which `new` gives another identity or `replaced_in`.
+
+    Both arguments are corosync.conf texts. Raises ConfigError if either does not parse or has a non-numeric node id.
+    """
+    after = {_nodeid(section): section for section in _listed(new)}
+    return [
+        _value(section, "name") or f"node {_value(section, 'nodeid')}"
+        for section in _listed(old)
+        if _value(section, "replaced_in") and _host(section) != _host(after.get(_nodeid(section), section))
+    ]
+
+
+def _host(section: Section) -> list[str]:
+    return [_value(section, key) for key in ("uuid", "public_key", "replaced_in")]
+
+
 def dropped(old: str, new: str) -> list[str]:
     """Return the names or ids of the nodes in the nodelist of `old` but not of `new`.
 

@@ -38,6 +38,7 @@ def test_hello_identifies_the_daemon() -> None:
                     "api_tokens",
                     "witness",
                     "ticket_uses",
+                    "node_replace",
                 ],
             }
         }

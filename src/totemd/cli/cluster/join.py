@@ -44,6 +44,10 @@ from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
 
+TIMEOUT_S: Final = 120.0
+TIMEOUT_PER_USE_S: Final = 15.0
+"""Extra time for each other host that shares the ticket, because the cluster adds nodes one at a time."""
+
 CONNECT_TIMEOUT_S: Final = 10.0
 # This host's clock may be wrong, so a brief attempt is still worthwhile.
 EXPIRED_TIMEOUT_S: Final = 2.0
@@ -77,14 +81,16 @@ def join(arguments: Namespace) -> int:
 
 def _join(arguments: Namespace, signals: Signals) -> int:
     ticket = parse_ticket(read_secret(arguments.ticket, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket))
-    name = arguments.node_name or default_node_name()
-    check_node_name(name)
+    name = arguments.node_name or ticket.replaces or default_node_name()
+    if name != ticket.replaces:
+        check_node_name(name)
     _check_options(arguments, ticket)
     files = NodeFiles.of(arguments)
     begun = not arguments.replace and files.has_begun(ticket.cluster)
     if arguments.if_needed and not begun and report_existing_node(arguments, files, ticket.cluster, ticket.cluster_id):
         return 0
-    deadline = time.monotonic() + arguments.timeout
+    default_s = TIMEOUT_S + TIMEOUT_PER_USE_S * (ticket.uses - 1)
+    deadline = time.monotonic() + (default_s if arguments.timeout is None else arguments.timeout)
     if begun and (running := _running_node(arguments)) is not None:
         nodeid, cluster = running
         if cluster != ticket.cluster:

@@ -83,12 +83,18 @@ only to tickets that this node issued.
 examples:
   totemctl cluster invite --ttl 3600 --node-name ling
   totemctl cluster invite --uses 4
+  totemctl cluster invite --replace tope
   totemctl cluster invite --list
   totemctl cluster invite --revoke 3f9a0c21""",
     )
     about = invite.add_mutually_exclusive_group()
     about.add_argument(
         "--witness", action="store_true", help="invite a witness for a two-node cluster; see `totemctl witness join`"
+    )
+    about.add_argument(
+        "--replace",
+        metavar="NODE",
+        help="let the new host take over the name, id and votes of this dead node; its join locks the old disk out",
     )
     about.add_argument(
         "--uses",
@@ -151,7 +157,9 @@ examples:
         nargs="?",
         help="the join ticket printed by `totemctl cluster invite` (default: prompt for it)",
     )
-    join.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
+    join.add_argument(
+        "--node-name", metavar="N", help="this node's name (default: the host name, or that of the replaced node)"
+    )
     join.add_argument(
         "--node-id",
         metavar="I",
@@ -186,8 +194,8 @@ examples:
         "--timeout",
         metavar="SECONDS",
         type=seconds,
-        default=120.0,
-        help="seconds to wait for this node to become a voting member (default: 120)",
+        help="seconds to wait for this node to become a voting member (default: 120, plus 15 for each other node that "
+        "the ticket admits)",
     )
     _add_files(join)
 

@@ -11,6 +11,7 @@ from totemd.cli.interrupted import report_pending_change
 from totemd.cli.secret_words import read_secret
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
+from totemd.errors import printable
 from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, WITNESS_PREFIX, parse_any_ticket
 
 if TYPE_CHECKING:
@@ -37,6 +38,11 @@ def invite(arguments: Namespace) -> int:
             raise WrongUsage("--node-name and --votes apply to nodes and cannot be combined with --witness")
         check_witness_support(arguments)
         request = requests.cluster_invite_witness(int(arguments.ttl))
+    elif arguments.replace is not None:
+        if arguments.node_name is not None or arguments.votes != 1:
+            raise WrongUsage("--node-name and --votes cannot be combined with --replace: the node keeps both")
+        _check_feature(arguments, "node_replace", "--replace")
+        request = requests.cluster_invite_replacement(arguments.replace, int(arguments.ttl))
     else:
         if arguments.uses > 1:
             if arguments.node_name is not None:
@@ -53,6 +59,11 @@ def invite(arguments: Namespace) -> int:
         f"the ticket and must be able to reach {address} at TCP port {port}. Anyone who has the ticket can join with "
         f"it, {times}. To revoke it: totemctl cluster invite --revoke {found['id']}"
     )
+    if arguments.replace is not None:
+        text += (
+            f"\nThe new host becomes node {found['nodeid']} ({printable(found['name'])}). From then on, the old disk is "
+            f"locked out permanently.{replica_setup.about_replacement()}"
+        )
     print_result(arguments, text, **found, changed=True)
     return 0
 
@@ -97,6 +108,8 @@ def _ticket_id(given: str) -> str:
 def _ticket_text(ticket: dict[str, Any]) -> str:
     whom = f"for {ticket['node_name']}" if ticket["node_name"] else "for any node"
     whom = "for a witness" if ticket.get("witness") else whom
+    if ticket.get("replaces"):
+        whom = f"to replace node {ticket['replaces']}"
     if ticket.get("max_uses", 1) > 1:
         whom = f"for {ticket['max_uses']} nodes ({ticket['uses_left']} left)"
     until = f"{'until' if ticket['state'] == 'open' else 'was valid until'} {_local_time(ticket['expires'])}"

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from totemd.config.model import Configuration, TransportKind
+from totemd.config.model import Configuration, NodeEntry, TransportKind
 from totemd.daemon.managed.invitations import Invitations
 from totemd.daemon.managed.link_trials import LinkTester
 from totemd.daemon.managed.node_settings import NodeEditor
@@ -41,13 +41,14 @@ from totemd.managed.join.probe import (
     probe_key,
     targets,
 )
+from totemd.managed.join.replacement import ReplacedHost, full_votes, plan_replacement, quorum_advice
 from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.join.ticket import Ticket
 from totemd.managed.link_trial import Trial
-from totemd.managed.removal import Removal, plan_leaving, plan_removal, removal_advice
+from totemd.managed.removal import Removal, find_listed, plan_leaving, plan_removal, removal_advice
 from totemd.node import Node
 from totemd.node.effects import SendNow
-from totemd.node.links.admission import KNOWS_LINKS, PROVES_ANSWERS
+from totemd.node.links.admission import KNOWS_LINKS, PROVES_ANSWERS, REPLACES_NODES
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.link_trials import IDENT_SIZE
@@ -147,6 +148,20 @@ class ClusterFront:
             await self._check_quorum()
             ticket = await self._invitations.invite(self.configuration.cluster_name, ttl_s, node_name, votes, uses=uses)
             return _invite_reply(ticket)
+
+        self._answer(invite, done)
+
+    def invite_replacement(self, node: str, ttl_s: int, done: Done) -> None:
+        async def invite() -> dict[str, object]:
+            configuration = self.configuration
+            dead = find_listed(configuration, node)
+            host, votes = self.plan_replacement(dead), full_votes(configuration, dead)
+            try:
+                await self._check_quorum()
+            except ServiceError as error:
+                raise ServiceError(NO_QUORUM, f"{error}. {quorum_advice(configuration, self._members())}") from None
+            ticket = await self._invitations.invite(configuration.cluster_name, ttl_s, dead.name, votes, replaces=host)
+            return {**_invite_reply(ticket), "nodeid": dead.nodeid, "name": dead.name or dead.address}
 
         self._answer(invite, done)
 
@@ -381,6 +396,13 @@ class ClusterFront:
             self._may_change = not self._changes.obstacle()
         return self._may_change
 
+    def plan_replacement(self, node: NodeEntry) -> ReplacedHost:
+        """Return the current host of `node`, or raise OperatorError if it cannot be replaced now."""
+        sealing, cases = self._node.sealing, self._node.ring.core.detector.quarantine.cases
+        quarantined = [nodeid for nodeid, case in cases.items() if case.is_present(trio.current_time())]
+        outdated = [] if sealing is None else sealing.members_without(REPLACES_NODES)
+        return plan_replacement(self.configuration, node, {*self._members(), *quarantined}, outdated)
+
     def record(self) -> bytes:
         """Serialize the current corosync.conf with its version metadata, to be sent to a joining node."""
         # A version may carry the cluster key, encrypted separately for each member. These copies are left out, because
@@ -458,19 +480,20 @@ class ClusterFront:
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         """Ask the cluster to add a joining host to corosync.conf, or to take it out again after its join has failed.
 
-        `kind` is "join" for the former. `sponsor` is the state machine that conducts the dialogue with the host. It is
+        `kind` is described in `Propose`. `sponsor` is the state machine that conducts the dialogue with the host. It is
         told whether the cluster accepted the change; return its next actions, such as messages to send to the host.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
-        change_kind: Kind = "join" if kind == "join" else "abort-join"
+        change_kind: Kind = "abort-join" if kind == "abort-join" else "join"
         try:
             outcome = await self._proposer.propose(
                 change_kind,
                 lambda base: sponsor.compose(),
                 who=who,
                 what=lambda: sponsor.what,
-                # Rotate the key, because the aborted joiner may already have received it.
-                new_key_without=sponsor.nodeid if change_kind == "abort-join" else None,
+                # Rotate the key, because a replaced host has it, and an aborted joiner may have it.
+                new_key_without=sponsor.nodeid if kind in ("abort-join", "replace") else None,
+                successor_key=sponsor.public_key if kind == "replace" else None,
             )
         except OperatorError as error:
             return sponsor.rejected((str(error),))
@@ -582,6 +605,7 @@ def _describe_ticket(ticket: IssuedTicket, now: int) -> dict[str, object]:
         "node_name": ticket.node_name,
         "votes": ticket.votes,
         "witness": ticket.witness,
+        "replaces": ticket.replaces and ticket.replaces.nodeid,
         "max_uses": ticket.max_uses,
         "uses_left": ticket.max_uses - len(ticket.users),
         "uses": uses,

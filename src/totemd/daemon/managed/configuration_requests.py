@@ -14,7 +14,7 @@ from totemd.errors import Code, ConfigError, OperatorError, ServiceError, Totemd
 from totemd.ids import NodeId
 from totemd.ipc.native.cluster_requests import Done
 from totemd.managed.change import Change, HistoryEntry
-from totemd.managed.text import digest, dropped, dropped_tombstones
+from totemd.managed.text import digest, dropped, dropped_tombstones, undone_replacements
 from totemd.node import Node
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
@@ -62,6 +62,7 @@ def _check(current: str, text: str, remedy: str) -> None:
     try:
         names = dropped_tombstones(current, text)
         gone = dropped(current, text)
+        replaced = undone_replacements(current, text)
     except ConfigError as error:
         raise ServiceError(Code.INVALID_PARAM, str(error)) from None
     if names:
@@ -69,6 +70,12 @@ def _check(current: str, text: str, remedy: str) -> None:
             Code.INVALID_PARAM,
             f"the proposed configuration's 'removed' section has no entry for {', '.join(names)}, "
             f"so a removed node could rejoin. {remedy}",
+        )
+    if replaced:
+        raise ServiceError(
+            Code.INVALID_PARAM,
+            f"the proposed configuration would undo the replacement of {', '.join(replaced)}, so an old disk could "
+            "rejoin. Edit the current version instead, and keep uuid, public_key and replaced_in",
         )
     if gone:
         raise ServiceError(

@@ -20,6 +20,7 @@ from totemd.host.certificates import open_certificate
 from totemd.host.state import read_file, replace_file
 from totemd.managed.join.issued_tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, TooManyTickets
 from totemd.managed.join.joiner import SponsorAction
+from totemd.managed.join.replacement import ReplacedHost
 from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.join.ticket import SECRET_SIZE, Ticket
 
@@ -84,7 +85,15 @@ class Invitations:
         self.tickets = self._load()
 
     async def invite(
-        self, cluster: str, ttl_s: int, node_name: str | None, votes: int, *, witness: bool = False, uses: int = 1
+        self,
+        cluster: str,
+        ttl_s: int,
+        node_name: str | None,
+        votes: int,
+        *,
+        witness: bool = False,
+        uses: int = 1,
+        replaces: ReplacedHost | None = None,
     ) -> Ticket:
         """Create, store and return a ticket with which `uses` new nodes, or a witness, can join the cluster.
 
@@ -108,9 +117,12 @@ class Invitations:
             witness=witness,
             cluster_id=self._cluster_id,
             uses=uses,
+            replaces=node_name if replaces else None,
         )
         try:
-            issued = IssuedTicket(ticket.digest, ticket.expires, node_name, votes=votes, witness=witness, max_uses=uses)
+            issued = IssuedTicket(
+                ticket.digest, ticket.expires, node_name, votes=votes, witness=witness, max_uses=uses, replaces=replaces
+            )
             self.tickets.add(issued, now)
         except TooManyTickets:
             raise OperatorError(
@@ -205,7 +217,7 @@ class Invitations:
             self._log("info", f"no valid join tickets remain: TCP port {port} is closed")
 
     async def _propose_in_turn(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        with trio.move_on_after(TURN_TIMEOUT_S if kind == "join" else inf) as waiting:
+        with trio.move_on_after(inf if kind == "abort-join" else TURN_TIMEOUT_S) as waiting:
             await self._proposing.acquire()
         if waiting.cancelled_caught:
             return sponsor.undecided("other nodes are joining")

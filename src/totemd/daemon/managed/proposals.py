@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -51,6 +51,7 @@ class Proposer:
         who: str,
         what: str | Callable[[], str],
         new_key_without: NodeId | None = None,
+        successor_key: bytes | None = None,
         rollback_after_s: int = ROLLBACK_AFTER_DEFAULT_S,
     ) -> Outcome:
         """Propose a change to corosync.conf and return the outcome. Retry if another change is committed first.
@@ -58,7 +59,8 @@ class Proposer:
         `compose` builds the new text from the committed one, and may raise OperatorError. `what` describes the change
         for the history. If it is a function, it is called after `compose`.
 
-        To lock a node out, pass its id as `new_key_without`. All other nodes then get a new cluster key.
+        To lock a node out, pass its id as `new_key_without`. All other nodes then get a new cluster key. So does a
+        new host that takes over that id, if its public key is given as `successor_key`.
         """
         for attempt in range(1, ATTEMPTS_MAX + 1):
             client = CLIENT.get()
@@ -79,7 +81,7 @@ class Proposer:
                 proposer=self._node.nodeid,
             )
             if new_key_without is not None:
-                change = await self._with_new_key(change, new_key_without)
+                change = await self._with_new_key(change, new_key_without, successor_key)
             outcome = await self._decided(change)
             superseded = self._changes.current().version != base.version
             if outcome.accepted or outcome.undecided or not outcome.quorate or not superseded:
@@ -105,7 +107,7 @@ class Proposer:
         await decided.wait()
         return outcomes[0]
 
-    async def _with_new_key(self, change: Change, without: NodeId) -> Change:
+    async def _with_new_key(self, change: Change, without: NodeId, successor_key: bytes | None) -> Change:
         sealing, configuration = self._node.sealing, self._node.configuration
         if sealing is None or configuration.cluster_id is None:
             return change
@@ -113,11 +115,13 @@ class Proposer:
             raise OperatorError("this node has no identity (key pair), so it cannot distribute a new cluster key")
         # Leave out former keys: every listed node has the current key, but not all have had the earlier ones.
         keys = sealing.seal.keys.for_newcomer().sending_with(new_key(os.urandom))
-        recipients: Mapping[NodeId, bytes] = {
+        recipients = {
             node.nodeid: node.public_key
             for node in configuration.nodes
             if node.public_key is not None and node.nodeid != without
         }
+        if successor_key is not None:
+            recipients[without] = successor_key
         context = box_context(configuration.cluster_id, change)
         # Encrypt in a thread: half a millisecond per node is too long for the token to wait.
         try:

@@ -78,6 +78,11 @@ def _invite(services: Services, client: Client, ident: int, given: Arguments) ->
     return LATER
 
 
+def _invite_replacement(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).invite_replacement(given["node"], given["ttl_s"], deferred_answer(client, ident))
+    return LATER
+
+
 def _invite_witness(services: Services, client: Client, ident: int, given: Arguments) -> object:
     _cluster(services).invite_witness(given["ttl_s"], deferred_answer(client, ident))
     return LATER
@@ -154,6 +159,12 @@ CLUSTER_REQUESTS = (
             Argument("uses", integer(1, TICKET_USES_MAX), False, 1),
         ),
         _invite,
+        administrative=True,
+    ),
+    Request(
+        "cluster_invite_replacement",
+        (Argument("node", text(NAME_CHARACTERS_MAX)), Argument("ttl_s", integer(1, TICKET_TTL_MAX_S), False, 600)),
+        _invite_replacement,
         administrative=True,
     ),
     Request(

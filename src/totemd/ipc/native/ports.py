@@ -168,6 +168,9 @@ class ClusterPort(Protocol):
         expires, contacts}.
         """
 
+    def invite_replacement(self, node: str, ttl_s: int, done: Done) -> None:
+        """Issue a ticket with which a new host takes the place of the dead node with the name or id `node`."""
+
     def invite_witness(self, ttl_s: int, done: Done) -> None:
         """Create a one-time ticket with which a host becomes the witness. The reply is the same as for `invite`."""
 

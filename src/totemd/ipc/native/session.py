@@ -47,6 +47,7 @@ FEATURES: Final = (
     "witness",
     "node_set",
     "ticket_uses",
+    "node_replace",
 )
 """The optional protocol features that the daemon announces to each new client. Older daemons may lack them."""
 

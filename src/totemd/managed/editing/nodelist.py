@@ -26,6 +26,9 @@ JOINING_VOTES: Final = "joining_votes"
 LEAVING: Final = "leaving"
 """The nodelist key that marks a departing node. It has no votes, and is removed once it has left the ring."""
 
+REPLACED_IN: Final = "replaced_in"
+"""The nodelist key that holds the configuration version in which a new host took over the node."""
+
 TWO_NODE: Final = "two_node"
 """The name of the quorum option that lets a two-node cluster stay quorate with only one node."""
 
@@ -165,6 +168,26 @@ def remove_node(text: str, nodeid: NodeId, version: int) -> str:
     return file.checked()
 
 
+def replace_host(text: str, node: ListedNode, version: int) -> str:
+    """Return `text` with the addresses, identity and votes of a new host in the existing entry of `node.nodeid`.
+
+    The entry keeps its name, position and other keys. `version` is the config_version of the resulting file.
+    """
+    file = EditedText(text)
+    block = file.node(node.nodeid)
+    for key, value in (*_host_settings(node), (REPLACED_IN, str(version))):
+        _check_word(key, value)
+        file.set(block, key, value)
+    return file.checked()
+
+
+def withhold_votes(text: str, nodeid: NodeId, votes: int, full_votes: int) -> str:
+    """Return `text` in which an absent node has only `votes`, and gets `full_votes` back if it returns."""
+    file = EditedText(set_votes(text, nodeid, votes))
+    file.set(file.node(nodeid), JOINING_VOTES, str(full_votes))
+    return file.checked()
+
+
 def drop_node(text: str, nodeid: NodeId) -> str:
     """Return the corosync.conf `text` without the node. Raise OperatorError if there is no such node.
 
@@ -252,9 +275,12 @@ def _node_lines(node: ListedNode, outer: str, inner: str) -> list[str]:
     check_node_name(node.name)
     if not 1 <= node.nodeid <= 0xFFFFFFFF:
         raise OperatorError(f"invalid node id {node.nodeid}: expected 1 to 4294967295")
+    settings = [("nodeid", str(node.nodeid)), ("name", node.name), *_host_settings(node)]
+    return [f"{outer}node {{", *_settings(settings, outer + inner), f"{outer}}}"]
+
+
+def _host_settings(node: ListedNode) -> list[tuple[str, str]]:
     settings = [
-        ("nodeid", str(node.nodeid)),
-        ("name", node.name),
         *((f"ring{number}_addr", _checked(address)) for number, address in ((0, node.address), *node.links)),
         ("uuid", node.uuid.hex()),
         ("public_key", base64.b64encode(node.public_key).decode()),
@@ -265,7 +291,7 @@ def _node_lines(node: ListedNode, outer: str, inner: str) -> list[str]:
     if node.joining_votes is not None:
         _check_votes(node.joining_votes)
         settings.append((JOINING_VOTES, str(node.joining_votes)))
-    return [f"{outer}node {{", *_settings(settings, outer + inner), f"{outer}}}"]
+    return settings
 
 
 def _checked(address: str) -> str:
@@ -282,9 +308,13 @@ def _check_votes(votes: int) -> None:
 
 def _settings(settings: Iterable[tuple[str, str]], indent: str) -> list[str]:
     for key, value in settings:
-        if not _WORD.fullmatch(value):
-            raise OperatorError(
-                f"{key}: {value[:80]!r} cannot be written into the configuration: "
-                "use printable ASCII without spaces or braces"
-            )
+        _check_word(key, value)
     return [f"{indent}{key}: {value}" for key, value in settings]
+
+
+def _check_word(key: str, value: str) -> None:
+    if not _WORD.fullmatch(value):
+        raise OperatorError(
+            f"{key}: {value[:80]!r} cannot be written into the configuration: "
+            "use printable ASCII without spaces or braces"
+        )

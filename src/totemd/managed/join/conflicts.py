@@ -20,6 +20,8 @@ class Candidate:
     nodeid: NodeId | None = None
     links: Links = ()
     """The node's addresses on the links other than link 0."""
+    replaces: NodeId | None = None
+    """The dead node whose name, id and addresses this host may take."""
 
 
 def free_nodeid(configuration: Configuration) -> NodeId:
@@ -57,7 +59,7 @@ def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
             )
         elif node.public_key == candidate.public_key:
             found.append(f"{label} has this node's public key: join with a new identity (join --replace)")
-        if node.nodeid == candidate.nodeid:
+        if node.nodeid == candidate.nodeid != candidate.replaces:
             found.append(f"node id {node.nodeid} is already used by {label}; choose another, or omit it")
     return found
 
@@ -66,16 +68,19 @@ def _name_conflicts(configuration: Configuration, candidate: Candidate) -> list[
     wanted = candidate.name.lower()
     return [
         f'the name "{candidate.name}" is already used by node {node.nodeid} ({node.address}); '
-        "choose another with --node-name, or remove that node first"
+        "choose another with --node-name or, if that node is dead, get a ticket from totemctl cluster invite "
+        f"--replace {node.nodeid}"
         for node in configuration.nodes
         # Commands and daemons accept a name or an id for a node, so a name must match neither.
-        if wanted in ((node.name or "").lower(), str(node.nodeid))
+        if wanted in ((node.name or "").lower(), str(node.nodeid)) and candidate.replaces is None
     ]
 
 
 def _address_conflicts(configuration: Configuration, candidate: Candidate) -> list[str]:
     found = []
     for node in configuration.nodes:
+        if node.nodeid == candidate.replaces:
+            continue
         if same_address(node.address, candidate.address):
             found.append(
                 f"the address {candidate.address} is already used by {_label(node)}; give this host's address with "

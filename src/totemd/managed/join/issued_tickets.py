@@ -14,6 +14,7 @@ from totemd.ids import NodeId
 from totemd.limits import TICKET_USES_MAX
 from totemd.managed.change import clipped
 from totemd.managed.identity import UUID_SIZE
+from totemd.managed.join.replacement import ReplacedHost
 from totemd.managed.join.ticket import ticket_ident
 from totemd.record import record
 
@@ -80,6 +81,7 @@ class IssuedTicket:
     # Kept apart from `used_by`, so that an older release reads a partly used ticket as an unused single-use ticket.
     earlier_users: tuple[bytes, ...] = ()
     """The uuids of the nodes that have used the ticket, except `used_by`."""
+    replaces: ReplacedHost | None = None
 
     @property
     def users(self) -> tuple[bytes, ...]:
@@ -214,6 +216,7 @@ class Tickets:
                 "aborted": ticket.aborted,
                 "revoked": ticket.revoked,
                 "witness": ticket.witness,
+                "replaces": ticket.replaces and [ticket.replaces.nodeid, ticket.replaces.uuid.hex()],
                 "max_uses": ticket.max_uses,
                 "earlier_users": [user.hex() for user in ticket.earlier_users],
                 "uses": [[use.when, use.who, use.what, use.nodeid] for use in ticket.uses],
@@ -258,7 +261,17 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
         witness=row.get("witness") is True,
         max_uses=max_uses,
         earlier_users=earlier_users,
+        replaces=_read_replaced(row.get("replaces")),
     )
+
+
+def _read_replaced(value: Any) -> ReplacedHost | None:
+    match value:
+        case None:
+            return None
+        case [int() as nodeid, uuid]:
+            return ReplacedHost(nodeid, _read_uuid(uuid))
+    raise ValueError("a stored join ticket has an invalid node to replace")
 
 
 def _read_uuid(text: Any) -> bytes:

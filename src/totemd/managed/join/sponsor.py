@@ -10,7 +10,15 @@ from typing import Protocol
 from totemd.config.model import Configuration, NodeEntry
 from totemd.errors import BadPacket, OperatorError
 from totemd.ids import NodeId
-from totemd.managed.editing.nodelist import Links, ListedNode, add_node, check_node_name, drop_node
+from totemd.managed.editing.nodelist import (
+    Links,
+    ListedNode,
+    add_node,
+    check_node_name,
+    drop_node,
+    replace_host,
+    withhold_votes,
+)
 from totemd.managed.join.authentication import IdentityVerifier
 from totemd.managed.join.conflicts import Candidate, free_nodeid, objections
 from totemd.managed.join.issued_tickets import IssuedTicket, Tickets, TicketUse
@@ -29,6 +37,7 @@ from totemd.managed.join.messages import (
     Welcome,
 )
 from totemd.managed.join.probe import ProbeOrder, Proofs
+from totemd.managed.join.replacement import ReplacedHost, full_votes
 from totemd.managed.join.ticket import secret_digest, ticket_ident
 from totemd.managed.node_status import joining_votes
 
@@ -46,6 +55,9 @@ class ClusterView(Protocol):
 
     @property
     def quorate(self) -> bool: ...
+
+    def plan_replacement(self, node: NodeEntry) -> ReplacedHost:
+        """Return the current host of `node`, or raise OperatorError if it cannot be replaced now."""
 
     def record(self) -> bytes:
         """Return the cluster's latest committed revision of corosync.conf, serialized for a joining node to save."""
@@ -71,6 +83,7 @@ class _SponsorState(Enum):
     HELLO = "waiting for the join request"
     PROOF = "waiting for the joining node to prove its identity"
     REPORT = "waiting for the result of the joining node's connectivity test"
+    WITHHOLDING = "waiting for the cluster to take a vote from the node that is being replaced"
     RESERVING = "waiting for the cluster to commit the new nodelist"
     STORED = "waiting for the joining node to save the configuration and keys"
     DONE = "finished"
@@ -111,6 +124,7 @@ class Sponsor:
         self._hello: Hello | None = None
         """The joining node's first message, with its name, address and key; None until its identity is proven."""
         self._nodeid: NodeId = 0
+        self._replaces: ReplacedHost | None = None
         self._expected_proofs: Proofs = ()
         """The values that a joining node must report to prove that it can reach the members on link 0.
 
@@ -137,7 +151,13 @@ class Sponsor:
     @property
     def nodeid(self) -> NodeId:
         """The joiner's node id, or 0 before one is assigned."""
-        return self._nodeid
+        return self._nodeid if self._replaces is None else self._replaces.nodeid
+
+    @property
+    def public_key(self) -> bytes:
+        """The joiner's public key. Available only once the joiner is authenticated."""
+        assert self._hello is not None
+        return self._hello.public_key
 
     @property
     def ticket(self) -> str:
@@ -172,22 +192,57 @@ class Sponsor:
             return drop_node(self._cluster.text, self._nodeid)
         assert self._hello is not None
         hello, configuration = self._hello, self._cluster.configuration
-        found = objections(configuration, _candidate(hello, self._links))
+        found = self._objections(self._links)
         if found:
             raise OperatorError("; ".join(found))
         if [number for number, _ in configuration.local.links] != [0, *(number for number, _ in self._links)]:
             raise OperatorError("a link was added or removed during the join; join again with the same ticket")
-        self._nodeid = hello.nodeid or free_nodeid(configuration)
+        dead = self._node_to_replace()
+        self._nodeid = dead.nodeid if dead else hello.nodeid or free_nodeid(configuration)
         node = ListedNode(
             self._nodeid, hello.name, hello.address, hello.uuid, hello.public_key, 0, hello.votes, self._links
         )
-        return add_node(self._cluster.text, node)
+        text = self._cluster.text
+        if dead is None:
+            return add_node(text, node)
+        if self._state is _SponsorState.WITHHOLDING:
+            return withhold_votes(text, dead.nodeid, max(1, dead.quorum_votes - 1), full_votes(configuration, dead))
+        return replace_host(text, node, configuration.config_version + 1)
+
+    def _node_to_replace(self) -> NodeEntry | None:
+        """Return the dead node's entry, or None in an ordinary join. Raise OperatorError if it cannot be replaced."""
+        if self._replaces is None:
+            return None
+        assert self._hello is not None
+        nodeid = self._replaces.nodeid
+        if self._hello.nodeid not in (None, nodeid):
+            raise OperatorError(f"this ticket replaces node {nodeid}, not {self._hello.nodeid}; omit --node-id")
+        node = self._cluster.configuration.node(nodeid)
+        if (
+            node is None
+            or node.uuid != self._replaces.uuid.hex()
+            or (node.name and node.name.lower() != self._hello.name.lower())
+        ):
+            raise OperatorError(
+                f"node {nodeid} was replaced, renamed or removed after this ticket was issued; ask for a new ticket"
+            )
+        self._cluster.plan_replacement(node)
+        return node
+
+    def _objections(self, links: Links = ()) -> list[str]:
+        hello, replaces = self._hello, self._replaces.nodeid if self._replaces else None
+        assert hello is not None
+        candidate = Candidate(hello.name, hello.address, hello.uuid, hello.public_key, hello.nodeid, links, replaces)
+        return objections(self._cluster.configuration, candidate)
 
     @property
     def what(self) -> str:
         """The summary for the configuration history, such as "node 3 (gamma) joins, from 192.0.2.3"."""
         assert self._hello is not None
-        verb = "did not complete its join" if self._state is _SponsorState.DONE else "joins"
+        if self._replaces is None:
+            verb = "did not complete its join" if self._state is _SponsorState.DONE else "joins"
+        else:
+            verb = "loses a vote before its replacement" if self._state is _SponsorState.WITHHOLDING else "is replaced"
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
@@ -197,6 +252,8 @@ class Sponsor:
         that had abandoned its join, make that node's one-time credential (its ticket) usable again.
         """
         assert self._hello is not None
+        if self._state is _SponsorState.WITHHOLDING:
+            return self._propose_next()
         self._claimed = False
         if self._state is _SponsorState.DONE:
             self._record_use("did not complete its join, and was dropped from the nodelist")
@@ -220,7 +277,8 @@ class Sponsor:
     def disconnected(self) -> list[SponsorAction]:
         """Clean up after the connection to the joining node is lost."""
         # If the node is already in the nodelist but has not confirmed storing the configuration, propose to remove it.
-        gave_up = self._state is _SponsorState.STORED and self._pending() is not None
+        # A replacement is never undone.
+        gave_up = self._state is _SponsorState.STORED and (node := self._pending()) is not None and not node.replaced_in
         self._state = _SponsorState.DONE
         if gave_up:
             return [Propose("abort-join")]
@@ -257,8 +315,15 @@ class Sponsor:
         # Marking the ticket first ensures that it admits no more nodes than it allows, even if they come at once.
         self._tickets.use(found.digest, self._hello.uuid)
         self._claimed = True
+        return self._propose_next()
+
+    def _propose_next(self) -> list[SponsorAction]:
+        # Votes change one at a time, so that old and new majorities overlap.
+        if self._replaces is not None and self._cluster.configuration.votes.get(self._replaces.nodeid, 0) > 1:
+            self._state = _SponsorState.WITHHOLDING
+            return [Propose("withhold-vote")]
         self._state = _SponsorState.RESERVING
-        return [Propose("join")]
+        return [Propose("join" if self._replaces is None else "replace")]
 
     def _ticket_for(self, hello: Hello) -> IssuedTicket | Refused:
         """Look up the join ticket that a node presents in `hello`.
@@ -329,7 +394,7 @@ class Sponsor:
         if exclusive & self._tickets.busy:
             return self._refuse("busy", "an earlier attempt with this ticket or by this node is still in progress")
         self._tickets.busy |= exclusive
-        self._hello, self._exclusive = hello, exclusive
+        self._hello, self._exclusive, self._replaces = hello, exclusive, ticket.replaces
         return self._admit(hello, ticket)
 
     def _admit(self, hello: Hello, ticket: IssuedTicket) -> list[SponsorAction]:
@@ -344,14 +409,20 @@ class Sponsor:
                 return self._refuse("busy", "the cluster has no quorum at the moment")
             return self._refuse("no_quorum", "the cluster has no quorum, so nothing can be changed; try again later")
         try:
-            check_node_name(hello.name)
+            # A replaced node keeps its name, which may come from a corosync cluster with other naming rules.
+            if ticket.node_name is None or ticket.replaces is None:
+                check_node_name(hello.name)
         except OperatorError as error:
             return self._refuse("name", str(error))
         if self._pending() is not None:
             # This is a retry after one side lost the end of the exchange. A node with its votes needs no retry.
             self._tickets.use(ticket.digest, hello.uuid)
             return self._reserve()
-        found = objections(self._cluster.configuration, _candidate(hello))
+        try:
+            self._node_to_replace()
+        except OperatorError as error:
+            return self._refuse("replace", str(error))
+        found = self._objections()
         if found:
             return self._refuse("duplicate", *found)
         self._state = _SponsorState.REPORT
@@ -366,8 +437,7 @@ class Sponsor:
             return self._refuse("unreachable", *report.problems)
         if [number for number, _ in report.links] != [order.link for order in self._extra_link_orders]:
             return self._refuse("protocol", "the joining node did not report an address on each of the cluster's links")
-        assert self._hello is not None
-        found = objections(self._cluster.configuration, _candidate(self._hello, report.links))
+        found = self._objections(report.links)
         if found:
             return self._refuse("duplicate", *found)
         self._links = report.links
@@ -425,7 +495,3 @@ class Sponsor:
             self._tickets.note(
                 secret_digest(self._unverified_hello.secret), TicketUse(self._unix_now(), who, what, nodeid)
             )
-
-
-def _candidate(hello: Hello, links: Links = ()) -> Candidate:
-    return Candidate(hello.name, hello.address, hello.uuid, hello.public_key, hello.nodeid, links)

@@ -7,7 +7,7 @@ identity and configuration version are compared as well (protocol/, chapter "Sea
 
 from typing import Final
 
-from totemd.config.model import Configuration, RemovedNode
+from totemd.config.model import Configuration, NodeEntry, RemovedNode
 from totemd.seal.messages import Credentials
 from totemd.seal.verdict import ADMITTED, Reason, Verdict, refused
 
@@ -35,7 +35,10 @@ MOVES_NODES: Final = 16
 ASKS_FOR_ADDRESS: Final = 32
 """Feature bit: the daemon's host lacks its configured address, and the session serves only to ask for a new one."""
 
-ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS | MOVES_NODES
+REPLACES_NODES: Final = 64
+"""Feature bit: the node supports giving a dead node's id to a new host (protocol/, chapter "Joining")."""
+
+ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS | MOVES_NODES | REPLACES_NODES
 """Bit mask of the protocol features, both required and optional, that this node announces in the encryption
 handshake.
 """
@@ -87,11 +90,7 @@ class Admission:
         if entry is None:
             return self._unlisted(shown)
         if entry.uuid is not None and shown.uuid != bytes.fromhex(entry.uuid):
-            return refused(
-                Reason.WRONG_IDENTITY,
-                f"is not the host listed in the nodelist as node {shown.nodeid}",
-                "if the host is a clone of another node, let it join as a new node",
-            )
+            return self._other_host(entry, shown)
         if shown.features & FEATURES != FEATURES:
             return refused(
                 Reason.FEATURES, "lacks features that this version of totemd needs", "install the same version there"
@@ -104,6 +103,24 @@ class Admission:
             if removed.nodeid == shown.nodeid or removed.uuid == uuid:
                 return removed
         return None
+
+    def _other_host(self, entry: NodeEntry, shown: Credentials) -> Verdict:
+        """Reject a host that uses the node id of `entry`, but has another uuid."""
+        mine = self.configuration
+        if shown.config_version < entry.replaced_in:
+            return refused(
+                Reason.REMOVED,
+                f"was replaced by another host in configuration version {entry.replaced_in}",
+                "stop the old host's daemon; it can return only as a new node: totemctl cluster join --replace",
+            )
+        if mine.cluster_id is not None and shown.config_version > mine.config_version:
+            # This node may have missed a replacement.
+            return self._version(shown)
+        return refused(
+            Reason.WRONG_IDENTITY,
+            f"is not the host listed in the nodelist as node {shown.nodeid}",
+            "if the host is a clone of another node, let it join as a new node",
+        )
 
     def _unlisted(self, shown: Credentials) -> Verdict:
         mine = self.configuration

@@ -1,0 +1,62 @@
+"""The rules by which a new host takes over the name and id of a dead node (protocol/, chapter "Joining")."""
+
+from collections.abc import Collection
+
+from totemd.config.model import Configuration, NodeEntry
+from totemd.errors import OperatorError
+from totemd.ids import NodeId
+from totemd.managed.node_status import is_leaving, joining_votes
+from totemd.record import record
+
+
+@record
+class ReplacedHost:
+    """The host that a ticket replaces. The uuid keeps the ticket from also replacing a successor of that host."""
+
+    nodeid: NodeId
+    uuid: bytes
+
+
+def full_votes(configuration: Configuration, node: NodeEntry) -> int:
+    """Return a node's votes, including those that an unfinished join or replacement still withholds."""
+    return max(node.quorum_votes, joining_votes(configuration, node) or 0)
+
+
+def plan_replacement(
+    configuration: Configuration, node: NodeEntry, running: Collection[NodeId], outdated: Collection[NodeId]
+) -> ReplacedHost:
+    """Check that `node` may be replaced now, and return its current host. Raise OperatorError if it may not.
+
+    `running` are the nodes that are known to be alive. `outdated` are the members whose release lacks this feature.
+    """
+    name = node.name or f"node {node.nodeid}"
+    if node.nodeid == configuration.local.nodeid:
+        raise OperatorError(f"cannot replace {name}: it is this node. Power it off, and run this on another node")
+    if node.nodeid in running:
+        raise OperatorError(f"cannot replace {name}: it is running. Power it off first")
+    if is_leaving(configuration, node):
+        raise OperatorError(f"cannot replace {name}: it is leaving the cluster. Invite a new node instead")
+    if configuration.seal is None or node.uuid is None:
+        cause = "the ring is not encrypted" if configuration.seal is None else "it has no uuid in the nodelist"
+        raise OperatorError(
+            f"cannot replace {name}: {cause}, so its old disk could not be kept out. Remove it "
+            f"(totemctl cluster remove {node.nodeid}) and invite a new node"
+        )
+    if names := [each.name or f"node {each.nodeid}" for each in configuration.nodes if each.nodeid in outdated]:
+        raise OperatorError(
+            f"cannot replace {name}: totemd on {', '.join(names)} is too old for this; upgrade and restart it first"
+        )
+    return ReplacedHost(node.nodeid, bytes.fromhex(node.uuid))
+
+
+def quorum_advice(configuration: Configuration, members: Collection[NodeId]) -> str:
+    """Return how the ring of `members` can get the quorum that a replacement needs."""
+    if configuration.quorum.witness is not None:
+        return "This node needs the witness's vote; for the cause and the fix, run: totemctl cluster witness status"
+    present = sum(node.quorum_votes for node in configuration.nodes if node.nodeid in members)
+    if not present:
+        return "Start a node that has a vote"
+    return (
+        "Start the other nodes. If that is impossible, make sure that all absent nodes are powered off, force quorum "
+        f"with `totemctl cluster expected {present} --yes`, and invite again"
+    )
