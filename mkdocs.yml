@@ -69,6 +69,7 @@ nav:
       - witness.md
       - nodes.md
       - unattended.md
+      - replace-node.md
       - corosync.md
       - migration.md
       - pvecm.md

@@ -37,6 +37,7 @@ def test_hello_identifies_the_daemon() -> None:
                     "keepalive",
                     "api_tokens",
                     "witness",
+                    "node_set",
                     "ticket_uses",
                     "node_replace",
                 ],

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from random import Random
 
-from totemd.config import Configuration, load
+from totemd.config import Configuration, NodeEntry, load
 from totemd.errors import OperatorError
 from totemd.managed.change import Change
 from totemd.managed.editing.nodelist import Links, ListedNode, add_node, new_cluster
@@ -28,6 +28,7 @@ from totemd.managed.join.joiner import (
 )
 from totemd.managed.join.messages import Hello, Prove, Report, Reservation, decode, encode
 from totemd.managed.join.probe import ANSWER_PROOF_SIZE, ASK_UNICAST, ProbeOrder, Proofs, targets
+from totemd.managed.join.replacement import ReplacedHost, plan_replacement
 from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.join.ticket import Ticket, secret_digest
 from totemd.managed.node_status import joining_votes
@@ -110,10 +111,14 @@ class World:
     quorate: bool = True
     changes: list[str] = field(default_factory=list)
     refuses: str = ""
+    running: tuple[int, ...] = (1,)
 
     @property
     def configuration(self) -> Configuration:
         return loaded(self.text)
+
+    def plan_replacement(self, node: NodeEntry) -> ReplacedHost:
+        return plan_replacement(self.configuration, node, self.running, ())
 
     def record(self) -> bytes:
         version = self.configuration.config_version
@@ -136,13 +141,23 @@ class World:
         return proofs_for(address)
 
     def issue(
-        self, number: int = 1, *, ttl_s: int = 600, node_name: str | None = None, votes: int = 1, uses: int = 1
+        self,
+        number: int = 1,
+        *,
+        ttl_s: int = 600,
+        node_name: str | None = None,
+        votes: int = 1,
+        uses: int = 1,
+        replaces: ReplacedHost | None = None,
     ) -> Ticket:
         """A ticket; `number` makes its secret."""
         secret = hashlib.sha256(b"ticket %d" % number).digest()
         ticket = Ticket((("192.0.2.1", 5406),), FINGERPRINT, secret, "sea", NOW + ttl_s, votes)
         self.tickets.add(
-            IssuedTicket(secret_digest(secret), ticket.expires, node_name, votes=votes, max_uses=uses), NOW
+            IssuedTicket(
+                secret_digest(secret), ticket.expires, node_name, votes=votes, max_uses=uses, replaces=replaces
+            ),
+            NOW,
         )
         return ticket
 

@@ -61,8 +61,8 @@ def invite(arguments: Namespace) -> int:
     )
     if arguments.replace is not None:
         text += (
-            f"\nThe new host becomes node {found['nodeid']} ({printable(found['name'])}). From then on, the old disk is "
-            f"locked out permanently.{replica_setup.about_replacement()}"
+            f"\nThe new host becomes node {found['nodeid']} ({printable(found['name'])}). From then on, the old disk "
+            f"is locked out permanently.{replica_setup.about_replacement()}"
         )
     print_result(arguments, text, **found, changed=True)
     return 0

@@ -106,7 +106,7 @@ def about_replacement() -> str:
     """Return what the administrator must do about the shared files when replacing a node; "" if nothing."""
     text = f"\nThe old disk may hold the secrets in /{PRIVATE}: wipe it, or replace them." if secrets() else ""
     with suppress(TotemdClientError), connect_store() as store:
-        if store.status().reason == "no_majority":
+        if store.status()["reason"] == "no_majority":
             text += (
                 "\nThe shared files are read-only because too few replicas are left, and a new one does not change "
                 "that. To continue without the absent replicas: totemctl files forget --lost"

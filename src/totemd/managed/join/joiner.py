@@ -64,8 +64,8 @@ class Propose:
     It comes from `Sponsor`, the state machine of the member that admits the node. The caller gets the new text from
     `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or `Sponsor.rejected`.
 
-    `kind` is "join" or "abort-join". A host that replaces a dead node needs "withhold-vote" until that node has only one
-    vote, and then "replace".
+    `kind` is "join" or "abort-join". A host that replaces a dead node needs "withhold-vote" until that node has only
+    one vote, and then "replace".
     """
 
     kind: str

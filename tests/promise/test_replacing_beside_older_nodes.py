@@ -1,0 +1,36 @@
+"""`totemctl cluster invite --replace` and `--uses` in a cluster that was created by an earlier release."""
+
+from contextlib import closing
+
+import pytest
+
+from managed import left
+from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
+from totemd_lab.released import PRESENT, Installed
+
+
+def test_older_members_block_a_replacement(second_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> None:
+    with closing(Machines(tmp_path_factory.mktemp("r"), second_release.python)) as machines:
+        hake, ling, tope = cluster_of(machines, "hake", "ling", "tope")
+        tope.stop()
+        hake.python = ling.python = machines.python = PRESENT.python
+        assert "too old for --uses" in hake.run("invite", "--uses", "2", status=1)
+        for node, refusal in ((hake, "too old for --replace"), (ling, "totemd on ling is too old")):
+            assert refusal in hake.run("invite", "--replace", "tope", status=1)
+            node.stop()
+            node.start()
+            wait_until(node.status, 20, f"{node.name} answers")
+            left([hake, ling])
+        wait_until(lambda: hake.status()["quorate"], 20, "quorum")
+        spare = machines.add("spare", 9)
+        spare.name = "tope"
+        spare.join(ticket(hake, "--replace", "tope"))
+
+        # The older release understands why it is refused, and can run with the new configuration after a downgrade.
+        tope.start()
+        wait_until(lambda: tope.logged("was replaced by another host"), 20, "the old host learns why it is refused")
+        settled([hake, ling, spare])
+        ling.stop()
+        ling.python = second_release.python
+        ling.start()
+        settled([hake, ling, spare])
