@@ -162,8 +162,8 @@ def test_invalid_changes_are_rejected_with_reasons(nodes: list[ManagedNode], tmp
     assert "votes" in refused.stderr
     broken = write(tmp_path / "broken.conf", text.replace("totem {", "totem [", 1))
     assert "broken.conf:1: " in nodes[0].ctl("cluster", "config", "apply", broken, check=1).stderr
-    moved = text.replace(nodes[2].address, "127.255.0.9")
-    reasons = nodes[0].ctl("cluster", "config", "validate", write(tmp_path / "moved.conf", moved), check=1).stderr
+    unsafe = text.replace("quorum {", "quorum {\n    expected_votes: 1")
+    reasons = nodes[0].ctl("cluster", "config", "validate", write(tmp_path / "unsafe.conf", unsafe), check=1).stderr
     assert all(f"{node.name}: " in reasons for node in nodes)
     without = write(tmp_path / "without.conf", text.replace("        nodeid: 3\n", "        nodeid: 4\n"))
     assert "totemctl cluster remove" in nodes[0].ctl("cluster", "config", "apply", without, check=1).stderr
