@@ -31,6 +31,7 @@ NO_METHOD = {
     "authenticate": "it holds for one connection only, and clients may reconnect",
     "cpg_leave": "the end of a group's `with`",
     "cpg_multicast": "Group.multicast and Group.post",
+    "lease_poll": "only the service runner and leader elections send it",
     "presence_watch": "only the file store sends it",
     "presence_confirm": "only the file store sends it",
     "witness_report": "only the file store sends it",

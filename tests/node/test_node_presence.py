@@ -1,7 +1,8 @@
-"""The daemon confirms a store's presence only while no other store can count it as absent."""
+"""The daemon confirms a store or a contender only while no other node can count it as absent."""
 
 import pytest
 
+from totemd.client import requests
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.ipc.native.ports import Credentials
@@ -127,3 +128,69 @@ def test_a_frozen_store_is_disconnected_but_not_for_a_stall_of_the_daemon(daemon
     world.run(0.7)
     assert client.session.closing == "the client sent no presence_confirm request in time"
     assert Client(world, 1).confirm() == (0, [])
+
+
+class Contender(Client):
+    def __init__(self, world, nodeid=1, instance="a"):
+        super().__init__(world, nodeid)
+        self.instance = instance
+        self.ask("cpg_join", group=f"x/{instance}")
+
+    def poll(self, timeout_s=60):
+        request = requests.lease_poll(b"x/", self.instance, timeout_s)
+        return request.decode(self.ask(request.do, **request.arguments))
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3])
+def test_contenders_of_one_process_see_each_other_and_have_their_own_terms(nodes):
+    world = formed(nodes)
+    first, second = Contender(world), Contender(world, nodes, "b")
+    first.ask("cpg_join", group="other")
+    world.run(0.5)
+    state = first.poll()
+    assert (state.quorate, state.overlap, state.present) == (True, "", {"a": 1, "b": nodes})
+    assert "" != state.term != second.poll().term
+    assert first.ask("lease_poll", prefix="x/", instance="b", timeout_ms=1) == "not_exist"
+    first.ask("cpg_leave", group="x/a")
+    world.run(0.5)
+    assert second.poll().present == {"b": nodes}
+    first.ask("cpg_join", group="x/a")
+    world.run(0.5)
+    assert first.poll().term not in ("", state.term)
+
+
+def test_a_contender_has_no_term_before_its_join_is_delivered():
+    assert Contender(formed(3), 2).poll().term == ""
+
+
+def test_a_lease_term_outlasts_a_bystander_but_not_a_lapse_between_two_polls():
+    world = formed(3)
+    client = Contender(world)
+    world.run(0.5)
+    term = client.poll().term
+    power_off(world, 3)
+    for _ in range(40):
+        world.run(0.1)
+        assert client.poll().term == term
+    cut_off(world, 1)
+    world.run(2)
+    world.network.heal()
+    world.run(10)
+    assert client.poll().term not in ("", term)
+    stall(world, 1, 5)
+    world.run(4.9)
+    state = client.poll()
+    assert (state.term, state.quorate, state.present) == ("", False, None)
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+def test_a_contender_that_stops_polling_is_disconnected_unless_it_has_left(leaves):
+    world = formed(3)
+    client = Contender(world)
+    client.poll(timeout_s=2)
+    if leaves:
+        client.ask("cpg_leave", group="x/a")
+    world.run(1.9)
+    assert client.session.closing is None
+    world.run(0.2)
+    assert (client.session.closing is None) == leaves

@@ -488,6 +488,8 @@ class Status:
     """Probe results for absent nodes and suspect members. Empty in a healthy cluster."""
     witness: WitnessStatus | None = None
     """The state of the witness. None if the cluster has none."""
+    quorum_overlap: str = ""
+    """Why two partitions could both have quorum, which rules out automatic takeover of services; otherwise empty."""
 
 
 @record

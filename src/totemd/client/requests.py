@@ -21,6 +21,7 @@ from totemd.client.records import (
     Scalar,
     Status,
 )
+from totemd.ha.core.ownership import LeaseState
 from totemd.ids import NodeId
 from totemd.wire.witness import StoreReport, StoreView
 
@@ -259,6 +260,16 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
         return int(fields.get("term", 0)), tuple(fields.get("nodes", ()))
 
     return Request("presence_confirm", {"timeout_ms": round(timeout_s * 1000)}, decode)
+
+
+def lease_poll(prefix: bytes, instance: str, timeout_s: float) -> Request[LeaseState]:
+    """Ask whether this node holds the quorum lease, and which instances have joined a group that starts with `prefix`.
+
+    The connection must have joined the group `prefix` + `instance`. The daemon closes it unless the next poll arrives
+    within `timeout_s`. This needs the daemon feature "lease_poll".
+    """
+    arguments = {"prefix": prefix, "instance": instance, "timeout_ms": round(timeout_s * 1000)}
+    return Request("lease_poll", arguments, lambda value: _decoding.decode(LeaseState, value))
 
 
 def readmit(nodeid: NodeId) -> Request[None]:

@@ -28,6 +28,7 @@ from totemd.ipc.native.access import AccessPolicy
 from totemd.ipc.native.ports import Credentials, Synchronized
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.session import Session
+from totemd.node.contenders import Contenders
 from totemd.node.context import NodeContext
 from totemd.node.effects import NodeEffect
 from totemd.node.files import Files, Load
@@ -362,6 +363,9 @@ class Node:
             history=None if self.reporter is None else self.reporter.history,
         )
         self.api.witness = self.witness
+        self.api.contenders = Contenders(
+            self.context, self.ring.core, self.cpg, self.votequorum, self.presence, self.voting.votes, self.incarnation
+        )
         if self.api.history is not None:
             cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")
             self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time)

@@ -21,10 +21,15 @@ from totemd.totem.ring import Ring
 
 # However long the daemon itself stalls, only one step passes. So its own stall does not use up the timeout.
 TICKS: Final = 4
-"""The number of consecutive timers into which the wait for a keepalive from totemd-files is divided.
+"""The number of consecutive timers into which the wait for a client's keepalive is divided."""
 
-totemd-files is the local file system daemon. It is disconnected if all these timers expire without a keepalive.
-"""
+
+def expect_keepalive(
+    context: NodeContext, timer: str, timeout_s: float, expired: Callable[[], None], ticks: int = TICKS
+) -> None:
+    """Start or restart the timer named `timer`, which calls `expired` once the daemon has run for `timeout_s`."""
+    action = expired if ticks == 1 else partial(expect_keepalive, context, timer, timeout_s, expired, ticks - 1)
+    context.timers.set(timer, context.now + timeout_s / TICKS, action)
 
 
 class Presence:
@@ -44,6 +49,8 @@ class Presence:
 
         A lease is a member's time-limited promise not to help form a quorum that excludes this node.
         """
+        self.lapses = 0
+        """A counter that increases whenever this node is found without leases from a majority of the votes."""
         self._witness_holder: NodeId = 0
         self._last_term = 0
         self._terms: dict[int, int] = {}
@@ -76,7 +83,14 @@ class Presence:
             present, total = present + (self._witness_holder in nodes), WITNESS_EXPECTED_VOTES
         self._granted = nodes if 2 * present > total else ()
         if not self._granted:
+            self.lapses += 1
             self._terms = {pid: self._new_term() for pid in self._terms}
+
+    def holds_lease(self) -> bool:
+        """Return whether a majority of the votes currently promises not to form a quorum without this node."""
+        # The configured votes may have changed since the last change of the leases.
+        self.grants_changed(self._ring.core.detector.counted)
+        return bool(self._granted)
 
     def _new_term(self) -> int:
         self._last_term += 1
@@ -90,7 +104,7 @@ class Presence:
         if pid in self._terms:
             return False
         self._terms[pid], self._evict[pid] = self._new_term(), evict
-        self._tick(pid, timeout_s, TICKS)
+        self._expect_keepalive(pid, timeout_s)
         return True
 
     def unwatch(self, pid: int) -> None:
@@ -99,13 +113,11 @@ class Presence:
             del self._evict[pid]
             self._context.timers.cancel(f"presence {pid}")
 
-    def _tick(self, pid: int, timeout_s: float, left: int) -> None:
-        context = self._context
-        if left:
-            again = partial(self._tick, pid, timeout_s, left - 1)
-            context.timers.set(f"presence {pid}", context.now + timeout_s / TICKS, again)
-            return
-        context.log(
+    def _expect_keepalive(self, pid: int, timeout_s: float) -> None:
+        expect_keepalive(self._context, f"presence {pid}", timeout_s, partial(self._expired, pid, timeout_s))
+
+    def _expired(self, pid: int, timeout_s: float) -> None:
+        self._context.log(
             "warning", "MAIN", f"totemd-files (pid {pid}) was unresponsive for {timeout_s:g} s; disconnecting it"
         )
         evict = self._evict[pid]
@@ -124,7 +136,7 @@ class Presence:
         # The keepalive also restarts the process's liveness timeout.
         if pid not in self._terms:
             return 0, ()
-        self._tick(pid, timeout_s, TICKS)
+        self._expect_keepalive(pid, timeout_s)
         if not self._granted or self._context.stopping or not self._all_stores_defer(pid) or self._lacks_messages():
             return 0, ()
         return self._terms[pid], self._granted

@@ -33,6 +33,7 @@ def test_hello_identifies_the_daemon() -> None:
                     "quiet",
                     "whisper",
                     "presence",
+                    "lease_poll",
                     "link_matrix",
                     "keepalive",
                     "api_tokens",

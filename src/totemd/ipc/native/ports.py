@@ -75,6 +75,16 @@ class PresencePort(Protocol):
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]: ...
 
 
+class ContendersPort(Protocol):
+    """The daemon's side of highly available services and leader elections. Implemented in `node.contenders`."""
+
+    def poll(
+        self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]
+    ) -> dict[str, object]: ...
+
+    def overlap(self) -> str: ...
+
+
 class WitnessPort(Protocol):
     """The node's client of the witness, as request handlers use it. Implemented in `node.witness.service`."""
 

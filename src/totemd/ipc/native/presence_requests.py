@@ -1,6 +1,7 @@
-"""Handlers for the requests with which totemd-files reports its state and learns what it may do without its peers."""
+"""Handlers for the requests with which the file store and the owners of services learn whether they may go on."""
 
 from dataclasses import asdict
+from functools import partial
 from typing import Final
 
 from totemd.errors import Code, ServiceError
@@ -53,6 +54,16 @@ def _confirm(services: Services, client: Client, ident: int, given: Arguments) -
     return {"term": term, "nodes": list(nodes)}
 
 
+def _poll(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    endpoint = client.groups.get(given["prefix"] + given["instance"])
+    if endpoint is None:
+        raise ServiceError(Code.NOT_EXIST, "lease_poll: first join the process group named prefix + instance")
+    if services.contenders is None:
+        raise ServiceError(Code.NOT_SUPPORTED, "cannot confirm the quorum lease: this node has no failure detector")
+    evict = partial(client.close, "the client sent no lease_poll request in time")
+    return services.contenders.poll(endpoint, given["prefix"], given["timeout_ms"] / 1000, evict)
+
+
 def _report(services: Services, client: Client, ident: int, given: Arguments) -> object:
     if len(given["store"]) not in (0, IDENT_SIZE):
         raise BadRequest(f'witness_report: argument "store" must be empty or have {IDENT_SIZE} bytes')
@@ -72,5 +83,6 @@ _REPORT: Final = (
 PRESENCE_REQUESTS = (
     Request("presence_watch", (_TIMEOUT,), _watch, administrative=True),
     Request("presence_confirm", (_TIMEOUT,), _confirm, administrative=True),
+    Request("lease_poll", (Argument("prefix", BYTES), Argument("instance", BYTES), _TIMEOUT), _poll),
     Request("witness_report", _REPORT, _report, administrative=True),
 )

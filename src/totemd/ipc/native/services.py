@@ -12,6 +12,7 @@ from totemd.ipc.native.events import GroupEventEncoder
 from totemd.ipc.native.ports import (
     ClusterPort,
     ConfigurationPort,
+    ContendersPort,
     Credentials,
     NodePort,
     PresencePort,
@@ -85,6 +86,7 @@ class Services:
         self.pauses = pauses
         self.readmissions = readmissions
         self.presence = presence
+        self.contenders: ContendersPort | None = None
         self.keepalives = keepalives
         self.history = history
         self.tokens: ApiTokens | None = None

@@ -41,6 +41,7 @@ FEATURES: Final = (
     "quiet",
     "whisper",
     "presence",
+    "lease_poll",
     "link_matrix",
     "keepalive",
     "api_tokens",

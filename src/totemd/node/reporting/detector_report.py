@@ -24,17 +24,21 @@ QUARANTINE: Final = "quarantine"
 _WHY_WITHHELD: Final = "after a restart or a change of rings, so that no vote counts in two rings at once"
 
 
+def without_lease(core: Core) -> list[NodeId]:
+    """Return the members that do not support quorum leases, or have turned them off."""
+    return [
+        nodeid
+        for nodeid in core.membership.memb
+        if (not core.parameters.silence_s if nodeid == core.me else nodeid in core.membership.without_lease)
+    ]
+
+
 def failure_timeout(core: Core) -> dict[str, object]:
     """Return the status fields for the timeout after which an unreachable node is declared failed.
 
     The fields give this node's timeout, the setting that it comes from, and the timeout that the ring uses.
     """
     parameters, detector, members = core.parameters, core.detector, core.membership.memb
-    without_lease = [
-        nodeid
-        for nodeid in members
-        if (not parameters.silence_s if nodeid == core.me else nodeid in core.membership.without_lease)
-    ]
     # Before its first ring with others a node has only its own timeout.
     alone_s = parameters.silence_s if len(members) < 2 else 0.0
     in_force_s = detector.timing.timeout_s if detector.timeouts else alone_s
@@ -43,7 +47,7 @@ def failure_timeout(core: Core) -> dict[str, object]:
         "source": parameters.silence_source.value,
         "ring_seconds": in_force_s or None,
         "failover_seconds": round(failover_s(parameters, in_force_s, len(members)), 3),
-        "without_lease": without_lease,
+        "without_lease": without_lease(core),
     }
 
 

@@ -154,6 +154,7 @@ def status(node: StatusSources) -> dict[str, object]:
         },
         "uptime_s": round(node.now - node.started_at, 3),
         "vitals": _vitals(node),
+        "quorum_overlap": "" if node.api.contenders is None else node.api.contenders.overlap(),
         "paths": node.paths.report(),
         "witness": None if node.api.witness is None else node.api.witness.status(),
     }

@@ -1,0 +1,102 @@
+"""Answers the polls of contenders: processes that compete for a highly available service or in a leader election.
+
+The replies are specified in protocol/, chapter "Service ownership".
+"""
+
+from collections.abc import Callable, Mapping
+from itertools import count
+
+from totemd.ids import NodeId
+from totemd.node.context import NodeContext
+from totemd.node.presence import Presence, expect_keepalive
+from totemd.node.reporting.detector_report import without_lease
+from totemd.services.base import Listener
+from totemd.services.cpg import Cpg, EndpointState
+from totemd.services.votequorum.service import VoteQuorum
+from totemd.totem.core import Core, State
+
+
+class Contenders:
+    """Tells local contenders whether they may keep running, and disconnects those that stop polling."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        core: Core,
+        cpg: Cpg,
+        votequorum: VoteQuorum | None,
+        presence: Presence,
+        votes: Callable[[], Mapping[NodeId, int]],
+        incarnation: str,
+    ) -> None:
+        self._context = context
+        self._core = core
+        self._cpg = cpg
+        self._votequorum = votequorum
+        self._presence = presence
+        self._votes = votes
+        self._incarnation = incarnation
+        self._next_serial = count(1)
+        self._serials: dict[Listener, int] = {}
+        """A unique number for each group membership on which a contender has polled."""
+
+    def poll(self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]) -> dict[str, object]:
+        """Return the reply to `lease_poll` for a group member. Call `evict` unless it polls again in `timeout_s`."""
+        context, presence = self._context, self._presence
+        serial = self._watch(endpoint, timeout_s, evict)
+        joined = self._cpg.state(endpoint) is EndpointState.JOIN_COMPLETED and not context.stopping
+        quorate = joined and self._core.detector.voting.claims_quorum()
+        settled = quorate and self._core.membership.state is State.OPERATIONAL and not context.synchronizing
+        return {
+            "term": f"{self._incarnation}.{serial}.{presence.lapses}" if joined and presence.holds_lease() else "",
+            "quorate": quorate,
+            "overlap": self.overlap(),
+            "present": self._present(prefix) if settled else None,
+            "members": list(context.members),
+        }
+
+    def _present(self, prefix: bytes) -> dict[str, NodeId]:
+        groups = [one for one in self._cpg.groups() if one.group.startswith(prefix)]
+        return {one.group[len(prefix) :].decode(errors="replace"): one.members[0].nodeid for one in groups}
+
+    def _watch(self, endpoint: Listener, timeout_s: float, evict: Callable[[], None]) -> int:
+        if endpoint not in self._serials:
+            self._forget_departed()
+            self._serials[endpoint] = next(self._next_serial)
+
+        def expired() -> None:
+            self._forget_departed()
+            if self._serials.pop(endpoint, 0):
+                text = f"a service runner or election candidate was unresponsive for {timeout_s:g} s; disconnecting it"
+                self._context.log("warning", "MAIN", text)
+                evict()
+
+        expect_keepalive(self._context, f"contender {self._serials[endpoint]}", timeout_s, expired)
+        return self._serials[endpoint]
+
+    def _forget_departed(self) -> None:
+        for endpoint in [each for each in self._serials if self._cpg.state(each) is EndpointState.UNJOINED]:
+            self._context.timers.cancel(f"contender {self._serials.pop(endpoint)}")
+
+    def overlap(self) -> str:
+        """Return why two partitions could both have quorum (docs/guarantees.md, "Exceptions"), or "" if they cannot."""
+        if self._votequorum is None:
+            return "no quorum provider is configured"
+        electorate, votes = self._votequorum.electorate, self._votes()
+        settings, total = electorate.settings, sum(votes.values())
+        changed = any(voter.votes > votes.get(voter.nodeid, voter.votes) for voter in electorate.present())
+        reasons = {
+            "two_node is set": settings.two_node,
+            "last_man_standing is set": settings.last_man_standing,
+            "allow_downscale is set": settings.allow_downscale,
+            "auto_tie_breaker is set": settings.breaks_ties,
+            "the cluster uses a quorum device": settings.device_model is not None,
+            "the configuration has no nodelist": not votes,
+            "a member has no quorum lease (corosync, totemd 0.1.0 or silence: 0)": without_lease(self._core),
+            "the nodes' nodelists may differ": not electorate.agreed,
+            "the expected votes are forced": self._votequorum.forced.reported is not None,
+            "the expected votes are below the sum of all votes": settings.expected_votes < total
+            or 0 < 2 * electorate.quorum <= total,
+            "a node has more votes than configured": changed,
+        }
+        return next((reason for reason, applies in reasons.items() if applies), "")
