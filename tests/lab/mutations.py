@@ -26,6 +26,7 @@ import totemd.files.core.notes
 import totemd.files.core.replica
 import totemd.files.core.round
 import totemd.files.core.state_transfer
+import totemd.files.core.witness
 import totemd.groups.layer
 import totemd.groups.packing
 import totemd.groups.reassembly
@@ -211,6 +212,7 @@ HARD = Faults(
 """Old messages are missing nearly whenever a ring ends, and recoveries are cut short."""
 
 FILES = PRESETS["files"]
+WITNESSED_FILES = replace(PRESETS["witness"], files=True)
 PARTED_FILES = replace(PRESETS["partitions"], files=True)
 """Copies come and go while files are changed, and nothing else goes wrong."""
 
@@ -1040,6 +1042,51 @@ MUTATIONS = (
         faults=PRESETS["managed"],
     ),
     # The cluster's files
+    Mutation(
+        "a replica writes alone before the witness has voted",
+        totemd.files.core.witness.WitnessVote,
+        "replied",
+        "reply.granted != 0 and ",
+        "",
+        ("what was answered stays",),
+        faults=WITNESSED_FILES,
+    ),
+    Mutation(
+        "a replica uses the witness's vote before its own disk has the write",
+        totemd.files.core.replica.Replica,
+        "_commit",
+        "{self.identity.copy: self._stored}",
+        "{self.identity.copy: self.state.version}",
+        ("what was answered stays",),
+        faults=WITNESSED_FILES,
+    ),
+    Mutation(
+        "a replica gives the witness's vote back before the other has saved its writes",
+        totemd.files.core.witness.WitnessVote,
+        "_assess",
+        "peer.stored if peer.synced else 0",
+        "committed",
+        ("what was answered stays",),
+        faults=WITNESSED_FILES,
+    ),
+    Mutation(
+        "a replica waits for a stuck disk despite the witness",
+        totemd.files.core.witness.WitnessVote,
+        "_assess",
+        "now + PEER_STUCK_S",
+        "inf",
+        ("the survivor takes writes",),
+        faults=WITNESSED_FILES,
+    ),
+    Mutation(
+        "writes are rejected while the witness's vote is claimed",
+        totemd.files.core.replica.Replica,
+        "witness_replied",
+        " + VOTE_WAIT_S",
+        "",
+        ("the survivor takes writes",),
+        faults=WITNESSED_FILES,
+    ),
     Mutation(
         "a write is acknowledged when one replica has stored it",
         totemd.files.core.replica.Replica,

@@ -30,6 +30,12 @@ def test_promises_hold(worlds, faults, seeds):
     assert sum(world.witness.caught_up for world in worlds) > 0
 
 
+def test_promises_hold_with_a_witness(worlds):
+    for seed in range(9):
+        assert run_seed(seed, nodes=(2, 2), faults=preset("witness,files")).violations == []
+    assert sum(world.witness.answers_alone for world in worlds) > 20
+
+
 def play(*actions):
     """Three nodes on a perfect network."""
     lines = ["seed 1", "nodes 3", "totem token 300", "totem token_coefficient 0"]

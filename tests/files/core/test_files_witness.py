@@ -1,6 +1,7 @@
 """Two replicas and a witness, step by step. A model stands in for the daemons and the witness."""
 
 from copy import deepcopy
+from functools import partial
 from random import Random
 
 import msgpack
@@ -9,12 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from replica_group import Group
 
+from mutations import Mutation, planted
 from totemd.errors import BadPacket
 from totemd.files.core import replica as replica_module
+from totemd.files.core import round as round_module
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import FEATURE_WITNESS, FEATURES, Hello, WitnessView, decode_message, encode_message
 from totemd.files.core.operations import RemoveReplica
 from totemd.files.core.state import first_version
+from totemd.files.core.witness import WitnessVote
 from totemd.wire.takeover import is_takeover, takeover_floor
 from totemd.wire.witness import StoreState, StoreView
 
@@ -54,6 +58,7 @@ class Pair(Group):
     def write(self, nodeid, path, within_s=0.1):
         number = self[nodeid].put(path)
         self.settle(within_s)
+        assert number in self[nodeid].answers
         assert self[nodeid].answers[number].code == ""
         return self[nodeid].answers[number].version
 
@@ -199,6 +204,75 @@ def test_a_downgraded_store_is_refused(monkeypatch):
     monkeypatch.setattr(replica_module, "FEATURES", FEATURES & ~FEATURE_WITNESS)
     pair.part({1, 2})
     pair.check_blocked(1, "upgrade")
+
+
+@pytest.mark.parametrize("replied", [False, True])
+def test_the_vote_is_not_used_once_the_daemon_may_release_it(replied):
+    pair = Pair()
+    pair.end(2)
+    pair.write(1, "/alone")
+    # The daemon still holds the vote when it replies.
+    pair.reachable = False
+    pair.start(2)
+    pair[1].replica.ask_about_witness(pair.now)
+    if not replied:
+        pair[1].heard.clear()
+    pair[2].disk_stands = True
+    number = pair[1].put("/both")
+    pair.settle(0.2)
+    assert number not in pair[1].answers
+
+
+def test_the_vote_is_kept_while_the_other_disk_lacks_the_last_write():
+    pair = Pair()
+    pair.end(2)
+    pair.write(1, "/alone")
+    pair.start(2)
+    pair[2].disk_stands = True
+    pair.write(1, "/last")
+    pair.settle(1)
+    assert pair.holder == 1
+
+
+rolled_back = partial(test_writes_that_were_on_one_disk_are_not_lost_silently, 1, 2, True)
+given_back = test_the_vote_is_not_used_once_the_daemon_may_release_it
+
+
+@pytest.mark.parametrize(
+    ("where", "function", "old", "new", "test"),
+    [
+        (round_module, "_with_witness", "newest < floor", "False", partial(rolled_back, "stale")),
+        (round_module, "_with_witness", "mark > newest", "False", partial(rolled_back, "damaged")),
+        (
+            round_module,
+            "decide",
+            "floor >> EPOCH_BITS",
+            "0",
+            partial(test_a_replica_that_missed_writes_needs_a_takeover, 1, 2),
+        ),
+        (
+            replica_module.Replica,
+            "_update_replica_set",
+            "WITNESSED_REPLICAS",
+            "3",
+            test_the_number_of_replicas_changes_only_without_the_witness,
+        ),
+        (
+            WitnessVote,
+            "replied",
+            " and reply.store == store",
+            "",
+            test_the_witness_does_not_count_for_another_file_system,
+        ),
+        (WitnessVote, "replied", " and is_reserved", "", partial(given_back, True)),
+        (WitnessVote, "report", "view.floor, False", "view.floor, view.has_vote", partial(given_back, False)),
+        (WitnessVote, "_assess", " <= saved", "", test_the_vote_is_kept_while_the_other_disk_lacks_the_last_write),
+    ],
+)
+def test_planted_faults_are_found(where, function, old, new, test):
+    """These rules matter after rollbacks, takeovers and narrow races, which the simulator does not generate."""
+    with planted(Mutation("", where, function, old, new, ())), pytest.raises(AssertionError):
+        test()
 
 
 def play(seed):
