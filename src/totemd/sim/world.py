@@ -122,6 +122,8 @@ class World(Cluster):
                     self.links.check_used(lossless=True)
                 if any(action.verb == "will" for action in self.schedule.actions):
                     kill_each(self)
+                    if not self.schedule.stops:
+                        self.run_until(self.now + LINGER_S)
                 for stop in self.schedule.stops:
                     self._stop_together(stop, settle_s)
 
