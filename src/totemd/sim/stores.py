@@ -503,6 +503,7 @@ class SimulatedStore:
             self.replica.ask_about_witness(now)
         elif isinstance(event, StoreView):
             self.replica.witness_replied(event, now)
+            self.replica.set_without_votes(self._sim.hosts.keys() - self.life.node.configuration.voter_keys.keys(), now)
         elif isinstance(event, QuorumNotification):
             self.replica.set_quorate(event.quorate, now)
         elif isinstance(event, RingMembership) and event.kind is MembershipKind.TRANSITIONAL:

@@ -184,6 +184,28 @@ def test_the_number_of_replicas_changes_only_without_the_witness():
     assert len(pair[1].replica.state.copies) == 3
 
 
+@pytest.mark.parametrize("observer", [1, 2, 3])
+@pytest.mark.parametrize("enrolled_later", [False, True])
+def test_only_the_replicas_of_the_voting_nodes_count(observer, enrolled_later):
+    pair = Pair()
+    if enrolled_later:
+        pair.ident = pair.store = b""
+    pair.listed = range(1, 4)
+    pair.cut({1, 2, 3})
+    pair.start(3, new_disks=True)
+    pair.settle(2)
+    pair.ident = b"w" * 16
+    for member in pair.members.values():
+        member.replica.set_listed(pair.listed, pair.now)
+        member.replica.set_without_votes({observer}, pair.now)
+        member.replica.ask_about_witness(pair.now)
+    pair.settle(3)
+    one, other = sorted({1, 2, 3} - {observer})
+    assert sorted(replica.nodeid for replica in pair[one].replica.state.copies.values()) == [one, other]
+    pair.end(one)
+    pair.write(other, "/alone")
+
+
 def test_the_vote_ends_with_the_witness():
     pair = Pair()
     pair.end(2)
@@ -253,8 +275,8 @@ given_back = test_the_vote_is_not_used_once_the_daemon_may_release_it
         (
             replica_module.Replica,
             "_update_replica_set",
-            "WITNESSED_REPLICAS",
-            "3",
+            "(WITNESSED_REPLICAS if",
+            "(3 if",
             test_the_number_of_replicas_changes_only_without_the_witness,
         ),
         (

@@ -67,7 +67,7 @@ def status_text(found: dict[str, Any]) -> str:
     if witness := found.get("witness"):
         lines.append(f"Witness:  {_WITNESS_STATES.get(witness, printable(witness))}")
     if witness == "pending" and len(found["copies"]) != 2:
-        lines.append("A witness needs exactly two replicas: run totemd-files on the two voting nodes only.")
+        lines.append("A witness needs exactly two replicas: run totemd-files on both voting nodes.")
     if found.get("damaged"):
         lines.append(
             "This node's replica has lost writes. It does not count towards a majority until it has caught up."

@@ -169,6 +169,7 @@ class Replica:
         self._wall_ns = wall_ns
         self._promised = promised
         self._listed: frozenset[int] = frozenset()
+        self._without_votes: frozenset[int] = frozenset()
         self._stored = state.version
         self._reassembler = Reassembler()
         self._members: tuple[Member, ...] = ()
@@ -345,6 +346,12 @@ class Replica:
         self._listed, self._replica_set_checked = frozenset(nodeids), -1
         if self.reason == "no_store":
             self._request_round()
+        self._update_replica_set()
+
+    def set_without_votes(self, nodeids: Collection[int], now: float) -> None:
+        """Record which nodes have no quorum vote. With a witness, their replicas do not count towards a majority."""
+        self.now = now
+        self._without_votes, self._replica_set_checked = frozenset(nodeids), -1
         self._update_replica_set()
 
     def ask_about_witness(self, now: float) -> None:
@@ -981,9 +988,12 @@ class Replica:
         if not self._is_leader:
             return
         present = {peer.hello.copy: member for member, peer in sorted(self._peers.items()) if peer.synced}
-        new = next((replica_id for replica_id in present if replica_id not in replicas), None)
         # Two of three replicas could commit writes that the third, with the witness's vote, would never learn of.
         has_witness = any(peer.hello.witness.ident for peer in self._peers.values())
+        if has_witness:
+            # Only a voting node can get the witness's vote.
+            present = {copy: member for copy, member in present.items() if member[0] not in self._without_votes}
+        new = next((replica_id for replica_id in present if replica_id not in replicas), None)
         if new is not None and len(replicas) < (WITNESSED_REPLICAS if has_witness else REPLICAS_MAX):
             member = present[new]
             self._submit_internal(AddReplica(new, member[0], self._peers[member].hello.name, since))
@@ -992,7 +1002,8 @@ class Replica:
         kept = self.present if has_witness else frozenset(present)
         for replica_id, one in sorted(replicas.items()):
             is_listed = one.nodeid in self._listed or not self._listed
-            if replica_id not in kept and (one.nodeid in replaced or not is_listed):
+            is_surplus = has_witness and len(replaced) == WITNESSED_REPLICAS and one.nodeid in self._without_votes
+            if is_surplus or (replica_id not in kept and (one.nodeid in replaced or not is_listed)):
                 self._submit_internal(RemoveReplica(replica_id, since))
                 return
         self._replica_set_checked = since

@@ -367,6 +367,7 @@ class FileStore:
         self.replica.wants_private = self.sealed
         # The daemon also reports unlisted nodes that it has seen before. Those have no address.
         listed = [node.nodeid for node in nodes if node.address]
+        self.replica.set_without_votes([node.nodeid for node in nodes if node.votes == 0], self._clock())
         self.replica.set_listed(listed, self._clock())
         self._schedule()
 
