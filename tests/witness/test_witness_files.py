@@ -105,6 +105,11 @@ def test_writes_and_a_lock_survive_the_loss_of_each_machine(site):
         site.write(0, "/without-witness")
     assert len(acknowledged) > 10
     assert acknowledged <= site.paths(0) & site.paths(1)
+    # With the witness and the other replica gone, only an operator can resume writes.
+    site.stores[1].close()
+    wait(lambda: not site.stores[0].is_writable(), "writes are blocked")
+    site.nodes[0].ctl("files", "forget", "--lost", "--yes", "--socket", str(site.stores[0].socket))
+    site.write(0, "/overridden")
 
 
 def test_a_stale_node_takes_writes_only_after_a_takeover(site):

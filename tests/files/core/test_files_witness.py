@@ -203,7 +203,7 @@ def test_only_the_replicas_of_the_voting_nodes_count(observer, enrolled_later):
     one, other = sorted({1, 2, 3} - {observer})
     assert sorted(replica.nodeid for replica in pair[one].replica.state.copies.values()) == [one, other]
     pair.end(one)
-    pair.write(other, "/alone")
+    pair.write(other, "/alone", within_s=0.3)
 
 
 def test_the_vote_ends_with_the_witness():

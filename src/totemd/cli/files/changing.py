@@ -2,10 +2,11 @@
 
 import os
 import sys
+import time
 from argparse import Namespace
 from dataclasses import replace
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
 from totemd.cli.command import CommandError, print_result
 from totemd.cli.command_line import WrongUsage
@@ -15,6 +16,9 @@ from totemd.errors import printable
 from totemd.files.core.entry import FILE
 from totemd.files.core.round import OVERRIDABLE
 from totemd.files.core.tree import Limits
+
+COMPARING_S: Final = 10.0
+"""How long `forget --lost` waits for the replicas to find out whether writes are blocked."""
 
 
 def put(arguments: Namespace) -> int:
@@ -183,7 +187,9 @@ def forget(arguments: Namespace) -> int:
 
 def _forget_lost(arguments: Namespace) -> int:
     with connected(arguments) as files:
-        status = files.status()
+        deadline = time.monotonic() + COMPARING_S
+        while (status := files.status())["reason"] == "comparing" and time.monotonic() < deadline:
+            time.sleep(0.1)
         lost = [replica["name"] for replica in status["copies"] if not replica["here"]]
         names = ", ".join(map(printable, lost))
         damaged = [replica["name"] for replica in status["copies"] if replica.get("damaged")]

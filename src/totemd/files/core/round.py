@@ -28,7 +28,8 @@ REASONS: Final = {
     "unreachable, or the other replica may have newer writes. Start totemd-files on the other node. "
     "If its disk is lost, see: totemctl files forget --help",
     "stale": "this replica lacks writes that the witness has recorded: it was offline, or a disk was rolled back. "
-    "Start totemd-files on the other node. To accept the loss, see: totemctl files forget --help",
+    "Start totemd-files on the other node. To accept the loss, see `totemctl cluster witness takeover --help` if that "
+    "node is gone, and otherwise `totemctl files forget --help`",
     "no_store": "the shared files are not initialized yet: start all nodes, or run `totemd-files serve --init` on one",
     "other_store": "this node's replica belongs to another cluster or was initialized separately: "
     "move its database away to get this cluster's files",
