@@ -2,6 +2,7 @@
 
 import errno
 import os
+import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -10,7 +11,7 @@ import pytest
 from totemd.errors import MachineError, OperatorError
 from totemd.limits import WITNESS_CLUSTERS_MAX
 from totemd.wire.witness import Action, Request, Result, WitnessRecord
-from totemd.witness.storage import Storage
+from totemd.witness.storage import REWRITE_S, Storage
 
 ID, A, B = b"i" * 16, b"a" * 32, b"b" * 32
 EMPTY = WitnessRecord((A, B)).encode()
@@ -86,3 +87,13 @@ def test_forgetting_a_cluster_frees_its_place(storage, tmp_path):
     storage.forget(ID)
     storage.add(bytes(16), "last", "ticket", EMPTY)
     assert ask(storage, A).result is ask(Storage(tmp_path, print), A).result is Result.UNKNOWN
+
+
+def test_an_idle_cluster_notices_a_failed_disk(storage, tmp_path, monkeypatch):
+    (file,) = tmp_path.iterdir()
+    file.with_name(f".{file.name}.new").mkdir()
+    assert ask(storage, A).result is Result.OK
+    later = time.monotonic() + REWRITE_S
+    monkeypatch.setattr("totemd.witness.storage.time", SimpleNamespace(monotonic=lambda: later))
+    with pytest.raises(MachineError):
+        ask(storage, A)

@@ -419,6 +419,8 @@ class Configuration:
 
     An example is a log file at a path to which this host does not allow writing.
     """
+    witness_objection: str = ""
+    """The reason why the witness cannot be added, moved or retired now. Ignored if the change may be committed."""
 
     def node(self, nodeid: NodeId) -> NodeEntry | None:
         """Return the nodelist entry for `nodeid`, or None."""

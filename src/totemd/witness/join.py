@@ -128,6 +128,7 @@ class _Enrolment:
                 self.address = self.address or str(connection.getsockname()[0]).partition("%")[0]
                 secret = self._ticket.secret
                 hello = WitnessHello(secret, self.witness_id, self.address, self.port, self._fingerprint, stored)
+                connection.settimeout(max(RETRY_S, self._deadline - time.monotonic()))
                 connection.sendall(encode(hello))
                 reply = decode(receive_frame(connection, FROM_JOINER_MAX))
         except (BadPacket, OSError) as error:

@@ -17,7 +17,8 @@ def remove(arguments: Namespace) -> int:
     with report_pending_change(arguments):
         found = ask(arguments, requests.cluster_remove_witness(), arguments.timeout)
     text = (
-        f"Removed the witness in configuration version {found['version']}. Quorum now needs every voting node.\n"
+        f"Removed the witness in configuration version {found['version']}. Quorum now needs every voting node, "
+        "and the shared files need totemd-files on each.\n"
         f"To delete the cluster's record, run on {found['address']}:\n  totemctl witness forget {found['id']}"
     )
     print_result(arguments, text, **found, changed=True)

@@ -22,6 +22,8 @@ FORMAT: Final = 1
 SUFFIX: Final = ".record"
 FILE_SIZE_MAX: Final = 16 * 1024
 CHECKSUM_SIZE: Final = 32
+REWRITE_S: Final = 300.0
+"""Interval for rewriting an unchanged record, so that a full or failed disk is noticed before a failover needs it."""
 
 Log = Callable[[str], None]
 Sources = Mapping[tuple[bytes, bytes], str]
@@ -44,6 +46,8 @@ class _Cluster:
         """The error from reading the file or from the last write."""
         # After a restart, assume that the holder is running until it has had time to reconnect.
         self.holder_seen = time.monotonic()
+        self.rewrite_at = 0.0
+        """The time from which the record must be written before the next reply, even if it is unchanged."""
 
     def load(self) -> None:
         try:
@@ -67,9 +71,11 @@ class _Cluster:
         try:
             replace_file(self.file, self._checksum(body) + body)
         except MachineError as error:
-            self.problem = str(error)
+            # The file may now hold either the old or the new record.
+            self.problem, self.rewrite_at = str(error), 0.0
             raise
         self.record, self.node_names, self.problem = record, node_names, ""
+        self.rewrite_at = time.monotonic() + REWRITE_S
 
     def describe(self, sources: Sources) -> dict[str, object]:
         record = self.record or WitnessRecord(())
@@ -163,8 +169,7 @@ class Storage:
             if sender in (before.holder, after.holder):
                 cluster.holder_seen = time.monotonic()
             names = {key: node_name if key == sender else cluster.node_names.get(key, "") for key in after.nodes}
-            # After a failed write the file may hold either record, so even an unchanged record must be written.
-            if after != before or names != cluster.node_names or cluster.problem:
+            if after != before or names != cluster.node_names or time.monotonic() >= cluster.rewrite_at:
                 cluster.save(after, names)
         if after.holder != before.holder:
             verb = "released" if not after.holder else "forcibly took" if before.holder else "holds"

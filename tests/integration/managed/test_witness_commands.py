@@ -6,6 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from managed_nodes import ManagedCluster, ManagedNode, wait
+from store_process import stores
+from totemd.managed.editing.nodelist import add_node
+from totemd.managed.editing.witness import drop_witness
 from totemd.managed.join.ticket import parse_ticket
 from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
 from totemd_lab.witness import Witness, wait_for_state
@@ -97,3 +101,37 @@ def test_takeover_a_reinstalled_witness_and_leaving(machines, witness):
     ling.run("leave")
     settled([hake])
     assert "witness {" not in hake.config.read_text()
+
+
+def test_an_interrupted_enrolment_is_decided_while_the_witness_is_down(machines, witness):
+    with ManagedCluster(machines.directory, 2, token_ms=2000) as cluster:
+        hake, ling = cluster.nodes
+        cluster.start()
+        hake.kill()
+        hake.start(crash_at="stored state")
+        cluster.wait_quorate()
+        witness.ctl("join", "--timeout", "5", text=ling.json("cluster", "invite", "--witness")["ticket"], status=1)
+        wait(lambda: not hake.running, "the crash")
+        witness.kill()
+        hake.start()
+        cluster.wait_quorate()
+        wait(
+            lambda: all(node.json("cluster", "config", "show")["pending"] is None for node in cluster.nodes),
+            "a decision",
+        )
+        assert hake.running
+
+
+def test_a_third_vote_is_refused_while_the_files_depend_on_the_witness(machines, witness):
+    with ManagedCluster(machines.directory, 2, token_ms=2000) as cluster:
+        cluster.start()
+        hake, sockets = cluster.nodes[0], [node.socket for node in cluster.nodes]
+        with stores(sockets, machines.directory) as replicas:
+            witness.enrol(*sockets)
+            wait(lambda: all(store.status()["witness"] == "ready" for store in replicas), "the files are covered")
+            tope = ManagedNode(3, machines.directory, hake.address.removesuffix("1") + "3")
+            text = add_node(drop_witness(hake.text()), tope.listed())
+            replicas[1].process.kill()
+            wait_for_state("holding", hake.socket)
+            with hake.client() as client:
+                assert "start totemd-files on both" in str(client.config_validate(text).reasons)

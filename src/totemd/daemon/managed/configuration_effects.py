@@ -15,6 +15,7 @@ import trio
 from totemd.config.model import Configuration
 from totemd.daemon.managed.configuration_files import ConfigurationFiles, FileState
 from totemd.daemon.witness.client import WitnessClient
+from totemd.daemon.witness.objections import witness_objection
 from totemd.errors import MachineError, TotemdError
 from totemd.host.logs import Logger
 from totemd.node import Node
@@ -128,9 +129,7 @@ class ConfigurationWriter:
     async def _check(self, effect: CheckConfiguration) -> None:
         found = await trio.to_thread.run_sync(self._checked, effect.text, abandon_on_cancel=True)
         if isinstance(found, Configuration) and self._witness is not None:
-            objection = await self._witness.objection(self._node.configuration, found)
-            if objection:
-                found = replace(found, objections=(*found.objections, objection))
+            found = replace(found, witness_objection=await witness_objection(self._node, self._witness, found))
         self._node.configuration_checked(effect.ident, found, trio.current_time())
         self._pump()
 

@@ -156,29 +156,18 @@ class WitnessClient:
                 if failure:
                     self._failed(failure)
 
-    async def objection(self, current: Configuration, proposed: Configuration) -> str:
-        """Test the witness of a proposed configuration if it is new or has moved. Return why it is unusable, or ""."""
-        old, new = current.quorum.witness, proposed.quorum.witness
-        if new is None or new == old or not proposed.local.quorum_votes:
-            return ""
-        connection = _Connection(new, self._identity, node_name_of(proposed))
+    async def probe(self, settings: WitnessSettings, node_name: str) -> Reply | str:
+        """Read a witness's record over a separate connection. Return the reply, or why there is none."""
+        connection = _Connection(settings, self._identity, node_name)
         replies: list[Reply] = []
 
         def answered(reply: Reply) -> None:
             replies.append(reply)
             connection.close()
 
-        connection.send(Request(new.ident, 0, Action.POLL, 0))
+        connection.send(Request(settings.ident, 0, Action.POLL, 0))
         failure = await connection.run(answered)
-        label = f"the witness at {new.address} TCP port {new.port}"
-        if not replies:
-            return f"cannot reach {label}: {failure}; check its address and the firewall"
-        record, fix = replies[0].record, "add it with totemctl cluster invite --witness"
-        if record is None:
-            return f"{label} has no record of this node; {fix}"
-        if record.config_version and (old is None or old.ident != new.ident):
-            return f"{label} was removed earlier, so its record is out of date; {fix}"
-        return ""
+        return replies[0] if replies else failure
 
 
 def node_name_of(configuration: Configuration) -> str:

@@ -281,6 +281,8 @@ class Attempts:
         If `members` is empty, quorum votes are not checked.
         """
         objections = [*self._environment.objections(meaning)]
+        if members and meaning.witness_objection:
+            objections.append(meaning.witness_objection)
         if meaning.quorum.witness is not None:
             objections += [
                 f"node {nodeid} runs a totemd release that does not support a witness; upgrade and restart it first"

@@ -1,0 +1,33 @@
+"""Checks a proposed configuration that adds, moves or retires the witness against the witness's present state."""
+
+from totemd.config.model import Configuration
+from totemd.daemon.witness.client import WitnessClient, node_name_of
+from totemd.node import Node
+
+
+async def witness_objection(node: Node, client: WitnessClient, proposed: Configuration) -> str:
+    """Return why this node votes against the proposed change of the witness, or ""."""
+    old, new = node.configuration.quorum.witness, proposed.quorum.witness
+    if new == old or not proposed.local.quorum_votes:
+        return ""
+    if new is None:
+        return _retirement_objection(node, proposed)
+    label = f"the witness at {new.address} TCP port {new.port}"
+    if node.sync_in_progress:
+        # A new ring must not wait for the witness.
+        return f"{label} cannot be tested during a membership change; try again"
+    reply, fix = await client.probe(new, node_name_of(proposed)), "add it with totemctl cluster invite --witness"
+    if isinstance(reply, str):
+        return f"cannot reach {label}: {reply}; check its address and the firewall"
+    if reply.record is None:
+        return f"{label} has no record of this node; {fix}"
+    if reply.record.config_version and (old is None or old.ident != new.ident):
+        return f"{label} was removed earlier, so its record is out of date; {fix}"
+    return ""
+
+
+def _retirement_objection(node: Node, proposed: Configuration) -> str:
+    """Delay a third node's vote while this node depends on the witness, or the shared files would become read-only."""
+    if len(proposed.voter_keys) > 2 and node.witness is not None and node.witness.exchange.holds:
+        return "a third node cannot replace the witness until both nodes are up to date; start totemd-files on both"
+    return ""
