@@ -1,0 +1,178 @@
+"""The IO that service runners and leader elections share: polling the quorum lease, and following shared files.
+
+All times are those of `clock`, which keeps running while the host is suspended.
+"""
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import PurePosixPath
+from typing import Final, NoReturn, TypeAlias
+
+import anyio
+from anyio.abc import TaskGroup
+
+from totemd.client import requests
+from totemd.client._async import connected, open_client
+from totemd.client._files_async import AsyncFiles
+from totemd.client._plans import clock
+from totemd.client.errors import ConnectionLost, ProtocolError, Refused, TotemdClientError
+from totemd.client.files import TOTEMD_FILES, FileEntry
+from totemd.client.protocol import socket_path
+from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
+
+STATE_FILE_BYTES_MAX: Final = 1 << 20
+"""Followed files that are larger than this are reported as empty, which bounds the memory that each one takes."""
+
+Socket: TypeAlias = str | os.PathLike[str] | None
+Failed: TypeAlias = Callable[[TotemdClientError], object]
+"""A callback for each error that is followed by a retry. It may raise an exception to give up."""
+
+
+async def poll_lease(
+    socket: Socket,
+    prefix: bytes,
+    instance: str,
+    interval: Callable[[], float],
+    timeout_s: float,
+    polled: Callable[[LeaseState, float, float], object],
+    failed: Failed = lambda error: None,
+) -> NoReturn:
+    """Join the group `prefix` + `instance` and poll the daemon every `interval()` seconds, reconnecting as needed.
+
+    `polled` gets (reply, time sent, current time), and an empty LeaseState while there is no connection. The daemon
+    disconnects this process if it does not poll for `timeout_s`.
+    """
+    while True:
+        try:
+            async with open_client(socket, name="contender") as client:
+                if "lease_poll" not in client.welcome.features:
+                    raise ProtocolError("the running totemd is too old for services and elections: upgrade it")
+                # Closing the connection leaves the group, without the wait for a reply that `join` has at its end.
+                await client.persist(requests.cpg_join(prefix + instance.encode()))
+                while True:
+                    sent_at = clock()
+                    lease = await client.persist(requests.lease_poll(prefix, instance, timeout_s))
+                    polled(lease, sent_at, clock())
+                    await anyio.sleep(interval() if lease.present is not None else min(interval(), RETRY_S))
+        except TotemdClientError as error:
+            polled(LeaseState(), clock(), clock())
+            failed(error)
+        await anyio.sleep(RETRY_S)
+
+
+class Follower:
+    """Follows a file or directory tree in the shared files, and makes conditional writes to it."""
+
+    def __init__(
+        self,
+        socket: Socket,
+        path: str,
+        observe: Callable[[Mapping[str, tuple[int, bytes]], float, float], object],
+        failed: Failed = lambda error: None,
+        trusted: Callable[[Sequence[FileEntry]], Sequence[FileEntry]] = lambda entries: entries,
+    ) -> None:
+        """`observe` gets ({path: (version, content)}, start of the read, current time) after each change and write.
+
+        Only a writable replica is read, since any other may be outdated. `trusted` selects from all entries at or below
+        `path`; the other files are reported as empty.
+        """
+        self._socket = socket_path(socket, TOTEMD_FILES)
+        self._path = path
+        self._observe = observe
+        self._failed = failed
+        self._trusted = trusted
+        self._store: AsyncFiles | None = None
+        self._tasks: TaskGroup | None = None
+        self._outdated = anyio.Event()
+        self._cache: dict[str, FileEntry] = {}
+
+    async def run(self) -> None:
+        """Follow the files until cancelled, reconnecting as needed."""
+        async with anyio.create_task_group() as self._tasks:
+            while True:
+                try:
+                    async with connected(AsyncFiles(self._socket, "contender", reconnect=False)) as self._store:
+                        await self._follow(self._store)
+                except TotemdClientError as error:
+                    self._failed(error)
+                await anyio.sleep(RETRY_S)
+
+    async def _follow(self, store: AsyncFiles) -> None:
+        self._cache = {}
+        async with store.watch(self._path) as changes, anyio.create_task_group() as tasks:
+            changes.listen(lambda _: self._outdated.set())
+            tasks.start_soon(self._read_when_outdated, store)
+            # With a listener, this only waits for the end of the connection.
+            with suppress(TotemdClientError):
+                await changes.next_event()
+            tasks.cancel_scope.cancel()
+        raise ConnectionLost("the connection to totemd-files has ended")
+
+    async def _read_when_outdated(self, store: AsyncFiles) -> None:
+        while True:
+            self._outdated, read_at, found = anyio.Event(), clock(), None
+            try:
+                if (await store.status())["writable"]:
+                    found = await self._read(store)
+            except TotemdClientError as error:
+                # A file can disappear between the listing and its read.
+                if not _is_missing(error):
+                    self._failed(error)
+            if found is None:
+                await anyio.sleep(RETRY_S)
+            else:
+                self._observe(found, read_at, clock())
+                await self._outdated.wait()
+
+    async def _read(self, store: AsyncFiles) -> dict[str, tuple[int, bytes]]:
+        try:
+            entries = [await store.stat(self._path)]
+        except Refused as error:
+            if _is_missing(error):
+                return {}
+            raise
+        if entries[0].kind == "directory":
+            entries += await store.list(self._path, whole=True)
+        found = {entry.path: (entry.version, b"") for entry in entries if entry.kind != "directory"}
+        cache = {}
+        for entry in self._trusted(entries):
+            if entry.kind == "file" and entry.size <= STATE_FILE_BYTES_MAX:
+                known = self._cache.get(entry.path)
+                if known is None or (known.ident, known.version) != (entry.ident, entry.version):
+                    known = await store.get(entry.path)
+                cache[entry.path] = known
+                found[entry.path] = known.version, known.data or b""
+        self._cache = cache
+        return found
+
+    def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
+        """Start to write a file, creating missing directories. Call `done` at the end, then read the files again."""
+        assert self._tasks is not None, "a write needs an earlier read"
+        self._tasks.start_soon(self._write, path, data, if_version, done)
+
+    async def _write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
+        assert self._store is not None
+        version = 0
+        try:
+            version = await _put(self._store, path, data, if_version)
+        except TotemdClientError as error:
+            if not (isinstance(error, Refused) and error.code in ("conflict", "exists")):
+                self._failed(error)
+        done(version, clock())
+        self._outdated.set()
+
+
+async def _put(store: AsyncFiles, path: str, data: bytes, if_version: int | None) -> int:
+    try:
+        return await store.put(path, data, if_version=if_version, mode=0o644)
+    except Refused as error:
+        if if_version or not _is_missing(error):
+            raise
+    for parent in reversed(PurePosixPath(path).parents[:-1]):
+        await store.make_directory(str(parent), may_exist=True, mode=0o755)
+    return await store.put(path, data, if_version=if_version, mode=0o644)
+
+
+def _is_missing(error: TotemdClientError) -> bool:
+    return isinstance(error, Refused) and error.code == "not_found"
