@@ -6,6 +6,7 @@ from math import inf
 
 import pytest
 
+from totemd.daemon.managed.tasks import check_identity
 from totemd.errors import OperatorError
 from totemd.managed.completion import CompletionPlanner
 from totemd.managed.editing.nodelist import mark_leaving, remove_node, set_votes
@@ -148,6 +149,8 @@ def test_every_former_host_stays_out():
         complete(world, (1, 2, 3))
         assert undone_replacements(reserved, world.text) == []
         assert verdict(world.text, world.text).admitted
+        with pytest.raises(OperatorError, match="was replaced by another host"):
+            check_identity(loaded(world.text, "192.0.2.2"), identity(2))
         for old in disks:
             assert verdict(world.text, old).reason is Reason.REMOVED
             # A member that missed the replacement catches up, and does not take the new host for a clone.

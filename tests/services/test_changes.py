@@ -4,7 +4,7 @@ import pytest
 
 from totemd.errors import BadPacket
 from totemd.ids import RingId
-from totemd.managed.editing.nodelist import remove_node, set_votes
+from totemd.managed.editing.nodelist import ListedNode, remove_node, replace_host, set_votes
 from totemd.services.changes import Outcome, ReplicatedConfiguration, synchronization
 from totemd.services.changes.store import PENDING_PARSES_MAX, ChangeStore
 from totemd.wire.changes import VERSION_LIMIT, ChangesFunction, State, decode_changes, encode_changes
@@ -230,6 +230,21 @@ def test_a_removed_node_exits_and_the_others_continue() -> None:
     assert cluster.versions(1, 2) == [2, 2]
     (shutdown,) = cluster.node(3).host.shutdowns
     assert "taken out of the cluster" in shutdown[0]
+
+
+def test_a_replaced_host_exits_without_storing_its_successors_configuration() -> None:
+    cluster = three()
+    cluster.ring.form({1, 2}, {3})
+    cluster.settle()
+    address = cluster.environment[3].configuration().local.address
+    successor = ListedNode(3, "n3", address, b"u" * 16, b"k" * 32, 0, 1)
+    cluster.propose(1, cluster.change(1, replace_host(cluster.service(1).current().text, successor, 2)))
+    cluster.settle()
+    cluster.ring.form({1}, {2, 3})
+    cluster.settle()
+    (shutdown,) = cluster.node(3).host.shutdowns
+    assert "was replaced by another host" in shutdown[0]
+    assert cluster.versions() == [2, 2, 1]
 
 
 def test_a_dry_run_asks_everybody_and_changes_nothing() -> None:

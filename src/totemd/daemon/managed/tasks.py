@@ -256,6 +256,11 @@ def check_identity(configuration: Configuration, identity: Identity | None) -> N
             "restore the state directory, or remove the node from the cluster and join this host again"
         )
     if identity.uuid.hex() != local.uuid:
+        if local.replaced_in:
+            raise OperatorError(
+                f"this host cannot run as {name}: it was replaced by another host in configuration version "
+                f"{local.replaced_in}. It can return only as a new node: totemctl cluster join --replace"
+            )
         raise OperatorError(
             f"this host cannot run as {name}: the node uuid in its state directory differs from the one "
             "in the nodelist. If the disk is a copy of another node's, join this host as a new node"

@@ -4,6 +4,8 @@ The full loader cannot be used for this, because it rejects a file that does not
 """
 
 from totemd.config.document import Document
+from totemd.config.identity import read_ident
+from totemd.config.model import NodeEntry
 from totemd.ids import NodeId
 
 
@@ -12,3 +14,11 @@ def lists_node(text: str, nodeid: NodeId) -> bool:
     nodes = Document(text, "configuration").nodes
     # A node without an explicit id gets one from its address, so it could be `nodeid`.
     return not nodes or any(table.number("nodeid") in (nodeid, None) for table in nodes)
+
+
+def replaces_host(text: str, node: NodeEntry) -> bool:
+    """Return whether `text` has given the id of `node` to a new host. Raise ConfigError if it cannot be parsed."""
+    return any(
+        table.number("nodeid") == node.nodeid and table.number("replaced_in") and read_ident(table, "uuid") != node.uuid
+        for table in Document(text, "configuration").nodes
+    )

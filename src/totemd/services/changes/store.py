@@ -307,13 +307,14 @@ class ChangeStore:
         if error is not None:
             self._host.shut_down(f"configuration version {active.version} requires a restart: {error}", status=1)
 
-    def end(self, change: Change) -> None:
-        """Stop this node, because `change` removes it from the nodelist."""
+    def end(self, change: Change, *, replaced: bool = False) -> None:
+        """Stop this node, because `change` does not list it or, if `replaced`, lists another host under its id."""
         self.gone = True
         self._environment.taken_out()
         verb = "has left" if change.kind == "leave" else "was taken out of"
         by = f" by {clipped(change.who)}" if change.who else ""
-        self._host.shut_down(f"this node {verb} the cluster{by} (configuration version {change.version})")
+        what = "was replaced by another host" if replaced else f"{verb} the cluster{by}"
+        self._host.shut_down(f"this node {what} (configuration version {change.version})")
 
     def _prune_parsed(self) -> None:
         ledger = self.ledger

@@ -17,7 +17,7 @@ from totemd.services.base import Host
 from totemd.services.changes.api import Environment
 from totemd.services.changes.conclusion import Conclusion, conclude
 from totemd.services.changes.ledger import Accepted, Ledger, decode_record, encode_record
-from totemd.services.changes.listed import lists_node
+from totemd.services.changes.listed import lists_node, replaces_host
 from totemd.services.changes.store import ChangeStore, ParseResult
 from totemd.wire.changes import (
     FLAG_CONFIRMED,
@@ -229,14 +229,16 @@ class Synchronization:
         change = ledger.active
         try:
             listed = lists_node(change.text, self._host.nodeid)
+            # A replaced host can share a ring with a member that has only just learned of the replacement.
+            replaced = replaces_host(change.text, self._environment.configuration().local)
         except ConfigError as error:
             self._target_parsed(sync, change, str(error))
             return
-        if listed:
+        if listed and not replaced:
             self._store.parse_change(change, lambda parsed: self._target_parsed(sync, change, parsed))
         else:
             sync.ready = True
-            self._store.end(change)
+            self._store.end(change, replaced=replaced)
 
     def _target_parsed(self, sync: _SyncState, change: Change, parsed: ParseResult) -> None:
         sync.ready = True
