@@ -194,8 +194,9 @@ examples:
         "--timeout",
         metavar="SECONDS",
         type=seconds,
-        help="seconds to wait for this node to become a voting member (default: 120, plus 15 for each other node that "
-        "the ticket admits)",
+        default=120.0,
+        help="seconds to wait for this node to become a voting member (default: 120); a ticket for several nodes adds "
+        "15 for each other node",
     )
     _add_files(join)
 
