@@ -69,8 +69,8 @@ def test_each_fault_raises_one_alert_and_only_a_ready_witness_is_a_reserve(witne
 )
 def test_why_explains_the_missing_vote_and_the_missing_node(witness, reason, remedy):
     state = measured(witness, members=1)
-    first = diagnose(state, evaluate(state))[0]
-    assert reason in first.sentence
+    (first,) = (each for each in diagnose(state, evaluate(state)) if reason in each.sentence)
+    assert first.sentence.startswith("there is no quorum")
     assert remedy in first.remedy
     assert first.nodes == (2,)
     assert ("takeover" in first.remedy) == (witness.state == "stale")

@@ -65,6 +65,9 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
             yield f"  {render.node_label(node.nodeid, names)}, {counted(node.votes, 'vote')}, {node.address}"
         if not absent:
             yield "  (no node is absent: this only lets the cluster survive the loss of more nodes)"
+        elif status.witness is not None:
+            yield "This bypasses the witness, and does not make the shared files writable. If the witness is"
+            yield "reachable, see totemctl cluster witness takeover --help instead."
     yield (
         f"This lasts until enough nodes return for quorum, until a daemon restarts, or for {_duration(seconds)}; then"
     )

@@ -218,7 +218,7 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
     votes = [node.quorum_votes for node in configuration.nodes if node.quorum_votes]
     if quorum.witness is not None:
         if len(votes) == 2:
-            yield ok("quorum", "two nodes and a witness: any one of the three may fail")
+            yield ok("quorum", "two nodes and a witness: while all are healthy, any one of the three may fail")
         else:
             yield advice("quorum", "the witness serves only one voting node", "add a node: totemctl cluster invite")
         return

@@ -169,9 +169,9 @@ def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, .
     found = [explanation_of(each) for each in ordered]
     if verdict(results) in (Verdict.OK, Verdict.UNKNOWN):
         return (*explain(state.status, state.nodes, state.events, state.time, all_checked=not found), *found)
-    # The explanation of lost quorum includes the problem that caused it.
+    # The explanation of lost quorum includes the problems that caused it, separated by semicolons.
     first, *others = found
-    others = [each for each in others if not first.sentence.endswith(each.sentence)]
+    others = [each for each in others if f"{each.sentence};" not in f"{first.sentence};"]
     return (first, *others, *host_stalls(state.events, state.time))
 
 
