@@ -12,6 +12,7 @@ from totemd.ipc.native.requests import REQUESTS
 from totemd.ipc.native.token_requests import authorize
 from totemd.limits import API_ROLES
 from totemd.services.api_tokens import ApiTokens, decode_table, encode_table
+from totemd.services.history.event import SERVICE_KINDS
 from worlds.histories import Histories, Host
 from worlds.ipc_world import World
 
@@ -153,12 +154,13 @@ def test_a_token_only_reads_without_quorum_and_ends_with_its_lifetime(world):
     assert "expired" in client.session.closing
 
 
-def test_a_busy_token_does_not_displace_other_events():
+@pytest.mark.parametrize("kinds", [("token_write",), SERVICE_KINDS])
+def test_a_busy_token_or_failing_service_does_not_displace_other_events(kinds):
     cluster = Histories((1, 2))
     cluster.form([1], [2])
     cluster.nodes[1].note("started", "first")
     for number in range(200):
-        cluster.nodes[1].note("token_write", f"{number:400}")
+        cluster.nodes[1].note(kinds[number % len(kinds)], f"{number:400}")
     cluster.settle()
     cluster.form([1, 2])
     cluster.settle()

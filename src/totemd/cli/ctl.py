@@ -282,6 +282,9 @@ Event kinds:
   disk_failed, disk_works     a node cannot write to disk, or can again
   file_rescued                a file was saved locally, as its commit failed
   token_action, token_write   an API token changed the cluster, a file or a lock
+  service_started             a highly available service started on a node;
+                              also service_stopped and service_failed
+  service_blocked             a service could not be stopped
   warning, warning_over       what `totemctl status` warns of
 
 examples:

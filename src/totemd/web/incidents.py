@@ -12,9 +12,10 @@ GAP_S: Final = 30.0
 
 _BAD: Final = frozenset(
     {"quorum_lost", "crashed", "configuration_refused", "link_down", "disk_failed", "stalled", "warning"}
+    | {"service_failed", "service_blocked"}
 )
 """The kinds of history event that the web UI highlights as bad news, such as lost quorum."""
-_GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_over"})
+_GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_over", "service_started"})
 """The kinds of history event that the web UI highlights as good news, such as regained quorum."""
 
 

@@ -43,12 +43,15 @@ def test_wrong_arguments_are_named(world, given):
     assert next(iter(given)) in text
 
 
-def test_a_service_may_record_only_rescued_files(world):
+@pytest.mark.parametrize(
+    "kind", ["file_rescued", *map("service_{}".format, ("started", "stopped", "failed", "blocked"))]
+)
+def test_a_client_may_not_record_the_daemons_kinds_of_event(world, kind):
     client = world.client()
-    assert client.ok("history_note", kind="file_rescued", text="could not commit /f") == {}
+    assert client.ok("history_note", kind=kind, text="could not commit /f") == {}
     assert client.refused("history_note", kind="quorum_lost", text="forged")[0] == "bad_request"
     (event,) = client.ok("history")["events"]
-    assert (event["kind"], event["nodes"], event["text"]) == ("file_rescued", [1], "node 1 could not commit /f")
+    assert (event["kind"], event["nodes"], event["text"]) == (kind, [1], "node 1 could not commit /f")
 
 
 def test_a_node_without_history_replies_not_supported():

@@ -3,17 +3,20 @@
 from typing import Final
 
 from totemd.errors import Code, ServiceError
-from totemd.ipc.native.arguments import NODE_ID, Argument, Arguments, Kind, integer, text
+from totemd.ipc.native.arguments import NODE_ID, Argument, Arguments, Kind, choice, integer, text
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import history_map
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
 from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.services.history.event import TEXT_MAX, TIME_MAX, EventKind, HistoryEvent
+from totemd.services.history.event import SERVICE_KINDS, TEXT_MAX, TIME_MAX, EventKind, HistoryEvent
 from totemd.services.history.service import History
 
 EVENTS_MAX: Final = 1000
 """The maximum number of cluster history events that a client can fetch with one request."""
+
+_CLIENT_KINDS: Final = (EventKind.FILE_RESCUED, EventKind.TOKEN_WRITE, *SERVICE_KINDS)
+"""The kinds of event that clients may record. They must not be able to forge those that the diagnosis relies on."""
 
 _LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
 
@@ -63,18 +66,6 @@ def _note(services: Services, client: Client, ident: int, given: Arguments) -> o
     return {}
 
 
-def _noted_kind(value: object) -> str:
-    """Check the type name of an event that a client wants to add to the cluster's event history, and return it.
-
-    Raise ValueError unless it is one of the two types that totemd-files records: file_rescued (the data of a failed
-    write was saved locally) and token_write (a write was made with an API token).
-    """
-    # Clients must not be able to forge the events that the diagnostic commands rely on.
-    if value not in (EventKind.FILE_RESCUED, EventKind.TOKEN_WRITE):
-        raise ValueError
-    return str(value)
-
-
 def _time(value: object) -> float:
     if type(value) not in (int, float):
         raise ValueError
@@ -112,7 +103,7 @@ HISTORY_REQUESTS = (
     Request("history_track", (), _track, for_readers=True),
     Request(
         "history_note",
-        (Argument("kind", Kind("file_rescued or token_write", _noted_kind)), Argument("text", text(TEXT_MAX))),
+        (Argument("kind", choice(*map(str, _CLIENT_KINDS))), Argument("text", text(TEXT_MAX))),
         _note,
         administrative=True,
     ),

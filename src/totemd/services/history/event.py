@@ -50,8 +50,21 @@ class EventKind(StrEnum):
     FILE_RESCUED = "file_rescued"
     TOKEN_ACTION = "token_action"
     TOKEN_WRITE = "token_write"
+    SERVICE_STARTED = "service_started"
+    SERVICE_STOPPED = "service_stopped"
+    SERVICE_FAILED = "service_failed"
+    SERVICE_BLOCKED = "service_blocked"
     WARNING = "warning"
     WARNING_OVER = "warning_over"
+
+
+SERVICE_KINDS: Final = (
+    EventKind.SERVICE_STARTED,
+    EventKind.SERVICE_STOPPED,
+    EventKind.SERVICE_FAILED,
+    EventKind.SERVICE_BLOCKED,
+)
+"""The kinds of event about highly available services."""
 
 
 @record

@@ -10,7 +10,7 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import HISTORY_BYTES_PER_NODE_MAX
 from totemd.record import record
-from totemd.services.history.event import EventKind, HistoryEvent, decode_event
+from totemd.services.history.event import SERVICE_KINDS, EventKind, HistoryEvent, decode_event
 
 ENTRY_OVERHEAD: Final = 16
 """Maximum per-event overhead on disk, in bytes."""
@@ -50,13 +50,15 @@ class NodeLog:
         self._entries.append(entry)
         self._bytes += entry.size_bytes
         if entry.kind in (EventKind.TOKEN_ACTION, EventKind.TOKEN_WRITE):
-            self._trim_kind(entry.kind)
+            self._trim((entry.kind,))
+        elif entry.kind in SERVICE_KINDS:
+            self._trim(SERVICE_KINDS)
         while self._bytes > HISTORY_BYTES_PER_NODE_MAX:
             self._bytes -= self._entries.popleft().size_bytes
 
-    def _trim_kind(self, kind: str) -> None:
-        """Limit one kind of event to a quarter of the log, so that a busy API client cannot displace the others."""
-        entries = [entry for entry in self._entries if entry.kind == kind]
+    def _trim(self, kinds: tuple[str, ...]) -> None:
+        """Limit these kinds to a quarter of the log, so that a busy API client or a failing service cannot fill it."""
+        entries = [entry for entry in self._entries if entry.kind in kinds]
         excess = sum(entry.size_bytes for entry in entries) - HISTORY_BYTES_PER_NODE_MAX // 4
         for entry in entries[:-1]:
             if excess <= 0:
