@@ -1,0 +1,397 @@
+"""An administrator's operations on highly available services, for the commands and the HTTP API.
+
+An operation only writes the shared files; the runners carry it out, and `Admin.wait` follows them. A rejected or failed
+operation raises Refused, with a code of the file store or one of: not_found, exists, invalid, failed, timeout.
+"""
+
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_address
+from typing import Final, TypeAlias
+
+from totemd.client import Files
+from totemd.client.blocking import BlockingClient
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused
+from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    NODES,
+    OWNERS,
+    POLICY,
+    ROOT,
+    RUNNERS,
+    Definition,
+    Policy,
+    Snapshot,
+    validate_name,
+)
+from totemd.ha.core.ownership import FROZEN, OwnerRecord
+from totemd.ha.status import Overview, ServiceStatus, View, problems
+from totemd.ids import NodeId
+from totemd.record import record, replace
+
+POLL_S: Final = 0.1
+ATTEMPTS_MAX: Final = 20
+"""How often a read or write is tried while other clients keep changing the same files."""
+REPORTS_S: Final = 10.0
+"""How long to wait for all ring members to examine a new service. Their runners may have to start first."""
+
+_DIRECTORIES: Final = (ROOT, DEFINITIONS, OWNERS, NODES)
+_DEAD_ENDS: Final = ("blocked", "lost", "invalid")
+"""The states of a service that only an administrator's repair ends."""
+
+Writes: TypeAlias = Mapping[str, Definition | Policy | OwnerRecord | None]
+"""The new content of shared files by path. None removes the file."""
+
+
+@record
+class Operation:
+    """An operation that has been written to the shared files. `changed` is False if nothing had to be written."""
+
+    changed: bool
+    pending: Callable[[View], str] = lambda _: ""
+    """Returns what the operation still waits for, or "" when it is complete. Raises Refused if it has failed."""
+
+
+class Admin:
+    """Reads and changes the services through the local daemon and file store. All operations are idempotent."""
+
+    def __init__(self, daemon: BlockingClient, files: Files) -> None:
+        self._daemon = daemon
+        self._files = files
+        self._contents: dict[str, tuple[int, bytes]] = {}
+
+    # Reading
+
+    def overview(self) -> Overview:
+        """Return the state of all services. This also works without quorum."""
+        return self.view().overview()
+
+    def view(self) -> View:
+        """Read the files about services and the state of the ring."""
+        store, snapshot, ring = self._files.status(), self._snapshot(), self._daemon.status()
+        try:
+            groups = [one for one in self._daemon.cpg_groups() if one.group.startswith(RUNNERS) and one.members]
+            present = {one.group[len(RUNNERS) :].decode(errors="replace"): one.members[0].nodeid for one in groups}
+        except Refused as error:
+            if error.code != "access":
+                raise
+            # Read-only users may not list process groups, so assume that the runners of ring members are connected.
+            members = {member.nodeid for member in ring.members}
+            present = {report.instance: nodeid for nodeid, report in snapshot.reports.items() if nodeid in members}
+        return View(snapshot, ring, self._daemon.nodes(), present, "" if store["writable"] else store["text"])
+
+    def _snapshot(self) -> Snapshot:
+        """Read the files that have changed, until a listing confirms that all contents belong to one moment."""
+        for _ in range(ATTEMPTS_MAX):
+            listed: dict[str, int] = {}
+            try:
+                listed = {one.path: one.version for one in self._files.list(ROOT, whole=True) if one.kind == "file"}
+                for path, version in listed.items():
+                    if path not in self._contents or self._contents[path][0] != version:
+                        entry = self._files.get(path)
+                        self._contents[path] = entry.version, entry.data or b""
+            except Refused as error:
+                if error.code != "not_found":
+                    raise
+            self._contents = {path: content for path, content in self._contents.items() if path in listed}
+            if listed == {path: version for path, (version, _) in self._contents.items()}:
+                break
+        return Snapshot(self._contents)
+
+    def wait(self, operation: Operation, timeout_s: float, report: Callable[[str], None] = lambda _: None) -> View:
+        """Wait until the runners have carried out `operation`. `report` is called with what it still waits for."""
+        deadline = time.monotonic() + timeout_s
+        while True:
+            try:
+                view = self.view()
+                if not (pending := operation.pending(view)):
+                    return view
+            except (CannotConnect, ConnectionLost) as error:
+                # The store's client reconnects by itself. If the daemon is gone instead, this raises the error again.
+                self._daemon.status()
+                pending = str(error)
+            if time.monotonic() >= deadline:
+                raise Refused("timeout", f"not finished after {timeout_s:g} s, but the request stands: {pending}")
+            report(pending)
+            time.sleep(POLL_S)
+
+    # Operations
+
+    def add(self, name: str, settings: Definition, *, replaces: bool = False) -> Operation:
+        """Define and start a service. With `replaces`, change an existing one, which stays stopped if it is."""
+
+        def decide(view: View) -> Writes:
+            _validate(view, name, settings)
+            old, new = view.snapshot.definitions.get(name), settings
+            if old is not None:
+                new = replace(new, started=old.started, revision=old.revision, request=old.request, target=old.target)
+            if new == old:
+                return {}
+            if name in view.names and not replaces:
+                raise Refused("exists", f"service {name} exists with other settings: add --replace to change them")
+            if old is not None:
+                _changeable(view, name)
+            # File versions only rise, so no report about an earlier service of this name has this revision.
+            return _request(view, name, replace(new, revision=max(view.snapshot.versions.values(), default=0) + 1))
+
+        version, until = self._write(decide), time.monotonic() + REPORTS_S
+
+        def pending(view: View) -> str:
+            _changeable(view, name)
+            silent = sorted(view.members - view.placement(name).fitness.keys())
+            if version and silent and time.monotonic() < until:
+                return f"waiting for {view.label(*silent)} to examine {name}"
+            return _unsettled(name, version, view)
+
+        return Operation(bool(version), pending)
+
+    def start(self, name: str) -> Operation:
+        """Start a stopped service, and reset its failure counts on all nodes."""
+
+        def decide(view: View) -> Writes:
+            definition = _changeable(view, name)
+            if definition.started and not any(node.failures for node in view.service(name).nodes):
+                return {}
+            return _request(view, name, replace(definition, started=True))
+
+        return self._settle(name, decide)
+
+    def stop(self, name: str) -> Operation:
+        """Stop a service until it is started again."""
+
+        def decide(view: View) -> Writes:
+            definition = _changeable(view, name, despite="lost")
+            return {f"{DEFINITIONS}/{name}": replace(definition, started=False)} if definition.started else {}
+
+        return self._settle(name, decide)
+
+    def move(self, name: str, nodeid: NodeId = 0) -> Operation:
+        """Move a service to a node, by default to the best other one. No rule is left behind."""
+        target = nodeid
+
+        def decide(view: View) -> Writes:
+            nonlocal target
+            definition, service, placement = _changeable(view, name), view.service(name), view.placement(name)
+            if not definition.started:
+                raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` first")
+            target = nodeid or _successor(view, name)
+            if target == (placement.target or service.nodeid):
+                return {}
+            if target not in placement.candidates:
+                raise Refused("invalid", f"cannot move {name} to {_obstacle(service, target)}")
+            return _request(view, name, definition, target)
+
+        moving = self._settle(name, decide)
+
+        def pending(view: View) -> str:
+            text, service = moving.pending(view), view.service(name)
+            if not text and service.nodeid != target:
+                raise Refused("failed", f"{summary(service)}; it is not on {_obstacle(service, target)}")
+            return text
+
+        return Operation(moving.changed, pending)
+
+    def remove(self, name: str) -> Operation:
+        """Delete a service that has stopped. An unknown name is no error."""
+
+        def decide(view: View) -> Writes:
+            if name not in view.names:
+                return {}
+            if view.held(name):
+                raise Refused("invalid", f"only a stopped service can be removed, but {summary(view.service(name))}")
+            return dict.fromkeys(view.snapshot.versions.keys() & {f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}"})
+
+        return Operation(bool(self._write(decide)))
+
+    def takeover(self, name: str, nodeid: NodeId) -> Operation:
+        """Release a service from its absent owner `nodeid`. The caller guarantees that it no longer runs there."""
+
+        def decide(view: View) -> Writes:
+            found, path = view.held(name), f"{OWNERS}/{name}"
+            if found is None or found.owner.nodeid != nodeid:
+                return {}
+            if nodeid in view.present.values():
+                _changeable(view, name)
+                return {}
+            owner, reason = replace(found.owner, instance=""), f"node {nodeid} was declared off by an administrator"
+            previous = view.snapshot.versions[path]
+            return {path: OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)}
+
+        return Operation(bool(self._write(decide)), partial(_unsettled, name, 0))
+
+    def drain(self, nodeid: NodeId) -> Operation:
+        """Move all services off a node, and keep them off. Refused if one of them could run nowhere else."""
+        moved: list[str] = []
+
+        def decide(view: View) -> Writes:
+            moved[:] = view.owned_by(nodeid)
+            policy = view.snapshot.policy
+            if nodeid in policy.drained:
+                return {}
+            for name in moved:
+                if _changeable(view, name).started:
+                    _successor(view, name)
+            return {POLICY: replace(policy, drained=tuple(sorted({*policy.drained, nodeid})))}
+
+        version = self._write(decide)
+
+        def pending(view: View) -> str:
+            left = view.owned_by(nodeid)
+            texts = [_unsettled(name, 0, view) for name in view.names if name in (*moved, *left)]
+            return next(filter(None, texts), f"waiting for {', '.join(left)} to move" if left else "")
+
+        return Operation(bool(version), pending)
+
+    def undrain(self, nodeid: NodeId) -> Operation:
+        """Let a drained node run services again. Only those with failback return to it."""
+
+        def decide(view: View) -> Writes:
+            policy = view.snapshot.policy
+            others = tuple(other for other in policy.drained if other != nodeid)
+            return {} if others == policy.drained else {POLICY: replace(policy, drained=others)}
+
+        return Operation(bool(self._write(decide)))
+
+    def maintenance(self, *, on: bool) -> Operation:
+        """Freeze all services where they are, even if quorum is lost; or resume managing them."""
+
+        def decide(view: View) -> Writes:
+            policy = view.snapshot.policy
+            same = policy.maintenance == on and POLICY not in view.snapshot.invalid
+            return {} if same else {POLICY: replace(policy, maintenance=on)}
+
+        def pending(view: View) -> str:
+            for name in view.names:
+                found = view.held(name)
+                if found and found.owner.nodeid in view.members and (found.terms.mode == FROZEN) != on:
+                    return f"waiting for {view.label(found.owner.nodeid)} to {'freeze' if on else 'resume'} {name}"
+            return ""
+
+        return Operation(bool(self._write(decide, switches_maintenance=True)), pending)
+
+    def _settle(self, name: str, decide: Callable[[View], Writes]) -> Operation:
+        """Write a request for a service, and return an operation that ends when it runs or is stopped as defined."""
+        version = self._write(decide)
+        return Operation(bool(version), partial(_unsettled, name, version))
+
+    def _write(self, decide: Callable[[View], Writes], *, switches_maintenance: bool = False) -> int:
+        """Write what `decide` returns for the current state, atomically. Return the version, or 0 for no change."""
+        if "lease_poll" not in self._daemon.welcome.features:
+            raise Refused("invalid", "the running daemon is too old for services: upgrade and restart it")
+        for _ in range(ATTEMPTS_MAX):
+            self._files.barrier()
+            view = self.view()
+            snapshot, writes = view.snapshot, decide(view)
+            if not writes:
+                return 0
+            if not switches_maintenance and (snapshot.policy.maintenance or POLICY in snapshot.invalid):
+                cause = f"{POLICY} is invalid" if POLICY in snapshot.invalid else "maintenance is on"
+                raise Refused("invalid", f"{cause}: run `totemctl service maintenance off` first")
+            steps: list[dict[str, object]] = [
+                {"do": "directory", "path": one, "may_exist": True} for one in _DIRECTORIES
+            ]
+            # Every operation rewrites the policy, so two that were decided at the same time conflict.
+            for path, document in {POLICY: snapshot.policy, **writes}.items():
+                step: dict[str, object] = (
+                    {"do": "remove"} if document is None else {"do": "put", "data": encode(document)}
+                )
+                steps.append({**step, "path": path, "if_version": snapshot.versions.get(path, 0)})
+            try:
+                # The store accepts `caller` only from root.
+                return self._files.change(steps, caller=("root", "root"))
+            except Refused as error:
+                if error.code == "access":
+                    raise Refused("access", "only root may change services") from None
+                if error.code not in ("conflict", "exists", "not_found"):
+                    raise
+                conflict = error
+        raise conflict
+
+
+def find_service(view: View, name: str) -> ServiceStatus:
+    """Return the state of a service. Raise Refused, listing all services, if there is none of that name."""
+    if name not in view.names:
+        raise Refused("not_found", f"there is no service {name!r}; known services: {', '.join(view.names) or 'none'}")
+    return view.service(name)
+
+
+def summary(service: ServiceStatus) -> str:
+    """Return a service's state and its reason as one line."""
+    where = f" on {service.node}" if service.node and service.state in ("running", "starting", "stopping") else ""
+    verb = {"failed": "has", "unknown": "is in state"}.get(service.state, "is")
+    return f"{service.name} {verb} {service.state}{where}: {service.reason}"
+
+
+def _validate(view: View, name: str, settings: Definition) -> None:
+    try:
+        validate_name(name)
+        settings.terms.validate()
+        decode(Definition, encode(settings))
+        view.snapshot.check_room(name, settings.resources)
+    except InvalidDocument as error:
+        raise Refused("invalid", str(error)) from None
+    if unknown := {*settings.prefer, *settings.allow} - {node.nodeid for node in view.nodes}:
+        raise Refused("invalid", f"not in this cluster: {view.label(*sorted(unknown))}")
+    if settings.allow and (banned := set(settings.prefer) - set(settings.allow)):
+        raise Refused("invalid", f"preferred nodes must be allowed: add {view.label(*sorted(banned))} to --allow")
+    if settings.failback and not settings.prefer:
+        raise Refused("invalid", "--failback needs --prefer, which names the nodes to return to")
+    for node in view.nodes:
+        for address in (node.address, *(link.address for link in node.links)):
+            with suppress(ValueError):
+                if str(ip_address(address.partition("%")[0])) in settings.resources.exclusive:
+                    text = f"{address} is a ring address of {view.label(node.nodeid)}: choose an unused address"
+                    raise Refused("invalid", text)
+
+
+def _changeable(view: View, name: str, despite: str = "") -> Definition:
+    """Return a service's definition. Raise Refused if the service is unknown, or needs a repair first."""
+    service = find_service(view, name)
+    if service.definition is None or (service.state in _DEAD_ENDS and service.state != despite):
+        raise Refused("failed", summary(service))
+    return service.definition
+
+
+def _request(view: View, name: str, definition: Definition, target: NodeId = 0) -> Writes:
+    """Return the write that makes the runners reset a service's failure counts, and move it to `target` if given."""
+    found = view.snapshot.owners.get(name)
+    request = max(definition.request, found.request if found else 0) + 1
+    return {f"{DEFINITIONS}/{name}": replace(definition, request=request, target=target)}
+
+
+def _successor(view: View, name: str) -> NodeId:
+    """Return the best node for a service other than its owner. Raise Refused if there is none."""
+    service = view.service(name)
+    for nodeid in view.placement(name).candidates:
+        if nodeid != service.nodeid:
+            return nodeid
+    causes = problems(service.nodes) or "the cluster has one node"
+    raise Refused("invalid", f"no other node can run {name} ({causes}); to do without it: totemctl service stop {name}")
+
+
+def _obstacle(service: ServiceStatus, nodeid: NodeId) -> str:
+    """Return a node's name followed by the reason why it does not run the service."""
+    for node in service.nodes:
+        if node.nodeid == nodeid:
+            hint = f"; `totemctl service start {service.name}` resets the failure counts" if node.failures else ""
+            return f"{node.name}: {node.problem or 'it did not take the service over'}{hint}"
+    return f"node {nodeid}: it is not available"
+
+
+def _unsettled(name: str, written: int, view: View) -> str:
+    """Return why a service is not yet running or stopped as defined, or "". `written` is the request's file version."""
+    definition, service, found = _changeable(view, name), view.service(name), view.held(name)
+    if not definition.started:
+        return "" if service.state == "stopped" else summary(service)
+    if any(node.failures and view.snapshot.versions[f"{NODES}/{node.nodeid}"] < written for node in service.nodes):
+        return f"waiting for the nodes to reset the failure counts of {name}"
+    if service.state == "failed":
+        raise Refused("failed", summary(service))
+    if found is None or service.state != "running":
+        return summary(service)
+    placement, owner = view.placement(name), found.owner.nodeid
+    done = found.request == definition.request and owner in placement.fitness and not placement.ban(owner)
+    return "" if done else f"waiting for {service.node} to carry out the request for {name}"

@@ -1,0 +1,209 @@
+"""The state of the highly available services as one node sees it, with the reason for each state."""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from math import inf
+from typing import Final
+
+from totemd.client.records import Node, Status
+from totemd.errors import printable
+from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Fitness, Snapshot
+from totemd.ha.core.ownership import FROZEN, OwnerRecord
+from totemd.ha.core.placement import NO_RUNNER, NOT_EXAMINED, Placement
+from totemd.ids import NodeId
+from totemd.record import record
+
+STATES: Final = {
+    "running": "its units and addresses are active on the owner",
+    "starting": "the owner is starting or restarting it",
+    "stopping": "the owner is stopping it",
+    "stopped": "an administrator stopped it",
+    "waiting": "it waits for a takeover, for the nodes' reports or for the end of maintenance",
+    "failed": "no node can run it, or it failed during maintenance",
+    "blocked": "a stop failed, so no other node may start it",
+    "lost": "its owner is gone, and only an administrator can allow a takeover",
+    "invalid": "its definition cannot be used",
+    "unknown": "this node has no quorum, or its shared files are read-only",
+}
+"""The meaning of each state of a service."""
+
+
+@record
+class NodeFitness:
+    """Whether one node can run one service. `problem` says why not, and is empty if it can."""
+
+    nodeid: NodeId
+    name: str
+    problem: str
+    warning: str = ""
+    failures: int = 0
+    last_failure: str = ""
+
+
+@record
+class ServiceStatus:
+    """The state of one service, which is a key of STATES, and the reason for it. All texts are safe to print."""
+
+    name: str
+    state: str
+    reason: str
+    nodeid: NodeId | None
+    """The last known owner; None if there is none."""
+    node: str | None
+    token: int | None
+    """The owner's fencing token."""
+    no_takeover: str
+    """Why no node would take over automatically if the owner failed now; empty if one would."""
+    definition: Definition | None
+    nodes: tuple[NodeFitness, ...]
+
+
+@record
+class Overview:
+    """The state of all services. `invalid` has the error in each unusable file, by path."""
+
+    services: tuple[ServiceStatus, ...]
+    maintenance: bool
+    drained: tuple[NodeId, ...]
+    invalid: Mapping[str, str]
+
+
+class View:
+    """The files about services together with the ring's state, at one moment."""
+
+    def __init__(
+        self, snapshot: Snapshot, ring: Status, nodes: Sequence[Node], present: Mapping[str, NodeId], read_only: str
+    ) -> None:
+        """`present` maps each connected runner's instance id to its node. `read_only` says why writes would fail."""
+        self.snapshot = snapshot
+        self.ring = ring
+        self.nodes = nodes
+        self.present = present
+        self.members = {member.nodeid for member in ring.members}
+        self._read_only = read_only
+        paths = (path.rpartition("/") for path in snapshot.invalid)
+        self.names = sorted({*snapshot.definitions, *(name for above, _, name in paths if above == DEFINITIONS)})
+        """The names of all services, including those with an invalid definition."""
+
+    def label(self, *nodeids: NodeId) -> str:
+        """Return the nodes' names, separated by commas."""
+        names = {node.nodeid: printable(node.name) for node in self.nodes}
+        return ", ".join(names.get(nodeid) or f"node {nodeid}" for nodeid in nodeids)
+
+    def held(self, name: str) -> OwnerRecord | None:
+        """Return a service's owner record if it names an owner."""
+        found = self.snapshot.owners.get(name)
+        return found if found is not None and found.owner.instance else None
+
+    def owned_by(self, nodeid: NodeId) -> list[str]:
+        """Return the names of the services that a node owns."""
+        return [name for name in self.names if (found := self.held(name)) and found.owner.nodeid == nodeid]
+
+    def placement(self, name: str) -> Placement:
+        """Return the nodes that can run a service, which must have a valid definition."""
+        return Placement(self.snapshot, self.present, name, self.snapshot.definitions[name])
+
+    def overview(self) -> Overview:
+        """Return the state of all services."""
+        policy = self.snapshot.policy
+        drained = tuple(node.nodeid for node in self.nodes if node.nodeid in policy.drained)
+        invalid = {printable(path): printable(error) for path, error in self.snapshot.invalid.items()}
+        return Overview(tuple(map(self.service, self.names)), policy.maintenance, drained, invalid)
+
+    def service(self, name: str) -> ServiceStatus:
+        """Return the state of the service `name`, which must be in `names`."""
+        definition, found = self.snapshot.definitions.get(name), self.held(name)
+        nodes = self._fitness(self.placement(name)) if definition else ()
+        if definition is None:
+            error = self.snapshot.invalid[f"{DEFINITIONS}/{name}"]
+            state, reason = "invalid", f"{error}; correct it with `totemctl service add {name} --replace`"
+        elif self._read_only or not self.ring.quorate:
+            state, reason, nodes = "unknown", self._why_unknown(found), ()
+        elif found is None:
+            state, reason = self._without_owner(name, nodes)
+        elif found.owner.instance in self.present:
+            state, reason = self._with_owner(name, found)
+        else:
+            state, reason = self._with_absent_owner(name, found, nodes)
+        nodeid = found.owner.nodeid if found else None
+        no_takeover = "maintenance is on" if self.snapshot.policy.maintenance else self.ring.quorum_overlap
+        if nodes and all(node.problem for node in nodes if node.nodeid != nodeid):
+            no_takeover = no_takeover or "no other node can run it"
+        token = (found.token or self.snapshot.versions[f"{OWNERS}/{name}"]) if found else None
+        node = self.label(nodeid) if nodeid else None
+        return ServiceStatus(name, state, printable(reason), nodeid, node, token, no_takeover, definition, nodes)
+
+    def _fitness(self, placement: Placement) -> tuple[NodeFitness, ...]:
+        rows = []
+        for nodeid in sorted(node.nodeid for node in self.nodes):
+            problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
+            if problem == NO_RUNNER and nodeid not in self.members:
+                problem = "it is down or unreachable"
+            elif problem == NO_RUNNER and nodeid in self.present.values():
+                problem = NOT_EXAMINED
+            elif problem == NO_RUNNER:
+                problem = "totemd-services is not running there, or its release is too old"
+            warning, failure = printable(report.warning), printable(report.last_failure)
+            rows.append(NodeFitness(nodeid, self.label(nodeid), printable(problem), warning, report.failures, failure))
+        return tuple(rows)
+
+    def _why_unknown(self, found: OwnerRecord | None) -> str:
+        last = f"it was last {found.state} on {self.label(found.owner.nodeid)}" if found else "it last had no owner"
+        if self.ring.quorate:
+            return f"{last}, and cannot start or move while the shared files are read-only: {self._read_only}"
+        if found is not None and found.terms.mode == FROZEN:
+            return f"this node has no quorum; {last}, where maintenance keeps it"
+        return f"this node has no quorum, and services run only where there is quorum; {last}"
+
+    def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
+        placement = self.placement(name)
+        if placement.strays:
+            return "waiting", f"parts of it are active on {self.label(*placement.strays)} and must stop first"
+        if not self.snapshot.definitions[name].started:
+            return "stopped", STATES["stopped"]
+        if self.snapshot.policy.maintenance:
+            return "waiting", "it starts after `totemctl service maintenance off`"
+        if placement.candidates:
+            return "waiting", f"{self.label(placement.candidates[0])} is about to start it"
+        undecided = not self.present or any(node.problem == NOT_EXAMINED for node in nodes)
+        return "waiting" if undecided else "failed", f"no node can run it ({problems(nodes)})"
+
+    def _with_owner(self, name: str, found: OwnerRecord) -> tuple[str, str]:
+        # Runners know other nodes only by id.
+        reason = re.sub(r"^node (\d{1,10})\b", lambda match: self.label(int(match[1])), found.reason)
+        if found.state == "blocked":
+            owner = self.label(found.owner.nodeid)
+            return "blocked", (
+                f"it did not stop on {owner}: {reason}; end what is left there and run `systemctl reset-failed`, "
+                f"or power {owner} off and run `totemctl service takeover {name}`"
+            )
+        if found.state == "starting" and (strays := self.placement(name).strays):
+            return "waiting", f"parts of it are active on {self.label(*strays)} and must stop first"
+        if found.state == "failed" and not self.snapshot.policy.maintenance:
+            return "stopping", reason
+        return found.state if found.state in STATES else "unknown", reason
+
+    def _with_absent_owner(self, name: str, found: OwnerRecord, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
+        owner, in_ring = self.label(found.owner.nodeid), found.owner.nodeid in self.members
+        gone = f"the service runner on {owner} has disconnected" if in_ring else f"{owner} is down or unreachable"
+        if self.snapshot.policy.maintenance:
+            return "waiting", f"{gone}; the service may still run there, and nothing moves during maintenance"
+        if self.ring.quorum_overlap or found.terms.takeover_s == inf:
+            cause = self.ring.quorum_overlap or "quorum could overlap at that time"
+            cause = "that happened during maintenance" if found.terms.mode == FROZEN else cause
+            cause = "its stop had failed" if found.state == "blocked" else cause
+            return "lost", (
+                f"{gone}, and there is no automatic takeover because {cause}; "
+                f"if {owner} is powered off, run `totemctl service takeover {name}`"
+            )
+        if self.snapshot.definitions[name].started and all(node.problem for node in nodes):
+            return "failed", f"{gone}, and no other node can run it ({problems(nodes)})"
+        return "waiting", f"{gone}; the other nodes wait {found.terms.takeover_s:.1f} s for the service to stop there"
+
+
+def problems(nodes: Iterable[NodeFitness]) -> str:
+    """Return in one line why these nodes cannot run a service. Nodes with the same problem are named together."""
+    grouped: dict[str, list[str]] = {}
+    for node in nodes:
+        grouped.setdefault(node.problem, []).append(node.name)
+    return "; ".join(f"{', '.join(names)}: {problem}" for problem, names in grouped.items() if problem)
