@@ -45,7 +45,7 @@ from totemd.ipc.native.session import Session
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX, PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
 from totemd.managed.change import Change, HistoryEntry
 from totemd.services.changes import ledger
-from totemd.wire import cfg, changes, cmap, cpg, groups, heartbeat, packets, service, sync, votequorum
+from totemd.wire import cfg, changes, cmap, cpg, groups, heartbeat, packets, service, sync, votequorum, witness
 from totemd_protocol.describe import describe, jsonable
 
 Target: TypeAlias = Callable[[bytes], None]
@@ -165,11 +165,12 @@ def changes_messages(data: bytes) -> None:
 
 
 def change_records(data: bytes) -> None:
-    """Changes, their history, and what is stored and handed over of both."""
+    """Changes, their history, what is stored and handed over of both, and the witness's messages."""
     for decode, encode in (
         (Change.decode, Change.encode),
         (HistoryEntry.decode, HistoryEntry.encode),
         (ledger.Ledger.decode, ledger.Ledger.encode),
+        *((kind.decode, kind.encode) for kind in (witness.Request, witness.Reply, witness.PeerState)),
         (ledger.decode_entries, ledger.encode_entries),
         (ledger.decode_record, lambda record: ledger.encode_record(record[0], ledger.History(record[1]))),
     ):

@@ -33,13 +33,18 @@ import totemd.groups.reassembly
 import totemd.knet.choice
 import totemd.knet.link
 import totemd.knet.peer
+import totemd.managed.witness
 import totemd.node.host
 import totemd.node.nodelist.in_force
 import totemd.node.presence
 import totemd.node.voting
+import totemd.node.witness.exchange
+import totemd.node.witness.replica
+import totemd.node.witness.service
 import totemd.services.changes.attempts
 import totemd.services.changes.majorities
 import totemd.services.changes.service
+import totemd.services.changes.witness
 import totemd.services.cpg.service
 import totemd.services.votequorum.arithmetic
 import totemd.services.votequorum.electorate
@@ -78,6 +83,8 @@ totem, groups, services = totemd.totem, totemd.groups, totemd.services
 Membership = totem.membership.state.Membership
 Ring = totem.ring.Ring
 Lease = totem.detector.lease.Lease
+Exchange = totemd.node.witness.exchange.Exchange
+WitnessService = totemd.node.witness.service.WitnessService
 
 SCHEDULES = Path(__file__).parents[1] / "sim"
 
@@ -915,8 +922,8 @@ MUTATIONS = (
         "votes are counted twice",
         services.votequorum.arithmetic,
         "tally",
-        "votes, nodes = voters.votes,",
-        "votes, nodes = 2 * voters.votes,",
+        "votes, nodes = voters.votes",
+        "votes, nodes = 2 * voters.votes",
         ("one quorate",),
     ),
     Mutation(
@@ -1212,7 +1219,7 @@ MUTATIONS = (
     Mutation(
         "a frozen store stays present",
         totemd.node.presence.Presence,
-        "_tick",
+        "_expired",
         "evict()",
         "pass",
         NO_FAILOVER,
@@ -1248,6 +1255,115 @@ MUTATIONS = (
         ("notes are everywhere",),
         faults=PARTED_FILES,
         nodes=(3, 5),
+    ),
+    # the witness
+    Mutation(
+        "the witness votes for a stale node",
+        totemd.managed.witness,
+        "_check",
+        "and not overrides",
+        "and False",
+        ("one holder", "one history"),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness accepts delayed requests",
+        totemd.managed.witness,
+        "_check",
+        "request.number != record.number",
+        "False",
+        ("one holder",),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness's vote counts after its release was sent",
+        Exchange,
+        "begin",
+        "self.holds = False",
+        "pass",
+        ("one holder",),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "an outdated reply from the witness is accepted",
+        Exchange,
+        "answered",
+        " or reply.serial != self.pending.serial",
+        "",
+        ("one holder",),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness's vote counts without a claim",
+        Exchange,
+        "answered",
+        "(self.holds or won) and ",
+        "",
+        ("one holder",),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness's vote counts while the holder's own vote is withheld",
+        services.votequorum.service.VoteQuorum,
+        "would_be_quorate",
+        "if me in members:",
+        "if me in members or electorate.witness_holder == me:",
+        ("no overlap", "one quorate"),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness's vote is claimed only when the lease has expired",
+        WitnessService,
+        "_claim_at",
+        " - lead_s",
+        "",
+        ("one node continues",),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "a new ring does not wait for the witness's vote",
+        WitnessService,
+        "seek_vote",
+        "else self._lease_ends_at",
+        "else -inf",
+        ("one node continues",),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness's vote is released before the configuration is stored",
+        WitnessService,
+        "_shared_version",
+        " and state.stored_version == own",
+        "",
+        ("release after catching up",),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness's vote is released before the files are stored",
+        WitnessService,
+        "_may_release",
+        " and self._replica.permits_release",
+        "",
+        ("what was answered stays", "one order of files"),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness's vote is never released",
+        WitnessService,
+        "_may_release",
+        "return votes_count",
+        "return False",
+        ("the vote is released",),
+        faults=PRESETS["witness"],
+    ),
+    Mutation(
+        "the witness's vote counts while its removal is undecided",
+        services.changes.witness,
+        "suspends_witness",
+        "return not _has_witness(accepted.change.text)",
+        "return False",
+        ("no overlap", "one quorate", "one history"),
+        faults=PRESETS["witness"],
     ),
     # knet
     Mutation(

@@ -1,4 +1,4 @@
-"""The model of the quorum lease has no overlap, and has one as soon as any of its rules is removed."""
+"""The models of the quorum lease and the witness are safe, and unsafe as soon as any of their rules is removed."""
 
 import re
 import shutil
@@ -10,6 +10,8 @@ import pytest
 from totemd_lab.requirements import refuse
 
 MODEL = Path(__file__).parents[2] / "protocol" / "lease.pml"
+WITNESS_MODEL = MODEL.with_name("witness.pml")
+SWITCH = re.compile(r"(?:#ifn?def |defined\()(NO_\w+)")
 
 # Each switch, with the smallest bounds that show its counterexample.
 FEW = "RINGS=1 RESTARTS=0 DELAYS=0"
@@ -30,14 +32,14 @@ RULES = {
 }
 
 
-def search(folder, definitions, optimization):
+def search(folder, definitions, optimization, model=MODEL):
     """Build the verifier in `folder`, and return its report."""
     for tool in ("spin", "gcc"):
         if shutil.which(tool) is None:
             refuse(f"needs {tool}")
-    shutil.copy(MODEL, folder)
+    shutil.copy(model, folder)
     for command in (
-        ["spin", *(f"-D{definition}" for definition in definitions), "-a", MODEL.name],
+        ["spin", *(f"-D{definition}" for definition in definitions), "-a", model.name],
         ["gcc", optimization, "-w", "-DSAFETY", "-DNOREDUCE", "-DMEMLIM=1024", "-o", "pan", "pan.c"],
         ["./pan", "-m10000", "-w22", "-n"],
     ):
@@ -46,8 +48,9 @@ def search(folder, definitions, optimization):
     return done.stdout
 
 
-def test_the_lease_model_has_no_overlap(tmp_path):
-    report = search(tmp_path, [], "-O1")
+@pytest.mark.parametrize("model", [MODEL, WITNESS_MODEL], ids=lambda model: model.stem)
+def test_the_model_is_safe(model, tmp_path):
+    report = search(tmp_path, [], "-O1", model)
     assert "errors: 0" in report
     assert "Search not completed" not in report
     assert "max search depth too small" not in report
@@ -59,5 +62,10 @@ def test_the_lease_model_overlaps_without_a_rule(rule, tmp_path):
     assert "assertion violated" in search(tmp_path, [rule, *RULES[rule].split()], "-O0")
 
 
+@pytest.mark.parametrize("rule", SWITCH.findall(WITNESS_MODEL.read_text()))
+def test_the_witness_model_is_unsafe_without_a_rule(rule, tmp_path):
+    assert "assertion violated" in search(tmp_path, [rule], "-O0", WITNESS_MODEL)
+
+
 def test_every_switch_is_tested():
-    assert set(re.findall(r"(?:#ifn?def |defined\()(NO_\w+)", MODEL.read_text())) == set(RULES)
+    assert set(SWITCH.findall(MODEL.read_text())) == set(RULES)

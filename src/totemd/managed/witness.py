@@ -21,6 +21,9 @@ def decide(record: WitnessRecord | None, sender: bytes, request: Request, *, hol
     """
     if record is None or sender not in record.nodes:
         return Reply(request.serial, Result.UNKNOWN, None)
+    if request.action is Action.RETIRE:
+        version = max(record.config_version, request.config_version)
+        return Reply(request.serial, Result.OK, replace(record, number=record.number + 1, config_version=version))
     result = _check(record, sender, request, holder_is_active)
     return Reply(request.serial, result, _apply(record, sender, request) if result is Result.OK else record)
 
@@ -43,7 +46,9 @@ def _apply(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRec
         return _raise_versions(record, sender, request)
     record = replace(record, number=record.number + 1)
     if request.action is Action.RELEASE:
-        return replace(_raise_versions(record, sender, request), holder=b"", files_alone=False)
+        # The version may fall, if both nodes were restored from backups.
+        record = _raise_versions(record, sender, request)
+        return replace(record, holder=b"", config_version=request.config_version, files_alone=False)
     if request.action is Action.TAKEOVER:
         record = replace(record, config_version=request.config_version, floor=takeover_floor(record.floor))
     return replace(record, holder=sender, files_alone=record.files_alone or request.files_alone)

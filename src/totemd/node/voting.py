@@ -123,6 +123,9 @@ class NodeVoting:
         if self.witness is not None:
             self.witness.review_soon()
 
+    def holds_witness(self) -> bool:
+        return self.witness is not None and self.witness.exchange.holds
+
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
         return -inf if self.witness is None else self.witness.seek_vote(candidates)
 

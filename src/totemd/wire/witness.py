@@ -19,7 +19,7 @@ KEY_SIZE: Final = 32
 NUMBER_MAX: Final = 2**63 - 1
 
 _FORMAT: Final = 1
-_PEER_STATE: Final = Struct("<QQ?")
+_PEER_STATE: Final = Struct("<QQQ?")
 
 _Code = TypeVar("_Code", bound=IntEnum)
 
@@ -35,6 +35,8 @@ class Action(IntEnum):
     """Stop being the holder, because both nodes are up to date."""
     TAKEOVER = 3
     """Replace the holder on an operator's command."""
+    RETIRE = 4
+    """Report the configuration version that removed the witness, so that all later claims are refused."""
 
 
 class Result(IntEnum):
@@ -143,12 +145,14 @@ class PeerState:
     ring_seq: int
     stored_version: int
     """The version of the sender's configuration, if that is on its disk and no change is undecided; otherwise 0."""
+    revoked_at: int
+    """The number of the latest record that the sender has seen, or 0 if that names the other node as the holder."""
     holds: bool
     """Whether the sender counts the witness's vote."""
 
     def encode(self) -> bytes:
         """Serialize the message, without the service header."""
-        return _PEER_STATE.pack(self.ring_seq, self.stored_version, self.holds)
+        return _PEER_STATE.pack(self.ring_seq, self.stored_version, self.revoked_at, self.holds)
 
     @staticmethod
     def decode(data: bytes) -> "PeerState":

@@ -51,6 +51,16 @@ class Exchange:
         claimed = self._purpose is not None and self._purpose[0] is Action.CLAIM
         return claimed and self.pending is None and self.result not in (Result.OK, Result.CONFLICT)
 
+    @property
+    def peer_revoked_at(self) -> int:
+        """The latest record's number, if that record does not name the other node as the holder; otherwise 0."""
+        return 0 if self.record is None or self.peer_holds else self.record.number
+
+    def revoked(self, number: int) -> None:
+        """Stop holding if the other node has seen a newer record without this node as the holder, after a takeover."""
+        if self.record is not None and number > self.record.number:
+            self.holds = False
+
     def begin(self, request: Request, now: float) -> Request | None:
         """Fill in the serial and record numbers of `request` and return it for sending. Return None if it must wait.
 

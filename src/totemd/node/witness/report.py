@@ -16,7 +16,10 @@ HOLDER_IS_RUNNING: Final = (
     "the other node holds the witness's vote and is still in contact with the witness; "
     "repair the link between the nodes, or stop the other node and try again after a few seconds"
 )
-_RETIRING: Final = "a change that removes the witness is undecided; until it is decided, quorum needs both nodes"
+_RETIRING: Final = (
+    "a change that removes the witness is undecided; until it is decided, quorum needs both nodes. "
+    "If the other node is lost for good, see `totemctl cluster expected --help`"
+)
 
 
 def describe(

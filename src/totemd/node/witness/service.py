@@ -8,6 +8,7 @@ from itertools import count
 from math import inf
 from typing import Final
 
+from totemd.config.model import WitnessSettings
 from totemd.errors import BadPacket, printable
 from totemd.ids import NodeId
 from totemd.managed.witness import ANSWER_TIMEOUT_S
@@ -16,7 +17,9 @@ from totemd.node.effects import AskWitness
 from totemd.node.witness import report
 from totemd.node.witness.exchange import Exchange
 from totemd.node.witness.replica import LocalReplica
+from totemd.node.witness.retirement import Retirement
 from totemd.services.base import Host, ServiceId
+from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.changes.witness import suspends_witness
 from totemd.totem.api import RingMembership
@@ -30,6 +33,9 @@ CLAIM_MARGIN_S: Final = 0.3
 """Time allowed for the witness's disk write. A node claims this long, plus a round trip, before its lease expires."""
 HEAD_START_S: Final = 0.3
 """How much earlier a node with lock holders claims the vote, so that it wins a partition."""
+
+TAKEOVER_VERSIONS: Final = 1000
+"""How many configuration versions a takeover skips, to pass any that the old holder has not reported."""
 
 _TIMER: Final = "witness"
 
@@ -60,21 +66,26 @@ class WitnessService:
         self._counted: NodeId = 0
         self._takeover_done: Callable[[str | None], None] | None = None
         self._logged = ""
+        self._settings: WitnessSettings | None = None
+        self._retirement = Retirement(context)
         self._use_witness(b"")
 
     def _use_witness(self, ident: bytes) -> None:
         self.exchange = Exchange(ident, self._context.configuration.local.public_key or b"", self._serials)
         self._replica = LocalReplica(self.exchange)
+        self._states, self._announced = {}, None
         self._end_takeover("the witness was removed from the configuration")
 
     # Inputs
 
     def answered(self, reply: Reply) -> None:
         """Handle a reply from the witness."""
+        self._retirement.answered(reply)
+        before = self.exchange.record
         if self.exchange.answered(reply, self._context.now) is Action.TAKEOVER:
             if reply.result is Result.OK:
                 self._replica.taken_over()
-                self._end_takeover(None)
+                self._finish_takeover(0 if before is None else before.config_version)
             elif reply.result is not Result.CONFLICT:
                 self._end_takeover(report.HOLDER_IS_RUNNING if reply.result is Result.HELD else report.UNKNOWN)
         self.review()
@@ -107,6 +118,20 @@ class WitnessService:
         else:
             self._takeover_done = done
             self.review()
+
+    def _finish_takeover(self, recorded_version: int) -> None:
+        """Commit the configuration under a version that is higher than the old holder's, in case that returns."""
+        done, self._takeover_done = self._takeover_done, None
+        assert done is not None, "a takeover request is pending only while its client waits"
+
+        def committed(outcome: Outcome) -> None:
+            why = "; ".join(filter(None, [outcome.why, *outcome.reasons.values()]))
+            error = f"this node has the witness's vote, but cannot commit its configuration ({why}); try again"
+            done(None if outcome.accepted else error)
+
+        self._update_vote()
+        version = max(recorded_version, self._changes.current().version) + TAKEOVER_VERSIONS
+        self._changes.recommit(version, f"node {self._context.nodeid} took over the witness's vote", committed)
 
     def _end_takeover(self, error: str | None) -> None:
         done, self._takeover_done = self._takeover_done, None
@@ -201,10 +226,15 @@ class WitnessService:
         ident = b"" if settings is None else settings.ident
         if ident != self.exchange.witness:
             self._use_witness(ident)
+            if self._settings is not None:
+                self._retirement.begin(self._settings, next(self._serials))
+        self._settings = settings
         if settings is None or not self._is_voter or context.stopping:
             self._update_vote()
             return
         exchange = self.exchange
+        if self._peer in self._states:
+            exchange.revoked(self._states[self._peer].revoked_at)
         if exchange.pending is not None and context.now >= exchange.deadline:
             self._mark_unreachable(f"no reply within {ANSWER_TIMEOUT_S:g} s")
         request = exchange.begin(self._request(self._next_action()), context.now)
@@ -225,12 +255,17 @@ class WitnessService:
             return Action.POLL
         for_files = self._replica.wants_vote(now)
         needed = for_files or now >= self._claim_at()
-        if exchange.is_recorded_holder and not needed and self._may_release():
+        if (exchange.is_recorded_holder or self._record_is_ahead()) and not needed and self._may_release():
             return Action.RELEASE
         if exchange.holds:
             assert exchange.record is not None
             return Action.CLAIM if for_files and not exchange.record.files_alone else Action.POLL
         return Action.CLAIM if needed or exchange.is_recorded_holder else Action.POLL
+
+    def _record_is_ahead(self) -> bool:
+        """Return whether there is no holder, and the record has a newer configuration version than this node."""
+        record = self.exchange.record
+        return record is not None and not record.holder and record.config_version > self._changes.current().version
 
     def _may_release(self) -> bool:
         """Return whether the other node is up to date, and both nodes' votes count in this ring."""
@@ -266,7 +301,8 @@ class WitnessService:
         return voters[0] if state is not None and state.holds else 0
 
     def _announce(self) -> None:
-        state = PeerState(self._ring_seq, self._changes.stored_version, self._counted == self._context.nodeid)
+        holds = self._counted == self._context.nodeid
+        state = PeerState(self._ring_seq, self._changes.stored_version, self.exchange.peer_revoked_at, holds)
         if state != self._announced and len(self._context.members) > 1 and not self._context.synchronizing:
             body = state.encode()
             header = encode_service_header(ServiceId.WITNESS, STATE_FUNCTION, SERVICE_HEADER_SIZE + len(body))

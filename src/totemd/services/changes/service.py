@@ -16,7 +16,7 @@ from totemd.config.model import Configuration
 from totemd.errors import BadPacket, ConfigError
 from totemd.ids import NodeId, RingId
 from totemd.managed.change import Change, HistoryEntry, clipped
-from totemd.managed.text import with_version
+from totemd.managed.text import digest, with_version
 from totemd.services.base import Host, ServiceId
 from totemd.services.changes.api import Environment, Outcome, OutcomeDone
 from totemd.services.changes.attempt import PREPARE_TIMEOUT_S, Attempt
@@ -107,6 +107,17 @@ class ReplicatedConfiguration:
             return
         self._proposals.add(numbered, done, self._host.now)
         self._proceed()
+
+    def recommit(self, version: int, what: str, done: OutcomeDone) -> None:
+        """Commit the active text again as `version` or higher, so that it wins over a lost node's later versions."""
+        highest = self._synchronization.highest = max(self._synchronization.highest, version - 1)
+        self._store.skip_versions(highest)
+        if len(self._members) > 1:
+            # The other members learn of the skipped versions only in a synchronization.
+            self._environment.form_ring(Cause(CauseKind.VERSION_TAKEN, (), (version,)))
+        text, when = self.active().text, self._environment.unix_time()
+        ident = digest(f"{self.current().ident.hex()} {self._host.nodeid} {highest} {when}")
+        self.propose(Change(ident, "edit", self.current().version, 0, text, "totemd", when, what), done)
 
     def drop(self, ident: bytes) -> None:
         """Cancel the configuration change with the id `ident`, because the requesting client has disconnected.

@@ -173,6 +173,10 @@ class ChangeStore:
 
         self._store_ledger(stored)
 
+    def skip_versions(self, highest: int) -> None:
+        """Treat all version numbers up to `highest` as used."""
+        self.ledger = replace(self.ledger, highest=max(self.ledger.highest, highest))
+
     def discard_accepted(self, ring_seq: int, members: tuple[NodeId, ...]) -> None:
         """Replace this node's vote for a change with a vote for no change, in the first ballot of a new ring."""
         if self.remembers:

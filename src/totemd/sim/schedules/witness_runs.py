@@ -13,6 +13,16 @@ FAILOVER_S: Final = 2.0
 RECOVERY_S: Final = 12.0
 """The time allowed for a node to rejoin, and for the holder to release the vote."""
 
+_IMPAIRMENTS: Final[dict[str, tuple[float, ...]]] = {
+    "drop": (0.6, 0.6),
+    "delay": (0.4, 0.1, 0.3),
+    "flap": (1.3, 0.4),
+    "blackhole": (576, 576),
+    "steal": (1,),
+    "reject": (1,),
+    "announce": (5, 3),
+}
+
 
 class WitnessRun(Generator):
     """The generator for the fault set `witness`. Some runs have a third node, which starts without a vote."""
@@ -76,7 +86,12 @@ class WitnessRun(Generator):
         return calm_s
 
     def _fault_kinds(self) -> list[tuple[int, Callable[[float], None]]]:
-        return [*super()._fault_kinds(), (12, self._witness_fault), (6, self._alternate)]
+        return [*super()._fault_kinds(), (12, self._witness_fault), (6, self._alternate), (4, self._impair)]
+
+    def _impair(self, at_s: float) -> None:
+        nodeid, verb = self._victim(), self.random.choice(list(_IMPAIRMENTS))
+        self._add(at_s, verb, nodeid, *_IMPAIRMENTS[verb])
+        self._add(at_s + self.random.uniform(0.5, 8.0), "cure", nodeid)
 
     def _witness_fault(self, at_s: float) -> None:
         random, seconds = self.random, self.random.choice((0.2, 2.0, 8.0))

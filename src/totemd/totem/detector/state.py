@@ -33,6 +33,9 @@ class Voting(Protocol):
         These members have promised not to vote in a ring without this node, and that promise has not expired.
         """
 
+    def holds_witness(self) -> bool:
+        """Return whether this node has the vote of a witness."""
+
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
         """Ask for a witness's vote if a ring of `candidates` needs it. Return until when to wait for it, or -inf."""
 
@@ -58,6 +61,9 @@ class NoVoting:
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         """Do nothing, because no votes are counted without a quorum service."""
+
+    def holds_witness(self) -> bool:
+        return False
 
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
         return -inf

@@ -91,6 +91,8 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
         )
         give_up(core, Cause(CauseKind.SILENT, tuple(down)))
         return now
+    if detector.voting.holds_witness() and _evict_deaf(core, [nodeid for nodeid in lost if nodeid not in silent]):
+        return now
     if core.membership.state is State.GATHER and _settle_dispute(core, peers, answering):
         return now
     if silent:
@@ -112,6 +114,17 @@ def give_up(core: Core, cause: Cause) -> None:
     # If the remaining responsive nodes are no majority, the joins mark the decision as one that peers may overrule.
     backed = core.detector.is_majority([core.me, *evidence.responsive(core, rest)])
     gather.give_up(core, cause, unilateral=core.detector.enabled and not backed)
+
+
+def _evict_deaf(core: Core, nodes: list[NodeId]) -> bool:
+    """Evict those of `nodes` that have answered nothing for a whole quorum lease. Return whether there were any."""
+    # The holder of a witness's vote never finds itself isolated, and no third member can confirm a one-way link.
+    contacts = _contacts(core)
+    deaf = [n for n in nodes if contacts.get(n, inf) <= core.now and not evidence.gets_long_timeout(core, n)]
+    if deaf:
+        core.log("warning", f"node {_listed(deaf)} is running but does not answer this node; continuing without it")
+        give_up(core, Cause(CauseKind.NO_ANSWER, tuple(deaf)))
+    return bool(deaf)
 
 
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:

@@ -1,0 +1,217 @@
+"""Two nodes and a witness in the simulator: generated faults, and the cases that an administrator meets."""
+
+from __future__ import annotations
+
+import pytest
+
+from totemd.managed.change import Change
+from totemd.services.changes import synchronization
+from totemd.sim.run import run_seed
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.schedule import decode_schedule
+from totemd.sim.verbs import crash
+from totemd.sim.witness.configuration import identity_of, key_line, with_witness
+from totemd.sim.world import World
+
+
+def cluster(*actions, votes="1 1", witness=1, seed=0, until=4.0):
+    """Return a cluster with the default timeouts that has run `actions` up to the time `until`."""
+    count = len(votes.split())
+    lines = [f"seed {seed}", f"nodes {count}", f"votes {votes}", f"quorum witness {witness}", "locks 1", "calm 100"]
+    lines += [f"totem cluster_id {1:032x}", "totem config_version 1", "totem crypto_cipher none", "link delay_s 0.001"]
+    lines += [f"at 0 start {nodeid + 1}" for nodeid in range(count)] + [f"at {action}" for action in actions]
+    world = World(decode_schedule("\n".join(lines)))
+    world.run_until(until)
+    return world
+
+
+def quorate(world):
+    assert world.violations == []
+    return [life.nodeid for life in world.living if life.node.quorum.get_quorate()]
+
+
+def status(world, nodeid):
+    return world.lives[nodeid].node.status()["witness"]
+
+
+def result_of(world, nodeid, start):
+    """Call `start(node, done)`, and return the value that `done` gets."""
+    life, results = world.lives[nodeid], []
+    life.call(lambda: start(life.node, results.append))
+    assert world.run_until(world.now + 20, lambda: bool(results))
+    return results[0]
+
+
+def take_over(world, nodeid):
+    return result_of(world, nodeid, lambda node, done: node.witness.take_over(done))
+
+
+def change(world, nodeid, edit):
+    """Propose the edited configuration, and return the reasons for its rejection; empty if it was accepted."""
+    base = world.lives[nodeid].node.changes.current()
+    proposal = Change(world.steps.to_bytes(16), "edit", base.version, 0, edit(base.text))
+    outcome = result_of(world, nodeid, lambda node, done: node.changes.propose(proposal, done))
+    return "" if outcome.accepted else f"rejected: {outcome.why} {outcome.reasons}"
+
+
+def retire(text):
+    return with_witness(text, 0).replace("quorum_votes: 0", "quorum_votes: 1")
+
+
+@pytest.mark.parametrize("seed", range(16))
+def test_generated_faults_violate_nothing(seed):
+    assert run_seed(seed, nodes=(2, 2), faults=PRESETS["witness"]).violations == []
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("fault", ["off 1 0", "leave 2", "will 1 0 0 0", "split 1|2", "oneway 2>1", "reject 1 1"])
+def test_one_node_continues_without_a_gap(fault, seed):
+    at = 4 + 0.07 * seed
+    assert len(quorate(cluster(f"{at} survivor 2", f"{at} {fault}", seed=seed, until=7))) == 1
+
+
+def test_the_holder_evicts_a_node_that_does_not_hear_it():
+    # Node 1 leaves the ring during the full cut, so node 2 misses its join and has to wait out its own grant.
+    faults = "4 witness_cut 1 9 0", "4 oneway 2>1", "5.2 oneway 1>2", "5.6 heal", "5.6 oneway 2>1"
+    assert quorate(cluster("4 survivor 2.9", *faults, until=7)) == [2]
+
+
+@pytest.mark.parametrize("nodeid", [1, 2])
+def test_the_node_with_a_lock_wins_a_partition(nodeid):
+    assert quorate(cluster(f"3 hold {nodeid} 1 20 20", "6 split 1|2", until=11)) == [nodeid]
+
+
+def test_a_healthy_cluster_neither_claims_nor_needs_the_witness():
+    world = cluster("1 hold 1 1 20 0", "15 witness_stop 50 0")
+    (before,) = world.witness_server.records.values()
+    world.run_until(20)
+    assert [record.number for record in world.witness_server.records.values()] == [before.number]
+    assert (quorate(world), status(world, 1)["state"]) == ([1, 2], "unreachable")
+
+
+@pytest.mark.parametrize("wiped", [0, 1])
+def test_the_holder_outlives_the_witness(wiped):
+    world = cluster("4 off 2 0", f"7 witness_stop {50 - 49 * wiped} {wiped}", "9 start 2", "12 off 2 0", until=16)
+    assert quorate(world) == [1]
+    assert change(world, 1, str) == ""
+
+
+def test_a_wiped_witness_votes_for_nobody():
+    world = cluster("4 witness_stop 1 1", "7 off 2 0", until=12)
+    assert (quorate(world), status(world, 1)["state"]) == ([], "unknown")
+    assert "no record" in take_over(world, 1)
+
+
+def test_a_stale_node_is_refused_until_a_takeover():
+    world = cluster("4 split 1|2", "4 off 2 0", "7 start 2", "12 off 1 0", "25 heal", "25 start 1", until=10)
+    assert "still in contact" in take_over(world, 2)
+    world.run_until(18)
+    assert (quorate(world), status(world, 2)["holder"]) == ([], 1)
+    assert "totemctl cluster witness takeover" in status(world, 2)["message"]
+    assert take_over(world, 2) is None
+    assert quorate(world) == [2]
+    world.run_until(32)
+    assert [status(world, nodeid)["state"] for nodeid in (1, 2)] == ["ready", "ready"]
+    assert "no takeover is needed" in take_over(world, 1)
+
+
+@pytest.mark.parametrize("edit", [str, retire])
+def test_a_node_restored_from_a_backup_is_refused(edit):
+    world = cluster("8 off 1 0", "8 off 2 0", "9 start 2")
+    backup = dict(world.hosts[2].changes)
+    assert change(world, 1, edit) == ""
+    world.run_until(8.5)
+    world.hosts[2].changes = backup
+    world.run_until(14)
+    assert quorate(world) == []
+    assert "version 1, but the witness has recorded 2" in status(world, 2)["message"]
+
+
+def test_two_restored_nodes_regain_failover():
+    world = cluster("4 edit 1 1000 30", "7 off 1 0", "7 off 2 0", "8 start 1", "8 start 2", "12 off 1 0", until=7.5)
+    for host in world.hosts.values():
+        host.changes.clear()
+    world.run_until(15)
+    assert quorate(world) == [2]
+
+
+@pytest.mark.parametrize("votes", ["1 1", "1 1 0"])
+def test_the_old_holder_adopts_the_configuration_of_a_takeover(votes):
+    alone = "4 off 2 0", "7 edit 1 1100 30", "10 edit 1 1200 30", "12 off 1 0"
+    world = cluster(*alone, "12 start 2", "25 start 1", votes=votes, until=18)
+    assert world.lives[1].node.changes.current().version == 3
+    assert take_over(world, 2) is None
+    taken = world.lives[2].node.changes.current()
+    world.run_until(30)
+    assert {life.node.changes.current().ident for life in world.living} == {taken.ident}
+
+
+def test_the_old_holder_learns_of_a_takeover_from_the_other_node():
+    alone = "4 leave 2", "6 witness_cut 1 90 0", "6 stall 1 10"
+    world = cluster(*alone, "7 start 2", "25 split 1|2", until=13)
+    assert take_over(world, 2) is None
+    world.run_until(24)
+    # A takeover from a suspended holder gives up this guarantee until the nodes meet.
+    assert world.violations.pop().property == "one holder"
+    world.run_until(30)
+    assert quorate(world) == [2]
+
+
+def test_a_replaced_identity_is_unknown_to_the_witness():
+    def replace_node(text):
+        return text.replace(f"quorum_votes: 1\n{key_line(2)}", f"quorum_votes: 0\n{key_line(9)}")
+
+    world = cluster("5 off 2 0", "12 off 1 0", "12 start 2")
+    assert "stop it first" in change(world, 1, replace_node)
+    world.run_until(8)
+    assert change(world, 1, replace_node) == ""
+    assert quorate(world) == [1]
+    world.run_until(20)
+    assert [record.nodes for record in world.witness_server.records.values()] == [(identity_of(1).public_key,)]
+    assert "no record" in take_over(world, 2)
+
+
+def test_a_member_without_a_vote_coordinates_changes_for_the_holder():
+    world = cluster("4 off 3 0", "18 start 3", votes="0 1 1", until=8)
+    assert quorate(world) == [1, 2]
+    assert change(world, 2, str) == ""
+    assert "needs both nodes" in change(world, 2, retire)
+    world.run_until(23)
+    assert change(world, 2, retire) == ""
+    assert (quorate(world), status(world, 2)) == ([1, 2, 3], None)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "reason"),
+    [
+        (f"  id: {1:032x}", f"  id: {2:032x}", "cannot change"),
+        ("quorum_votes: 0", "quorum_votes: 1", "two voting nodes"),
+        ("quorum_votes: 1", "quorum_votes: 2", "one vote per node"),
+        (" provider", " two_node: 1\n provider", "together with a witness"),
+        (" provider", " device {\n model: net\n votes: 1\n }\n provider", "a quorum device cannot"),
+        (" version: 2", " version: 2\n silence: 0", "quorum lease"),
+        ("address: witness", "address: a b", "host name"),
+        ("address: witness", "", "missing"),
+        ("fingerprint: 0", "fingerprint: ", "64 hex digits"),
+        (key_line(1), "", "no public_key"),
+    ],
+)
+def test_an_unsafe_configuration_is_rejected(old, new, reason):
+    assert reason in change(cluster(votes="1 1 0", until=1), 1, lambda text: text.replace(old, new))
+
+
+def test_an_older_member_prevents_a_witness(monkeypatch):
+    monkeypatch.setattr(synchronization, "FLAG_SUPPORTS_WITNESS", 0)
+    assert "does not support a witness" in change(cluster(witness=0), 1, lambda text: with_witness(text, 1))
+
+
+def test_a_superseded_removal_does_not_keep_the_witness_suspended():
+    world = cluster("4 dislike 1 1", "4 witness_remove 2", "7 start 2", "12 off 1 0", until=3.9)
+    # Node 2 loses power when its vote for the removal is on disk, and node 1 has stored the rejection.
+    world.hosts[2].disk_delay_s = 0.3
+    assert world.run_until(6, lambda: "state" in world.hosts[2].changes)
+    crash(world, world.lives[2], 0)
+    world.run_until(7.001)
+    assert status(world, 2)["state"] == "retiring"
+    world.run_until(16)
+    assert quorate(world) == [2]
