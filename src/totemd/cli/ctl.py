@@ -115,7 +115,7 @@ examples:
 
 
 _COMMAND_GROUPS: Final = {
-    "cluster management": ("cluster", "witness", "reload", "votes", "token", "replace-corosync"),
+    "cluster management": ("cluster", "service", "witness", "reload", "votes", "token", "replace-corosync"),
     "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
@@ -161,6 +161,7 @@ def build_parser(words: Collection[str] | None = None) -> Parser:
     _add_cmap_commands(commands, common)
     _add_daemon_commands(commands)
     _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
+    _add_service_commands(commands, common, fill=words is None or "service" in words)
     _add_files_commands(commands, fill=words is None or not {"files", "lock"}.isdisjoint(words))
     _add_web_commands(commands, fill=words is None or "web" in words)
     _add_token_commands(commands, common, fill=words is None or "token" in words)
@@ -602,6 +603,21 @@ def _add_witness_commands(commands: Commands, *, fill: bool) -> None:
         from totemd.witness.parsers import add_host_commands
 
         add_host_commands(witness)
+
+
+def _add_service_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
+    service = commands.add(
+        "service",
+        None,
+        "run units and floating addresses with failover",
+        "A highly available service consists of systemd units and floating addresses. It runs on one node at a time, "
+        "and moves to another if that node fails. Only root may change services.",
+        "example:\n  totemctl service add web --unit nginx.service --address 192.0.2.10/24",
+    )
+    if fill:
+        from totemd.cli.services.parsers import add_commands
+
+        add_commands(Commands(service, common, "actions"))
 
 
 def _add_token_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:

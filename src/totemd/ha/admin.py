@@ -28,7 +28,8 @@ from totemd.ha.core.model import (
     validate_name,
 )
 from totemd.ha.core.ownership import FROZEN, OwnerRecord
-from totemd.ha.status import Overview, ServiceStatus, View, problems
+from totemd.ha.status import EXPOSED, Overview, ServiceStatus, View, problems
+from totemd.ha.trust import root_only
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -85,10 +86,12 @@ class Admin:
 
     def _snapshot(self) -> Snapshot:
         """Read the files that have changed, until a listing confirms that all contents belong to one moment."""
+        entries = []
         for _ in range(ATTEMPTS_MAX):
             listed: dict[str, int] = {}
             try:
-                listed = {one.path: one.version for one in self._files.list(ROOT, whole=True) if one.kind == "file"}
+                entries = [self._files.stat(ROOT), *self._files.list(ROOT, whole=True)]
+                listed = {one.path: one.version for one in entries if one.kind == "file"}
                 for path, version in listed.items():
                     if path not in self._contents or self._contents[path][0] != version:
                         entry = self._files.get(path)
@@ -99,7 +102,10 @@ class Admin:
             self._contents = {path: content for path, content in self._contents.items() if path in listed}
             if listed == {path: version for path, (version, _) in self._contents.items()}:
                 break
-        return Snapshot(self._contents)
+        exposed = self._contents.keys() - {one.path for one in root_only(entries)}
+        snapshot = Snapshot(self._contents | {path: (self._contents[path][0], b"") for path in exposed})
+        snapshot.invalid.update(dict.fromkeys(exposed & snapshot.invalid.keys(), EXPOSED))
+        return snapshot
 
     def wait(self, operation: Operation, timeout_s: float, report: Callable[[str], None] = lambda _: None) -> View:
         """Wait until the runners have carried out `operation`. `report` is called with what it still waits for."""
@@ -287,6 +293,8 @@ class Admin:
             snapshot, writes = view.snapshot, decide(view)
             if not writes:
                 return 0
+            if EXPOSED in map(snapshot.invalid.get, (POLICY, *writes)):
+                raise Refused("invalid", f"the service runners would ignore the change because {EXPOSED}")
             if not switches_maintenance and (snapshot.policy.maintenance or POLICY in snapshot.invalid):
                 cause = f"{POLICY} is invalid" if POLICY in snapshot.invalid else "maintenance is on"
                 raise Refused("invalid", f"{cause}: run `totemctl service maintenance off` first")

@@ -7,7 +7,7 @@ from typing import Final
 
 from totemd.client.records import Node, Status
 from totemd.errors import printable
-from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Fitness, Snapshot
+from totemd.ha.core.model import DEFINITIONS, OWNERS, ROOT, Definition, Fitness, Snapshot
 from totemd.ha.core.ownership import FROZEN, OwnerRecord
 from totemd.ha.core.placement import NO_RUNNER, NOT_EXAMINED, Placement
 from totemd.ids import NodeId
@@ -26,6 +26,9 @@ STATES: Final = {
     "unknown": "this node has no quorum, or its shared files are read-only",
 }
 """The meaning of each state of a service."""
+
+EXPOSED: Final = f"users other than root can write the file: run `chown -R root` and `chmod -R go-w` on {ROOT}"
+"""The error for a file that the runners do not trust."""
 
 
 @record
@@ -116,7 +119,8 @@ class View:
         nodes = self._fitness(self.placement(name)) if definition else ()
         if definition is None:
             error = self.snapshot.invalid[f"{DEFINITIONS}/{name}"]
-            state, reason = "invalid", f"{error}; correct it with `totemctl service add {name} --replace`"
+            remedy = "" if error == EXPOSED else f"; correct it with `totemctl service add {name} --replace`"
+            state, reason = "invalid", error + remedy
         elif self._read_only or not self.ring.quorate:
             state, reason, nodes = "unknown", self._why_unknown(found), ()
         elif found is None:

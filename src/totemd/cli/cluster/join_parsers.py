@@ -266,6 +266,7 @@ def _add_leave(commands: Commands) -> None:
         "permanently and, if the ring is encrypted, rotate the key. It can return only as a new node, with a new "
         "ticket.",
         f"""\
+Its highly available services move first; if one cannot, the node stays.
 To leave temporarily, just stop the daemon. If the other nodes are unreachable, use totemctl cluster separate.
 {_QUORUM_EXIT}""",
     )
@@ -281,7 +282,8 @@ def _add_remove(commands: Commands) -> None:
         "encrypted ring get a new key in the same change, so the removed host cannot use its old files to reach the "
         "cluster.",
         f"""\
-The node must be stopped. A running node is refused unless --force is given, which stops its daemon first.
+The node must be stopped. A running node is refused unless --force is given, which moves its highly available services
+if possible, and stops its daemon.
 {_QUORUM_EXIT}
 
 example:

@@ -123,11 +123,12 @@ def _local_time(unix_s: int) -> str:
 
 
 def remove(arguments: Namespace) -> int:
+    from totemd.cli.services.changing import evacuated
     from totemd.client import requests
 
     what = "stopping the node's daemon, then removing it" if arguments.force else "removing the node"
-    progress(arguments, f"{what} from the configuration, waiting up to {arguments.timeout:g} s")
-    with report_pending_change(arguments):
+    with evacuated(arguments, arguments.node, moves=arguments.force), report_pending_change(arguments):
+        progress(arguments, f"{what} from the configuration, waiting up to {arguments.timeout:g} s")
         found = ask(arguments, requests.cluster_remove(arguments.node, force=arguments.force), arguments.timeout)
     text = f"Removed node {found['nodeid']} ({found['name']}) in configuration version {found['version']}. "
     text += "The others have a new key. " if found["sealed"] else ""
@@ -137,9 +138,10 @@ def remove(arguments: Namespace) -> int:
 
 
 def leave(arguments: Namespace) -> int:
+    from totemd.cli.services.changing import evacuated
     from totemd.client import requests
 
-    with report_pending_change(arguments), connect(arguments) as client:
+    with evacuated(arguments, None, moves=True), report_pending_change(arguments), connect(arguments) as client:
         progress(arguments, "giving up this node's votes")
         found = _call(client, requests.cluster_leave(), arguments.timeout)
         progress(arguments, "waiting for the daemon to stop")

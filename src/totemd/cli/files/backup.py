@@ -19,16 +19,17 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from totemd.cli.command import CommandError, counted, print_result
-from totemd.cli.files.command import connected
+from totemd.cli.files.command import connected, kind_of
 from totemd.cli.files.progress import Progress
 from totemd.cli.files.sources import open_source
 from totemd.cli.files.staging import is_staged
-from totemd.cli.files.tree_upload import report_refused, upload_tree
+from totemd.cli.files.tree_upload import merge, path_of, report_refused, upload_tree, without_runtime_state
 from totemd.cli.files.trees import replacing, report_unreadable, unreadable_directories
 from totemd.cli.files.uploading import Uploader
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused, Undecided
 from totemd.files.core.entry import DIRECTORY, PRIVATE
+from totemd.ha.core.model import ROOT as SERVICES
 from totemd.host.state import sync_directory
 
 COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
@@ -236,10 +237,19 @@ def import_(arguments: Namespace) -> int:
             )
         if arguments.without_private or not is_encrypted:
             items = [item for item in items if item.names[:1] != (PRIVATE,)]
+        items = without_runtime_state(items, "/")
         count = sum(1 for item in items if item.names)
         progress.note(f"importing {count} entries")
         uploader = Uploader(files, progress)
-        is_atomic = upload_tree(uploader, items, "/", replaces=arguments.replace)
+        services = []
+        if arguments.replace and kind_of(files, SERVICES) == "directory":
+            # Replacing this directory as a whole would delete the owner records of running services.
+            services = [item for item in items if path_of("/", item.names[:1]) == SERVICES]
+            items = [item for item in items if path_of("/", item.names[:1]) != SERVICES]
+        is_atomic = upload_tree(uploader, items, "/", replaces=arguments.replace) and not services
+        if services:
+            progress.note(f"updating {SERVICES} in a separate step, which keeps services that the source lacks")
+            merge(uploader, services, "/")
     text = f"Imported {count} entries from {source}."
     refused = report_refused(arguments, uploader, "/")
     print_result(

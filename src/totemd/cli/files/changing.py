@@ -59,7 +59,7 @@ def _put_directory(arguments: Namespace) -> int:
     # Imported here because they load SQLite and tarfile, which the other commands do not need.
     from totemd.cli.files.progress import Progress
     from totemd.cli.files.sources import read_directory
-    from totemd.cli.files.tree_upload import merge, report_refused, upload_tree
+    from totemd.cli.files.tree_upload import merge, report_refused, upload_tree, without_runtime_state
     from totemd.cli.files.uploading import Uploader
 
     if arguments.file in (None, "-") or not Path(arguments.file).is_dir():
@@ -78,11 +78,13 @@ def _put_directory(arguments: Namespace) -> int:
         # The store returns the path in normalized form.
         directory, is_atomic = files.stat(path if kind else parent(path)).path, False
         if kind:
+            items = without_runtime_state(items, directory)
             merge(uploader, items, directory)
         else:
             name = path.rpartition("/")[2]
-            is_atomic = upload_tree(uploader, [replace(item, names=(name, *item.names)) for item in items], directory)
-    count = len(items) - 1
+            items = without_runtime_state((replace(item, names=(name, *item.names)) for item in items), directory)
+            is_atomic = upload_tree(uploader, items, directory)
+    count = len(items[1:])
     text = f"Copied {printable(str(top))} to {printable(path)}: {count} entries."
     refused = report_refused(arguments, uploader, directory)
     print_result(arguments, text, path=path, entries=count, atomic=is_atomic, metadata_refused=refused, changed=True)

@@ -24,6 +24,7 @@ from totemd.client.files import HistoryGap, PastEntry
 from totemd.files.core.entry import ROOT
 from totemd.files.core.operations import NUMBER_MAX
 from totemd.files.core.retention import AWAY, UNRECORDED
+from totemd.ha.core.model import is_runtime_state
 from totemd.record import record
 
 CONTENTS_MAX: Final = 500
@@ -119,7 +120,7 @@ class PastTree:
             yield path, image
             for name, child in children.get(image.ident, {}).items():
                 place = below(path, name)
-                if (self._is_inside(place) or self._path.startswith(f"{place}/")) and not is_staged(place):
+                if (self._is_inside(place) or self._path.startswith(f"{place}/")) and not _is_skipped(place):
                     waiting.append((place, child))
 
     def _undo(self, changed: Mapping[int, PastEntry]) -> None:
@@ -189,7 +190,7 @@ class PastTree:
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
         for old in self._files.old_at(self._path, self._time_ns) if gaps else ():
             gap = next((one for one in gaps if one.since_ns <= old.until_ns <= one.until_ns), None)
-            if gap is None or is_staged(old.path) or (old.path in self.then and old.path not in self.uncertain):
+            if gap is None or _is_skipped(old.path) or (old.path in self.then and old.path not in self.uncertain):
                 continue
             read = partial(self._files.old_content, old.path, old.version)
             self.then[old.path] = Past(old.kind, old.mode, old.owner, old.group, old.mtime_ns, read)
@@ -220,6 +221,11 @@ class PastTree:
                         self._past(now) if now and is_there else Past("directory", 0o700, "root", "root", None)
                     )
                     self.uncertain[one] = self._gaps[0]
+
+
+def _is_skipped(path: str) -> bool:
+    """Return whether a restore leaves `path` alone: it is an unfinished upload, or the live state of a service."""
+    return is_staged(path) or is_runtime_state(path)
 
 
 def current_content(files: Files, entry: FileEntry) -> bytes:

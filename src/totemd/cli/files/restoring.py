@@ -25,6 +25,7 @@ from totemd.client.files import HistoryGap
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.retention import RETENTION_S
+from totemd.ha.core.model import is_runtime_state
 from totemd.record import record
 
 PRINTED_MAX: Final = 100
@@ -61,6 +62,10 @@ def restore(arguments: Namespace) -> int:
     if time_ns < time.time_ns() - RETENTION_S * 10**9:
         raise CommandError(
             f"cannot restore to {at}, which is too long ago: older versions are kept for {RETENTION_S // 86400} days"
+        )
+    if is_runtime_state(path):
+        raise CommandError(
+            f"cannot restore {printable(path)}: it records where services run now, and only the service runners write it"
         )
     with connected(arguments) as files:
         files.barrier(timeout_s=TIMEOUT_S)

@@ -22,11 +22,17 @@ from totemd.client.errors import TotemdClientError
 from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
+from totemd.ha.core.model import is_runtime_state
 
 
 def path_of(directory: str, names: Sequence[str]) -> str:
     """Join `directory` and the path components `names` into one path."""
     return below(directory, "/".join(names)) if names else directory
+
+
+def without_runtime_state(items: Iterable[Item], directory: str) -> list[Item]:
+    """Return the items of an upload to `directory`, except for the owner records and node reports of services."""
+    return [item for item in items if not is_runtime_state(path_of(directory, item.names))]
 
 
 def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> list[str]:

@@ -35,6 +35,11 @@ _INTERFACE: Final = re.compile(r"(\w[\w.-]{0,14})?", re.ASCII)
 _URL: Final = re.compile(r"[!-~]{1,1000}")
 
 
+def is_runtime_state(path: str) -> bool:
+    """Return whether `path` holds owner records or node reports. Restoring those could give a service two owners."""
+    return f"{path}/".startswith((f"{OWNERS}/", f"{NODES}/"))
+
+
 def validate_name(name: str) -> None:
     """Raise InvalidDocument unless `name` is allowed for a service or an election."""
     if not _NAME.fullmatch(name):

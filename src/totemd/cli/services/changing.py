@@ -1,0 +1,194 @@
+"""The commands that change highly available services, and wait until the nodes have carried the change out."""
+
+from argparse import Namespace
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+
+from totemd.cli.cluster.replica_setup import connect_store
+from totemd.cli.command import CommandError, Reminder, ask_yes_no, connect, find_node, print_result
+from totemd.cli.command_line import EXIT_OK, WrongUsage
+from totemd.cli.render import jsonable
+from totemd.cli.services.showing import open_admin, warn
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.ha.admin import Admin, Operation, find_service, summary
+from totemd.ha.core.model import Definition, Resources
+from totemd.ha.core.ownership import Terms
+from totemd.ha.core.service import FAILBACK_S
+from totemd.ha.status import View
+from totemd.ids import NodeId
+from totemd.record import replace
+
+
+def add(arguments: Namespace) -> int:
+    """Run `totemctl service add`."""
+    name = arguments.name
+    if not (arguments.unit or arguments.address):
+        raise WrongUsage("a service needs at least one --unit or --address")
+    if arguments.interface and not arguments.address:
+        raise WrongUsage("--interface needs --address")
+    units = tuple(unit if "." in unit else f"{unit}.service" for unit in arguments.unit)
+    resources = Resources(units, tuple(arguments.address), arguments.interface, arguments.check)
+    times = {"grace_s": arguments.grace, "stop_s": arguments.stop_timeout, "watchdog_s": arguments.watchdog}
+    terms = Terms(**{key: value for key, value in times.items() if value is not None})
+    with open_admin(arguments) as admin:
+        view = admin.view()
+        prefer, allow = _nodeids(view, arguments.prefer), tuple(sorted(_nodeids(view, arguments.allow)))
+        settings = Definition(resources, terms, prefer, allow, arguments.failback)
+        view = _finish(arguments, admin, admin.add(name, settings, replaces=arguments.replace), [name])
+        service = find_service(view, name)
+    if not arguments.json:
+        for node in () if arguments.no_wait else (one for one in service.nodes if not allow or one.nodeid in allow):
+            if node.problem:
+                warn(f"{node.name} cannot run {name}: {node.problem}")
+            if node.warning:
+                warn(f"on {node.name}: {node.warning}")
+        if cause := view.ring.quorum_overlap if arguments.no_wait else service.no_takeover:
+            warn(f"no automatic takeover because {cause}")
+    return EXIT_OK
+
+
+def _nodeids(view: View, lists: Sequence[str]) -> tuple[NodeId, ...]:
+    """Convert comma-separated node names or ids to ids, in order and without repeats."""
+    return tuple(dict.fromkeys(find_node(view.nodes, word.strip()).nodeid for one in lists for word in one.split(",")))
+
+
+def start(arguments: Namespace) -> int:
+    """Run `totemctl service start`."""
+    with open_admin(arguments) as admin:
+        _finish(arguments, admin, admin.start(arguments.name), [arguments.name])
+    return EXIT_OK
+
+
+def stop(arguments: Namespace) -> int:
+    """Run `totemctl service stop`."""
+    with open_admin(arguments) as admin:
+        _finish(arguments, admin, admin.stop(arguments.name), [arguments.name])
+    return EXIT_OK
+
+
+def move(arguments: Namespace) -> int:
+    """Run `totemctl service move`."""
+    name = arguments.name
+    with open_admin(arguments) as admin:
+        nodeid = 0 if arguments.node is None else find_node(admin.view().nodes, arguments.node).nodeid
+        view = _finish(arguments, admin, admin.move(name, nodeid), [name])
+    found = view.snapshot.definitions.get(name)
+    if found and found.failback and found.target not in (0, *found.prefer[:1]) and not arguments.json:
+        warn(f"{name} has failback, so it returns once a more preferred node has been available for {FAILBACK_S:g} s")
+    return EXIT_OK
+
+
+def remove(arguments: Namespace) -> int:
+    """Run `totemctl service remove`."""
+    name = arguments.name
+    with open_admin(arguments) as admin:
+        if name in admin.view().snapshot.definitions:
+            try:
+                _wait(arguments, admin, admin.stop(name))
+            except Refused as error:
+                error.message = f"{name} was not removed, because it must stop first: {error.message}"
+                raise
+        removal = admin.remove(name)
+        text = f"Removed service {name}." if removal.changed else f"There is no service {name!r}."
+        _finish(arguments, admin, removal, [], text)
+    return EXIT_OK
+
+
+def takeover(arguments: Namespace) -> int:
+    """Run `totemctl service takeover`."""
+    with open_admin(arguments) as admin:
+        view = admin.view()
+        service = find_service(view, arguments.name)
+        risk = f"if {service.name} still runs on {service.node}, it will run twice, which can destroy shared data"
+        question = f"Warning: {risk}. Is {service.node} powered off? [y/N] "
+        if service.nodeid and not (arguments.yes or ask_yes_no(question)):
+            raise CommandError(f"nothing was changed: {risk}. Make sure that {service.node} is off, then add --yes")
+        _finish(arguments, admin, admin.takeover(service.name, service.nodeid or 0), [service.name])
+    return EXIT_OK
+
+
+def maintenance(arguments: Namespace) -> int:
+    """Run `totemctl service maintenance`."""
+    with open_admin(arguments) as admin:
+        operation = admin.maintenance(on=arguments.mode == "on")
+        _finish(arguments, admin, operation, admin.view().names, f"Maintenance is {arguments.mode}.")
+    return EXIT_OK
+
+
+def drain(arguments: Namespace) -> int:
+    """Run `totemctl cluster drain`."""
+    return _change_node(arguments, Admin.drain, "is drained until `totemctl cluster undrain`")
+
+
+def undrain(arguments: Namespace) -> int:
+    """Run `totemctl cluster undrain`."""
+    return _change_node(arguments, Admin.undrain, "may run services")
+
+
+def _change_node(arguments: Namespace, change: Callable[[Admin, NodeId], Operation], result: str) -> int:
+    with open_admin(arguments) as admin:
+        view = admin.view()
+        nodeid = find_node(view.nodes, arguments.node).nodeid
+        _finish(arguments, admin, change(admin, nodeid), view.owned_by(nodeid), f"{view.label(nodeid)} {result}.")
+    return EXIT_OK
+
+
+@contextmanager
+def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterator[None]:
+    """Look after the services of a node that the `with` block removes from the cluster. None is the local node.
+
+    With `moves`, the node is drained first. If that fails, the local node stays, but another node is still removed.
+    """
+    with ExitStack() as stack:
+        try:
+            admin = Admin(stack.enter_context(connect(arguments)), stack.enter_context(connect_store()))
+            view = admin.view()
+            nodeid = view.ring.nodeid if node is None else find_node(view.nodes, node).nodeid
+        except TotemdClientError:
+            # The cluster may have no shared files. Any other cause makes the removal fail with its own message.
+            yield
+            return
+        owned = view.owned_by(nodeid)
+        if moves and owned and view.ring.quorate and nodeid in view.present.values():
+            try:
+                operation = admin.drain(nodeid)
+                if operation.changed:
+                    stack.callback(_undrain, admin, nodeid)
+                view, owned = _wait(arguments, admin, operation), []
+            except Refused as error:
+                if node is None:
+                    raise CommandError(
+                        f"this node cannot leave before its services have moved: {error.message}"
+                    ) from None
+        yield
+    label = view.label(nodeid)
+    for name, definition in () if arguments.json else view.snapshot.definitions.items():
+        if definition.allow == (nodeid,):
+            warn(f"{name} is allowed only on {label}: change that with `totemctl service add {name} --replace`")
+        elif name in owned:
+            warn(f"{label} still owned {name}: see `totemctl service status {name}`")
+
+
+def _undrain(admin: Admin, nodeid: NodeId) -> None:
+    # After the local node has left, its daemon is gone and the drain no longer matters.
+    with suppress(TotemdClientError):
+        if admin.view().ring.quorate:
+            admin.undrain(nodeid)
+
+
+def _wait(arguments: Namespace, admin: Admin, operation: Operation) -> View:
+    return admin.wait(operation, arguments.timeout, (lambda _: None) if arguments.json else Reminder())
+
+
+def _finish(arguments: Namespace, admin: Admin, operation: Operation, names: Sequence[str], *lines: str) -> View:
+    """Wait for an operation unless --no-wait is given. Then print `lines` and the state of the services `names`."""
+    view = admin.view() if arguments.no_wait else _wait(arguments, admin, operation)
+    overview = view.overview()
+    overview = replace(overview, services=tuple(one for one in overview.services if one.name in names))
+    text = "\n".join([*lines, *map(summary, overview.services)])
+    if not operation.changed:
+        text = f"Nothing changed. {text}"
+    elif arguments.no_wait:
+        text = "The request is stored. `totemctl service status` shows its progress."
+    print_result(arguments, text, **jsonable(overview), changed=operation.changed)
+    return view

@@ -1,0 +1,184 @@
+"""Parsers and help of `totemctl service`, `totemctl cluster drain` and `totemctl cluster undrain`."""
+
+from argparse import ArgumentParser
+from typing import Final
+
+from totemd.cli.command_line import Commands, number, seconds
+
+_CHANGE_HELP: Final = """\
+With --json: changed, and the keys of `totemctl service status`.
+
+Exit status: 0 success, 1 refused, failed or timed out, 2 no quorum, 4 outcome of the write not known yet, 64 usage
+error, 130 interrupted. After a timeout or an interrupt, the nodes continue with the request."""
+
+_JSON_HELP: Final = """\
+With --json: services [{name, state, reason, nodeid, node, token, no_takeover, definition, nodes [{nodeid, name,
+problem, warning, failures, last_failure}]}], maintenance, drained, invalid."""
+
+
+def add_commands(commands: Commands) -> None:
+    """Add the subcommands of `totemctl service`."""
+    add = _change(
+        commands,
+        "add",
+        "define a service and start it on one node",
+        "Define a service, report the nodes that cannot run it, and wait until it runs. Install its units on all "
+        "nodes first, and do not enable them. The service stays defined if it fails to start.",
+        "service add web --unit nginx.service --address 192.0.2.10/24",
+    )
+    _add_settings(add)
+    listing = commands.add(
+        "list",
+        "cli.services.showing:list_services",
+        "list the services and where they run",
+        epilog=f"{_JSON_HELP}\n\nexample:\n  totemctl service list",
+    )
+    _add_files_socket(listing)
+    status = commands.add(
+        "status",
+        "cli.services.showing:status",
+        "show why a service is where it is, or what it waits for",
+        "Show a service's state and the reason for it, its settings, and which nodes can run it.",
+        f"""\
+{_JSON_HELP}
+
+Exit status: 0 running (without NAME: all are running or were stopped by an administrator), 3 any other state, 2 no
+quorum, 1 error, 64 usage error.
+
+example:
+  totemctl service status web""",
+    )
+    status.add_argument("name", metavar="NAME", nargs="?", help="the service's name (default: all services)")
+    _add_files_socket(status)
+    start = _change(
+        commands,
+        "start",
+        "start a stopped or failed service",
+        "Start a service, and reset its failure counts on all nodes. A running service is not restarted.",
+        "service start web",
+    )
+    stop = _change(
+        commands,
+        "stop",
+        "stop a service on all nodes",
+        "Stop a service. It stays stopped, also after a reboot, until `totemctl service start`.",
+        "service stop web",
+    )
+    move = _change(
+        commands,
+        "move",
+        "move a service to another node",
+        "Stop a service on its node, and start it on another. The move leaves no placement rule behind.",
+        "service move web ling",
+    )
+    remove = _change(
+        commands,
+        "remove",
+        "stop a service and delete its definition",
+        "Stop a service, then delete its definition. Its units become ordinary units again. If the command ends "
+        "before the service has stopped, run it again.",
+        "service remove web",
+        must_wait=True,
+    )
+    takeover = _change(
+        commands,
+        "takeover",
+        "confirm that a service's lost owner is powered off",
+        "Let another node start a service whose owner is gone, where the cluster cannot prove that the service has "
+        "stopped. If it still runs there, it will run twice, which can destroy data on shared storage.",
+        "service takeover web --yes",
+    )
+    takeover.add_argument("--yes", action="store_true", help="confirm that the owner is powered off, without a prompt")
+    for parser in (add, start, stop, move, remove, takeover):
+        parser.add_argument("name", metavar="NAME", help="the service's name")
+    move.add_argument("node", metavar="NODE", nargs="?", help="node name or id (default: the best other node)")
+    maintenance = _change(
+        commands,
+        "maintenance",
+        "freeze all services where they are, or resume",
+        "While maintenance is on, no service is started, stopped, restarted or moved, even if quorum is lost, and "
+        "watchdogs are disarmed. Use it for work on the cluster's network.",
+        "service maintenance on",
+    )
+    maintenance.add_argument("mode", choices=("on", "off"), help="begin or end maintenance")
+
+
+def add_cluster_commands(commands: Commands) -> None:
+    """Add `totemctl cluster drain` and `undrain`."""
+    drain = _change(
+        commands,
+        "drain",
+        "move all services off a node and keep them off",
+        "Move all highly available services off a node until `totemctl cluster undrain`. The node keeps its vote and "
+        "its replica. The command is refused if one of its services can run on no other node.",
+        "cluster drain hake",
+    )
+    undrain = _change(
+        commands,
+        "undrain",
+        "let a drained node run services again",
+        "Let a drained node run highly available services again. Only services with --failback return by themselves.",
+        "cluster undrain hake",
+    )
+    for parser in (drain, undrain):
+        parser.add_argument("node", metavar="NODE", help="node name or id")
+
+
+def _change(
+    commands: Commands, name: str, brief: str, text: str, example: str, *, must_wait: bool = False
+) -> ArgumentParser:
+    """Add a command that changes services, with the options that all of those share."""
+    epilog = f"{_CHANGE_HELP}\n\nexample:\n  totemctl {example}"
+    parser = commands.add(name, f"cli.services.changing:{name}", brief, text, epilog)
+    parser.set_defaults(no_wait=False)
+    if not must_wait:
+        parser.add_argument("--no-wait", action="store_true", help="return once the request is stored")
+    parser.add_argument(
+        "--timeout", metavar="TIME", type=seconds, default=300.0, help="how long to wait for the result (default: 5m)"
+    )
+    _add_files_socket(parser)
+    return parser
+
+
+def _add_files_socket(parser: ArgumentParser) -> None:
+    parser.add_argument(
+        "--files-socket",
+        metavar="PATH",
+        help="totemd-files's socket (default: $TOTEMD_FILES_SOCKET or /run/totemd-files/files.sock)",
+    )
+
+
+def _add_settings(parser: ArgumentParser) -> None:
+    for option, metavar, text in (
+        ("--unit", "UNIT", "a systemd unit; repeat the option for several units, in start order"),
+        ("--address", "IP/PREFIX", "a floating IPv4 or IPv6 address; may be repeated"),
+        ("--prefer", "NODES", "the preferred nodes, best first, separated by commas"),
+        ("--allow", "NODES", "the only nodes that may run the service (default: all)"),
+    ):
+        parser.add_argument(option, metavar=metavar, action="append", default=[], help=text)
+    parser.add_argument(
+        "--interface", metavar="NAME", default="", help="the addresses' interface (default: the one in their subnet)"
+    )
+    parser.add_argument(
+        "--check", metavar="URL", default="", help="a health check: tcp://HOST:PORT or http://HOST[:PORT]/PATH"
+    )
+    parser.add_argument("--failback", action="store_true", help="move back when a more preferred node is available")
+    parser.add_argument(
+        "--grace", metavar="TIME", type=seconds, help="how long the service runs on without quorum (default: 3s)"
+    )
+    parser.add_argument(
+        "--stop-timeout",
+        metavar="TIME",
+        type=seconds,
+        help="how long it may take to stop after the grace period, before it is killed (default: 2s)",
+    )
+    parser.add_argument(
+        "--watchdog",
+        metavar="SECONDS",
+        type=number(0, "watchdog timeout", 3600),
+        default=0,
+        help="let a watchdog with this timeout reset the host if the service does not stop; for shared disks",
+    )
+    parser.add_argument(
+        "--replace", action="store_true", help="replace all settings of an existing service; omitted ones are reset"
+    )

@@ -1,0 +1,96 @@
+"""`totemctl service list` and `status`, and the connections that all service commands use."""
+
+import sys
+from argparse import Namespace
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from totemd.cli.command import NOT_QUORATE, connect, counted, print_json
+from totemd.cli.command_line import EXIT_OK
+from totemd.cli.files.command import connected
+from totemd.cli.table import Table
+from totemd.ha.admin import Admin, find_service, summary
+from totemd.ha.status import Overview, ServiceStatus, View
+from totemd.record import replace
+
+NOT_RUNNING: Final = 3
+"""The exit status of `totemctl service status` for a service that is not running, as with systemctl."""
+
+_TABLE: Final = Table({"Service": "<16", "State": "<9", "Node": "<12", "Reason": ""})
+
+
+@contextmanager
+def open_admin(arguments: Namespace) -> Iterator[Admin]:
+    """Connect to the daemon and the file store, and convert refusals in the `with` block to CommandError."""
+    with connect(arguments) as daemon, connected(Namespace(socket=arguments.files_socket)) as files:
+        yield Admin(daemon, files)
+
+
+def warn(text: str) -> None:
+    """Print a warning on standard error."""
+    print(f"totemctl: warning: {text}", file=sys.stderr)
+
+
+def list_services(arguments: Namespace) -> int:
+    """Run `totemctl service list`."""
+    with open_admin(arguments) as admin:
+        view = admin.view()
+    overview = view.overview()
+    rows = [_TABLE.row(one.name, one.state, one.node or "-", one.reason) for one in overview.services]
+    _print(arguments, view, overview, "\n".join([_TABLE.header(), *rows]))
+    return EXIT_OK
+
+
+def status(arguments: Namespace) -> int:
+    """Run `totemctl service status`."""
+    with open_admin(arguments) as admin:
+        view = admin.view()
+        overview, good = view.overview(), {"running", "stopped"}
+        if arguments.name is not None:
+            overview, good = replace(overview, services=(find_service(view, arguments.name),)), {"running"}
+    _print(arguments, view, overview, "\n\n".join(_details(view, service) for service in overview.services))
+    if not view.ring.quorate:
+        return NOT_QUORATE
+    return EXIT_OK if all(service.state in good for service in overview.services) else NOT_RUNNING
+
+
+def _print(arguments: Namespace, view: View, overview: Overview, text: str) -> None:
+    if arguments.json:
+        print_json(overview)
+        return
+    print(text if overview.services else "No services are defined. See `totemctl service add --help`.")
+    if overview.maintenance:
+        print("\nMaintenance is on: nothing is started, stopped or moved until `totemctl service maintenance off`.")
+    if overview.drained:
+        print(f"\nDrained nodes: {view.label(*overview.drained)}")
+    for path, error in overview.invalid.items():
+        warn(f"{path} is ignored: {error}")
+
+
+def _details(view: View, service: ServiceStatus) -> str:
+    rows = [("Fencing token", str(service.token or ""))]
+    if definition := service.definition:
+        parts, terms = definition.resources, definition.terms
+        watchdog = f"watchdog {terms.watchdog_s} s" if terms.watchdog_s else "no watchdog"
+        automatic = f"{terms.takeover_s:.1f} s after the owner's failure is detected"
+        rows += [
+            ("Units", ", ".join(parts.units)),
+            ("Addresses", ", ".join(parts.addresses)),
+            ("Interface", parts.interface),
+            ("Check", parts.check),
+            ("Preferred", view.label(*definition.prefer) + (" (with failback)" if definition.failback else "")),
+            ("Allowed", view.label(*definition.allow)),
+            ("Without quorum", f"runs on for {terms.grace_s:g} s, then stops within {terms.stop_s:g} s; {watchdog}"),
+            ("Takeover", f"not automatic, because {service.no_takeover}" if service.no_takeover else automatic),
+        ]
+    for node in service.nodes:
+        notes = ["owner"] if node.nodeid == service.nodeid else [] if node.problem else ["ready"]
+        if node.problem:
+            notes.append(f"unavailable: {node.problem}")
+        elif node.failures:
+            notes.append(f"{counted(node.failures, 'recent failure')}: {node.last_failure}")
+        if node.warning:
+            notes.append(f"warning: {node.warning}")
+        rows.append((f"On {node.name}", "; ".join(notes)))
+    return "\n".join([summary(service), *(f"  {f'{title}:':<15} {text}" for title, text in rows if text)])
