@@ -54,6 +54,7 @@ nav:
   - index.md
   - Getting started:
       - tutorial-admin.md
+      - tutorial-services.md
       - tutorial-python.md
   - Concepts:
       - concepts.md
@@ -66,6 +67,7 @@ nav:
   - Operations:
       - service.md
       - clusters.md
+      - ha-services.md
       - witness.md
       - nodes.md
       - unattended.md

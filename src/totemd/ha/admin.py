@@ -177,6 +177,7 @@ class Admin:
     def move(self, name: str, nodeid: NodeId = 0) -> Operation:
         """Move a service to a node, by default to the best other one. No rule is left behind."""
         target = nodeid
+        self._wait_for_report(name, nodeid)
 
         def decide(view: View) -> Writes:
             nonlocal target
@@ -277,6 +278,16 @@ class Admin:
             return ""
 
         return Operation(bool(self._write(decide, switches_maintenance=True)), pending)
+
+    def _wait_for_report(self, name: str, nodeid: NodeId) -> None:
+        """Give a ring member that has just booted some time to report whether it can run a service."""
+        until = time.monotonic() + REPORTS_S
+        while time.monotonic() < until:
+            view = self.view()
+            expected = view.ring.quorate and nodeid in view.members and name in view.snapshot.definitions
+            if not expected or nodeid in view.placement(name).fitness:
+                return
+            time.sleep(POLL_S)
 
     def _settle(self, name: str, decide: Callable[[View], Writes]) -> Operation:
         """Write a request for a service, and return an operation that ends when it runs or is stopped as defined."""

@@ -64,9 +64,7 @@ def restore(arguments: Namespace) -> int:
             f"cannot restore to {at}, which is too long ago: older versions are kept for {RETENTION_S // 86400} days"
         )
     if is_runtime_state(path):
-        raise CommandError(
-            f"cannot restore {printable(path)}: it records where services run now, and only the service runners write it"
-        )
+        raise CommandError(f"cannot restore {printable(path)}: it records where services run now")
     with connected(arguments) as files:
         files.barrier(timeout_s=TIMEOUT_S)
         plan = _Plan(files, PastTree(files, path, time_ns), Progress(arguments))
