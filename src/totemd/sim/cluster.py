@@ -25,7 +25,7 @@ from totemd.sim.links import Links
 from totemd.sim.network import Network
 from totemd.sim.process import Process
 from totemd.sim.replicated import has_settled
-from totemd.sim.schedules.schedule import LINK_VERBS, Schedule
+from totemd.sim.schedules.schedule import LINK_VERBS, SERVICE_VERBS, Schedule
 from totemd.sim.seals import Seals
 from totemd.sim.simulation import CLEAR_S, Simulation, running
 from totemd.sim.stores import FileChecker
@@ -67,6 +67,7 @@ WORKLOAD: Final = frozenset(
         "witness_remove",
         "survivor",
         "work",
+        *SERVICE_VERBS,
     ]
 )
 """The names of the simulator actions that model normal use of the cluster, as opposed to faults."""
@@ -91,7 +92,7 @@ class Cluster(Simulation):
             strict = verbs <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
             self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
         self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
-        self.witness = FileChecker(self, self.witness_server) if verbs & {"work", "hold"} else None
+        self.witness = FileChecker(self, self.witness_server) if verbs & {"work", "hold", "service_add"} else None
         """Checks that the replicated file system keeps its guarantees. None if the simulation uses no files or
         locks.
         """

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 from random import Random
-from traceback import extract_tb
 from typing import Final, Protocol
 
 from totemd.errors import ServiceError
@@ -465,11 +464,7 @@ class Incarnation(Daemon):
 
     def _report_exception(self, error: Exception) -> None:
         """Report an exception in the daemon's code as a violation, and end the simulated daemon."""
-        place = extract_tb(error.__traceback__)[-1]
-        where = f"{place.filename.rpartition('/')[2]}:{place.lineno} in {place.name}"
-        self.sim.violated(
-            "no exception escapes", "MEM-25", f"node {self.nodeid}: {type(error).__name__}: {error} ({where})"
-        )
+        self.sim.report_exception(self.nodeid, error)
         self.end(End.CRASH, "an exception escaped")
 
     def _die_if_due(self) -> None:

@@ -7,6 +7,7 @@ history.
 import heapq
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from traceback import extract_tb
 from typing import Any, Final, TypeVar
 
 from totemd.ids import NodeId
@@ -87,6 +88,12 @@ class Simulation(ABC):
         self.history.append(event)
         if self.trace is not None:
             self.trace.event(event)
+
+    def report_exception(self, nodeid: NodeId, error: Exception) -> None:
+        """Record an exception in a node's production code as a violation."""
+        place = extract_tb(error.__traceback__)[-1]
+        where = f"{place.filename.rpartition('/')[2]}:{place.lineno} in {place.name}"
+        self.violated("no exception escapes", "MEM-25", f"node {nodeid}: {type(error).__name__}: {error} ({where})")
 
     def violated(self, promise: str, anchor: str, text: str) -> None:
         """Record that the guarantee named `promise` was violated at the current simulation time.

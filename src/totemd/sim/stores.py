@@ -347,6 +347,7 @@ class SimulatedStore:
         """The clients' file and lock operations that await a result, as request id -> (submission time, operation)."""
         self._granted: dict[int, Callable[[int], None]] = {}
         """The callbacks to run when pending lock requests succeed, by request id. Each receives the fencing token."""
+        self._written_callbacks: dict[int, Callable[[int], None]] = {}
         self._timer_at = inf
         witness.stores[life.nodeid] = self
 
@@ -408,6 +409,11 @@ class SimulatedStore:
     def freeze(self, seconds: float) -> None:
         """Stall this simulated totemd-files process for `seconds`."""
         self._stalled_until = max(self._stalled_until, self._sim.now + seconds)
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether this process is stalled."""
+        return self._stalled_until > self._sim.now
 
     def when_running(self, time: float, action: Callable[[], None]) -> None:
         """Schedule `action` for `time`. It is delayed while this simulated process is stalled, and dropped if it
@@ -679,6 +685,17 @@ class SimulatedStore:
             self._granted[number] = granted
         return number
 
+    def change(self, change: Change, done: Callable[[int], None]) -> None:
+        """Submit a client's write. Unless the store dies, `done` gets the new version, or 0 if not acknowledged."""
+
+        def arrive() -> None:
+            if number := self.submit(change):
+                self._written_callbacks[number] = done
+            else:
+                done(0)
+
+        self.when_running(self._sim.now, arrive)
+
     def _random_operation(self) -> Operation:
         random = self._random
         if random.random() < 0.15:
@@ -719,6 +736,8 @@ class SimulatedStore:
         since, operation = self._pending.pop(answer.number)
         outcome = answer.outcome
         self._witness.answered(self, answer.number, outcome.version, outcome.code)
+        if answer.number in self._written_callbacks:
+            self._written_callbacks.pop(answer.number)(0 if outcome.code else outcome.version)
         granted = self._granted.pop(answer.number, None)
         if granted is not None and outcome.token:
             granted(outcome.token)

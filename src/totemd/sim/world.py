@@ -27,7 +27,8 @@ from totemd.sim.links import USED_S
 from totemd.sim.lock_holders import expect_failover
 from totemd.sim.process import GROUP
 from totemd.sim.replicated import taken_out, try_change
-from totemd.sim.schedules.schedule import LINK_VERBS, Action, Schedule, Stop
+from totemd.sim.schedules.schedule import LINK_VERBS, SERVICE_VERBS, Action, Schedule, Stop
+from totemd.sim.services.cluster import ServiceCluster
 from totemd.sim.trace import NETWORK, Trace
 from totemd.sim.verbs import (
     FILE_ACTIONS,
@@ -82,6 +83,9 @@ class World(Cluster):
         """What went wrong, if the cluster recovered from all faults and then became unsettled again. Otherwise None."""
         self.peaks: dict[str, int] = {}
         self._random = Random(f"{schedule.seed} farewells").random
+        self.services: ServiceCluster | None = None
+        if self.witness is not None and any(action.verb == "service_add" for action in schedule.actions):
+            self.services = ServiceCluster(self, self.lives, self.witness, self._act)
         for action in schedule.actions:
             self.at(action.at_s, self._act, action)
         self.at(schedule.calm_s, self._end_faults)
@@ -99,6 +103,10 @@ class World(Cluster):
         self.health.close()
         if settled:
             self.settled_s = self.now - self.schedule.calm_s
+            if self.services is not None:
+                self.services.finish()
+                self.run_until(self.now + LINGER_S)
+                self.run_until(self.now + settle_s, self.settled)
             self.run_until(self.now + LINGER_S)
             if self.apart:
                 self._check_rings_stable()
@@ -204,7 +212,10 @@ class World(Cluster):
             return
         if self.trace is not None:
             self.trace.line(self.now, NETWORK, f"= {action}")
-        self._perform(action, life)
+        if action.verb not in SERVICE_VERBS:
+            self._perform(action, life)
+        if self.services is not None:
+            self.services.perform(action)
         if action.verb not in WORKLOAD:
             self.health.fault(action)
 

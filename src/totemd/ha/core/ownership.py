@@ -146,7 +146,8 @@ class Ownership:
         first, self._read_at = self._read_at == -inf, read_at
         if version == self.version and not first:
             return
-        self._longest_wait_s = max(self._longest_wait_s, replace(terms, mode=AUTOMATIC).takeover_s)
+        for known in (terms, self.record.terms) if self.record else (terms,):
+            self._longest_wait_s = max(self._longest_wait_s, replace(known, mode=AUTOMATIC).takeover_s)
         # OWN-9. A missing file is normal before the first election, but not after this process has seen one.
         overwritten = (version or self.version) if found is None else found.previous < self.version
         if overwritten:
@@ -156,7 +157,8 @@ class Ownership:
             self.token, self._submitted = 0, None
             self._promises = {
                 replace(promised, mode=AUTOMATIC): ("", min(at, now - promised.grace_s))
-                for promised, (_, at) in self._promises.items()
+                # Of two promises that differ only in their mode, the one that ends first remains.
+                for promised, (_, at) in sorted(self._promises.items(), key=lambda item: -item[1][1])
             }
 
     def _adopt(self, found: OwnerRecord | None, version: int, now: float) -> None:

@@ -104,7 +104,7 @@ class Runner:
         services, now = self.services.values(), situation.now
         # OWN-4: an earlier runner may have left the watchdog running, and opening the device would feed it.
         self._owns_watchdog = self._owns_watchdog or all(
-            service.stopped or service.left_running(now)
+            service.stopped or (service.ownership.token and service.left_running(now))
             for service in services
             if service.definition.terms.watchdog_s or ((found := service.ownership.record) and found.terms.watchdog_s)
         )

@@ -10,6 +10,7 @@ from totemd.ha.core.ownership import (
     FROZEN,
     MANUAL,
     Contender,
+    Done,
     LeaseState,
     OwnerRecord,
     Ownership,
@@ -60,9 +61,7 @@ class Service:
         self.definition = definition
         self.placement = placement
         self.removed = False
-        self.ownership = Ownership(
-            me, lambda new, done: host.write(f"{OWNERS}/{name}", encode(new), new.previous, done)
-        )
+        self.ownership = Ownership(me, self._write)
         self.workload = host.workload(name, definition.resources)
         self._noted = Condition.UNKNOWN
         self._stop_reason = ""
@@ -70,6 +69,11 @@ class Service:
         self._failures: list[tuple[float, str]] = []
         self._request = definition.request
         self._quorate_since = self._claimable_since = self._outranked_since = inf
+
+    def _write(self, new: OwnerRecord, done: Done) -> None:
+        # OWN-7: the write may shorten the deadline, and this process may hang right after it.
+        self.workload.expire_at(self.ownership.stopped_by)
+        self._host.write(f"{OWNERS}/{self._name}", encode(new), new.previous, done)
 
     # Queries
 
@@ -110,10 +114,16 @@ class Service:
             return f"the service failed repeatedly there: {self._failures[-1][1]}"
         return self.workload.problem
 
+    def _is_blocked(self) -> bool:
+        """Return whether a stop has failed, possibly under an earlier runner, and parts of the service are left."""
+        found, condition = self.ownership.record, self.workload.condition
+        inherited = found is not None and found.state == Condition.BLOCKED.value
+        return condition is Condition.BLOCKED or (inherited and condition in (Condition.STRAY, Condition.STOPPING))
+
     def _terms(self, situation: Situation) -> Terms:
         terms = self.definition.terms
         # OWN-6: after a failed stop, only the watchdog or an administrator can tell that the service is gone.
-        blocked = self.workload.condition is Condition.BLOCKED and not self.ownership.watchdog_s
+        blocked = self._is_blocked() and not self.ownership.watchdog_s
         if situation.maintenance or blocked:
             return replace(terms, watchdog_s=0, mode=FROZEN if situation.maintenance else MANUAL)
         return replace(terms, mode=MANUAL if situation.lease.overlap else AUTOMATIC)
@@ -220,6 +230,8 @@ class Service:
         state, reason = condition.value, self._placed_reason
         if condition in (Condition.FAILED, Condition.BLOCKED):
             reason = self.workload.detail
+        elif condition is Condition.STRAY or self._is_blocked():
+            state, reason = found.state, found.reason
         elif condition is Condition.STOPPING:
             reason = self._stop_reason
         elif condition is not Condition.RUNNING:
@@ -231,7 +243,9 @@ class Service:
         """Stop whatever runs here without ownership, and claim the service when it is this node's turn."""
         now, ownership, found = situation.now, self.ownership, self.ownership.record
         self._outranked_since = inf
-        adopting = self.left_running(now)
+        if self.workload.condition is Condition.UNKNOWN:
+            return
+        adopting = self.left_running(now) and not self._is_blocked()
         inherits = ownership.may_inherit(now)
         if not adopting and (inherits or not situation.maintenance):
             self._stop("it was started outside the cluster's control")
@@ -239,8 +253,9 @@ class Service:
             # The write tells other nodes that this host is alive and cleans up, so they do not take over meanwhile.
             self._placed_reason = self._placed_reason or "it was on this node before the service runner restarted"
             token = (found.token or ownership.version) if adopting else 0
-            state = found.state if adopting else Condition.STARTING.value
-            ownership.hold(replace(found, owner=self._me, token=token, state=state), now)
+            state = found.state if adopting or self._is_blocked() else Condition.STARTING.value
+            terms = self._terms(situation) if self.stopped else found.terms
+            ownership.hold(replace(found, owner=self._me, terms=terms, token=token, state=state), now)
         elif self._has_turn(situation):
             self._placed_reason = self._claim_reason()[:REASON_LENGTH_MAX]
             state, request = Condition.STARTING.value, self.definition.request

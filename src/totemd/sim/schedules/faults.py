@@ -174,6 +174,8 @@ class Faults:
     """
     witness: bool = False
     """Whether the cluster has two voting nodes and a witness, whatever number of nodes was requested."""
+    services: bool = False
+    """Whether the cluster runs highly available services, with commands and with faults of their runners and units."""
 
 
 _ALL: Final = Faults(
@@ -211,6 +213,7 @@ _EVERYTHING: Final = replace(
     firewalls=3,
     restarts=5,
     announcements=4,
+    services=True,
 )
 
 PRESETS: Final[dict[str, Faults]] = {
@@ -235,6 +238,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "lies": replace(_ALL, counts=(1, 6), lies=True),
     "files": replace(_ALL, counts=(1, 6), files=True),
     "locks": Faults(locks=True),
+    "services": Faults(services=True),
     "witness": replace(_ALL, counts=(4, 14), wills=2, dislikes=1, managed=True, witness=True),
     "programs": replace(_ALL, counts=(1, 6), programs=True),
     "device": replace(_ALL, counts=(1, 6), device=True),
@@ -272,8 +276,8 @@ def preset(names: str) -> Faults:
         field.name: max(getattr(faults, field.name) for faults in chosen.values()) for field in fields(Faults)
     }
     union = Faults(**together)
-    if (union.machines or union.cuts) and union not in (PRESETS["machines"], PRESETS["cuts"]):
-        # On their own, these two sets exclude all other faults. Only a long run mixes their faults with others.
+    if any(getattr(union, name) and union != PRESETS[name] for name in ("machines", "cuts", "services")):
+        # On their own, these sets exclude all other faults. Only a long run mixes their faults with others.
         union = replace(union, long_run=True)
     conflict = _conflict(union, chosen)
     if conflict:

@@ -6,6 +6,7 @@ from totemd.sim.schedules.generator import Generator
 from totemd.sim.schedules.lock_runs import LockRun
 from totemd.sim.schedules.long_runs import LongRunGenerator
 from totemd.sim.schedules.schedule import Schedule
+from totemd.sim.schedules.service_runs import ServiceRun, service_run
 from totemd.sim.schedules.witness_file_runs import WitnessFileRun
 from totemd.sim.schedules.witness_runs import WitnessRun
 
@@ -15,7 +16,10 @@ def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     if faults.witness:
         return (WitnessFileRun if faults.files else WitnessRun)(seed, faults).schedule()
     if faults.long_run:
-        return LongRunGenerator(seed, nodes, faults).schedule()
+        schedule = LongRunGenerator(seed, nodes, faults).schedule()
+        return ServiceRun(schedule).mixed(node_faults=False) if faults.services else schedule
+    if faults.services:
+        return service_run(seed, nodes)
     generator = Generator(seed, nodes, faults)
     if faults.locks or (faults == PRESETS["files"] and seed % 4 == 3 and generator.count > 2):
         return LockRun(seed, generator.count).schedule()

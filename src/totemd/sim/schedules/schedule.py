@@ -149,7 +149,7 @@ class Schedule:
     """Whether the simulated nodes record and exchange their logs of cluster events."""
     # Setting this disables the random stalls of file stores.
     locks: int = 0
-    """Whether the simulation checks that locks are renewed and expire on time."""
+    """Whether the simulation checks deadlines of locks or services."""
 
     @property
     def token_ms(self) -> int:
@@ -173,6 +173,25 @@ class Schedule:
         """
         return any(key == "cluster_id" for key, _ in self.totem)
 
+
+SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
+    "service_add": (False, 6),
+    "service_start": (False, 2),
+    "service_stop": (False, 1),
+    "service_remove": (False, 1),
+    "service_takeover": (False, 1),
+    "service_erase": (False, 1),
+    "service_policy": (False, 2),
+    "service_steady": (False, 1),
+    "service_leaves": (True, 1),
+    "runner_kill": (True, 1),
+    "runner_leave": (True, 1),
+    "runner_hang": (True, 1),
+    "unit_fail": (True, 1),
+    "unit_jam": (True, 1),
+    "unit_slow": (True, 1),
+}
+"""The part of ARGUMENTS for highly available services. `totemd.sim.services.cluster` describes these actions."""
 
 ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "start": (True, 0),
@@ -245,6 +264,7 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "witness_add": (True, 0),
     "witness_remove": (True, 0),
     "survivor": (False, 1),
+    **SERVICE_VERBS,
 }
 """The syntax of each schedule action by name: whether it takes a node id, and how many further arguments follow."""
 

@@ -1,0 +1,152 @@
+"""Generates schedules for highly available services: single faults with deadlines, or many faults at once."""
+
+from dataclasses import replace
+from random import Random
+from typing import Final
+
+from totemd.ha.core.ownership import Terms
+from totemd.ids import NodeId
+from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
+
+TERMS: Final = (Terms(), Terms(0.5, 0.5), Terms(0.5, 3.0), Terms(0.5, 0.5, 2), Terms(2.0, 2.0, 3))
+BEGIN_S: Final = 8.0
+"""The time by which the cluster has formed and its services run."""
+DETECTION_S: Final = 2.4
+"""The outage allowed besides the wait before a takeover: 8 s in all with the default terms, 4 s with the shortest."""
+HANDOVER_S: Final = 1.2
+"""The time allowed for a move, including the simulated unit's stop and start."""
+
+
+class ServiceRun:
+    """Adds services, an administrator's commands and faults of runners and units to the schedule `base`."""
+
+    def __init__(self, base: Schedule) -> None:
+        self._base = base
+        self._random = Random(f"services {base.seed}")
+        self._nodes = range(1, base.nodes + 1)
+        self._owner = self._random.choice(self._nodes)
+        """The node that the services prefer at first."""
+        self._others = [nodeid for nodeid in self._nodes if nodeid != self._owner]
+        self._actions = list(base.actions)
+        self._now = 2.0
+
+    def _add(self, verb: str, nodeid: NodeId, *arguments: float | str, after_s: float = 0.0) -> None:
+        words = tuple(word if isinstance(word, str) else f"{word:g}" for word in arguments)
+        self._actions.append(Action(round(self._now + after_s, 4), verb, nodeid, words))
+
+    def _schedule(self, calm_s: float) -> Schedule:
+        actions = sorted(self._actions, key=lambda action: action.at_s)
+        return replace(self._base, actions=tuple(actions), calm_s=round(calm_s, 6))
+
+    def _define(self, number: int, prefer: NodeId, after_s: float = 0.0) -> Terms:
+        terms, failback = self._random.choice(TERMS), self._random.randint(0, 1)
+        times = terms.grace_s, terms.stop_s, terms.watchdog_s
+        self._add("service_add", 0, number, *times, prefer, failback, after_s=after_s)
+        return terms
+
+    def _fault(self, verb: str, nodeid: NodeId, seconds: float) -> None:
+        """Add a fault of one node, and its end after `seconds`."""
+        if verb == "split":
+            self._add(verb, 0, f"{nodeid}|{','.join(str(other) for other in self._nodes if other != nodeid)}")
+            self._add("heal", 0, after_s=seconds)
+        elif verb in ("off", "crash", "leave"):
+            self._add(verb, nodeid, *([] if verb == "leave" else [0]))
+            self._add("start", nodeid, after_s=seconds)
+        elif verb == "announce":
+            self._add(verb, nodeid, int(seconds) + 1, int(seconds))
+        else:
+            self._add(verb, nodeid, seconds, *([0] if verb == "respawn" else []))
+
+    def timed(self) -> Schedule:
+        """Return a run in which faults of bystanders and stores stop nothing, and then the owner is replaced in time."""
+        random = self._random
+        terms = self._define(0, self._owner)
+        self._now = BEGIN_S
+        for _ in range(random.randint(1, 2)):
+            verb = random.choice(("off", "leave", "down", "pause", "announce", "runner_kill", "respawn", "freeze"))
+            seconds = random.uniform(0.5, 5.0)
+            self._add("service_steady", 0, seconds + 5.9)
+            self._fault(verb, random.choice(self._nodes if verb in ("respawn", "freeze") else self._others), seconds)
+            self._now += seconds + 6.0
+        within_s = self._replace_owner(terms)
+        return replace(self._schedule(self._now + within_s + 0.2), locks=1)
+
+    def _replace_owner(self, terms: Terms) -> float:
+        random, owner = self._random, self._owner
+        failures = ("off", "off", "down", "down", "crash", "runner_kill")
+        how = random.choice((*failures, "runner_leave", "unit_fail", "move", "drain", "erase"))
+        within_s = HANDOVER_S * (1 + (how == "unit_fail"))
+        if how in (*failures, "erase"):
+            within_s = terms.takeover_s + DETECTION_S + self._base.has_witness
+            self._add("unit_slow", owner, random.choice((0.05, 10.0)))
+        if how in ("drain", "erase"):
+            self._add("service_policy", 0, 0, owner)
+        elif how == "move":
+            self._add("service_start", 0, 0, random.choice(self._others))
+        else:
+            self._fault(how, owner, within_s + 0.1)
+        if how == "erase":
+            self._add("service_erase", 0, 0)
+            self._fault("runner_hang", owner, random.uniform(0.0, terms.grace_s))
+        self._add("service_leaves", owner, within_s)
+        return within_s
+
+    def mixed(self, *, node_faults: bool) -> Schedule:
+        """Return a run with bursts of commands and faults. Without `node_faults`, daemons have only the base's."""
+        random, calm_s = self._random, self._base.calm_s
+        count = random.randint(1, 2)
+        for number in range(count):
+            self._define(number, self._owner)
+        verbs = ["runner_kill", "runner_hang", "runner_leave", "unit_fail", "unit_jam", "unit_slow"]
+        verbs += ["split", "split", "split", "off", "crash", "leave", "pause", "respawn", "freeze"] * node_faults
+        self._now = random.uniform(2.0, BEGIN_S)
+        while self._now < calm_s - BEGIN_S:
+            nodeid = random.choice((self._owner, random.choice(self._nodes)))
+            for _ in range(random.randint(1, 5)):
+                seconds = min(random.choice((0.5, 4.0, 14.0)) * random.uniform(0.3, 1.0), calm_s - self._now - 1.0)
+                if random.random() < 0.35:
+                    self._command(random.randrange(count), nodeid, seconds)
+                else:
+                    self._fault(random.choice(verbs), nodeid, seconds)
+                self._now += random.choice((0.01, 0.3, 1.5)) * random.random()
+            self._now += random.uniform(1.0, 8.0 if node_faults else 25.0)
+        return self._schedule(calm_s)
+
+    def _command(self, number: int, nodeid: NodeId, seconds: float) -> None:
+        match self._random.choice(("move", "move", "replace", "stop", "remove", "drain", "maintenance", "takeover")):
+            case "move":
+                self._owner = self._random.choice(self._nodes)
+                self._add("service_start", 0, number, self._owner)
+            case "replace":
+                self._define(number, self._owner)
+            case "stop":
+                self._add("service_stop", 0, number)
+                self._add("service_start", 0, number, 0, after_s=seconds)
+            case "remove":
+                self._add("service_stop", 0, number)
+                self._add("service_remove", 0, number, after_s=seconds / 2)
+                self._define(number, self._owner, after_s=seconds)
+            case "takeover":
+                self._add("service_takeover", 0, number)
+            case command:
+                self._add("service_policy", 0, *((0, nodeid) if command == "drain" else (1, 0)))
+                self._add("service_policy", 0, 0, 0, after_s=seconds)
+
+
+def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
+    """Return a schedule of the fault set `services`. Every third has deadlines, and every fourth a witness."""
+    random, is_timed = Random(f"service cluster {seed}"), seed % 3 == 0
+    count, quorum = max(3, random.randint(*nodes)), {}
+    totem = {"token": "3000", "silence": "1000", "token_coefficient": "0", "seqno_unchanged_const": "2"}
+    if seed % 4 == 3:
+        count, quorum = 2, {"witness": "1"}
+        totem |= {"cluster_id": f"{1:032x}", "config_version": "1", "crypto_cipher": "none"}
+    elif not is_timed and seed % 8 == 2:
+        totem |= {"token": "1000", "silence": "0"}
+    elif not is_timed and seed % 16 == 6:
+        count, quorum = 2, {"two_node": "1"}
+    starts = [Action(0.0, "start", nodeid) for nodeid in range(1, count + 1)]
+    drifts = [Action(0.0, "drift", start.node, (random.choice(("0.996", "1.004")),)) for start in starts]
+    path, sections = NetworkPath(delay_s=0.001), (tuple(totem.items()), tuple(quorum.items()))
+    run = ServiceRun(Schedule(seed, count, (1,) * count, path, *sections, (*drifts, *starts), 40.0))
+    return run.timed() if is_timed else run.mixed(node_faults=True)

@@ -1,0 +1,98 @@
+"""Checks that a simulated service never runs on two hosts, that fencing tokens rise, and that nothing stops it idly."""
+
+from math import inf
+
+from totemd.ha.core.ownership import AUTOMATIC, OwnerRecord, Terms
+from totemd.ha.core.ports import Condition
+from totemd.ids import NodeId
+from totemd.sim.health import CLOCK_RATES
+from totemd.sim.host import CLOCK_GRAIN_S
+from totemd.sim.schedules.timeouts import timeouts_of
+from totemd.sim.simulation import Simulation
+from totemd.sim.trace import NETWORK
+
+
+class OwnerChecker:
+    """Observes the processes on all hosts.
+
+    Two cases are outside the guarantee: a wrong clock, and a lost owner without a watchdog whose processes cannot be
+    killed.
+    """
+
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
+        self.steady_until = 0.0
+        """No service may stop before this time."""
+        self.starts = self.excused = 0
+        self._active: set[tuple[str, NodeId]] = set()
+        self._blocked: set[tuple[str, NodeId]] = set()
+        """The active services whose failed stop was recorded."""
+        self._presumed_dead: set[tuple[str, NodeId]] = set()
+        """The active services that another node has claimed in the belief that killing them works."""
+        self.jammed_until = dict.fromkeys(sim.hosts, 0.0)
+        self._newest: dict[str, tuple[int, NodeId]] = {}
+        self._readings = dict.fromkeys(sim.hosts, (0.0, 0.0))
+        self._wrong_at = dict.fromkeys(sim.hosts, -inf)
+        """When each host's deadlines were last affected by a wrong clock."""
+        pauses = [float(action.arguments[0]) for action in sim.schedule.actions if action.verb == "announce"]
+        self._lease_s = timeouts_of(sim.schedule).lease_s + max(pauses, default=0.0)
+        self.takeover_s = 0.0
+        """The longest wait before a takeover that any owner has asked for."""
+
+    def read_clocks(self) -> None:
+        """Note wrong clocks. A slow one makes its own host stop late, and a fast one can replace any owner early."""
+        now = self._sim.now
+        for nodeid, host in self._sim.hosts.items():
+            then, reading = self._readings[nodeid]
+            self._readings[nodeid] = now, host.clock(now)
+            if host.clock(now) - reading < CLOCK_RATES[0] * (now - then) - CLOCK_GRAIN_S:
+                self._wrong_at[nodeid] = now
+            elif host.clock(now) - reading > CLOCK_RATES[1] * (now - then) + CLOCK_GRAIN_S:
+                self._wrong_at = dict.fromkeys(self._wrong_at, now)
+
+    def _has_wrong_time(self, nodeid: NodeId) -> bool:
+        return self._sim.now <= self._wrong_at[nodeid] + self._lease_s + self.takeover_s
+
+    def submitted(self, name: str, old: OwnerRecord | None, new: OwnerRecord) -> None:
+        """Note a runner's attempt to replace an owner record."""
+        terms = new.terms
+        self.takeover_s = max(self.takeover_s, Terms(terms.grace_s, terms.stop_s, terms.watchdog_s).takeover_s)
+        if old is not None and old.owner.instance and old.owner.nodeid != new.owner.nodeid:
+            if old.terms.mode == AUTOMATIC and not old.terms.watchdog_s:
+                self._presumed_dead |= {(name, old.owner.nodeid)} & (self._active - self._blocked)
+
+    def acknowledged(self, name: str, new: OwnerRecord) -> None:
+        """Note that an owner record was written."""
+        if new.state == Condition.BLOCKED.value:
+            self._blocked |= {(name, new.owner.nodeid)} & self._active
+
+    def changed(self, nodeid: NodeId, name: str, token: int) -> None:
+        """Check the start of a service's processes with a fencing token, or their end if it is 0."""
+        sim = self._sim
+        text = f"service {name} {f'started with fencing token {token}' if token else 'stopped'} on node {nodeid}"
+        if sim.trace is not None:
+            sim.trace.line(sim.now, NETWORK, text)
+        if token:
+            self._check_start(nodeid, name, token, text)
+            return
+        for known in (self._active, self._blocked, self._presumed_dead):
+            known.discard((name, nodeid))
+        if sim.now < self.steady_until:
+            sim.violated("bystanders stop no service", "OWN-2", f"{text}, which had no fault")
+
+    def _check_start(self, nodeid: NodeId, name: str, token: int, text: str) -> None:
+        sim = self._sim
+        self.read_clocks()
+        self.starts += 1
+        newest = self._newest[name] = max(self._newest.get(name, (0, 0)), (token, nodeid), key=lambda one: one[0])
+        is_outdated = newest != (token, nodeid)
+        others = [other for other in sim.hosts if other != nodeid and (name, other) in self._active]
+        self._active.add((name, nodeid))
+        if is_outdated and not self._has_wrong_time(nodeid):
+            sim.violated("fencing tokens rise", "OWN-1", f"{text}, after token {newest[0]} on node {newest[1]}")
+        for other in others:
+            unkillable = (name, other) in self._presumed_dead and sim.now < self.jammed_until[other]
+            if unkillable or self._has_wrong_time(nodeid if is_outdated else other):
+                self.excused += 1
+            else:
+                sim.violated("one owner", "OWN-5", f"{text} while it was active on node {other}")

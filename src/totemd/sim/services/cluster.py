@@ -1,0 +1,177 @@
+"""Keeps a service runner on each simulated host, and carries out the schedule's actions on services.
+
+Services are numbered. The actions are:
+
+    service_add S G K W NODE BACK  add or replace service S: grace period, stop timeout, watchdog timeout, preferred
+                                   node, and failback (1) or not (0)
+    service_start S NODE           start it, and move it to NODE unless that is 0
+    service_stop S                 stop it
+    service_remove S               delete it if it is stopped
+    service_takeover S             release it if its owner's host is off
+    service_erase S                delete its owner record
+    service_policy ON NODE         turn maintenance on (1) or off (0), and drain NODE or none (0)
+    service_steady SECONDS         all services must be running, and none may stop for SECONDS
+    service_leaves N SECONDS       after SECONDS, all services must be running on other nodes than N
+    runner_kill N SECONDS          the runner is killed, and restarts after SECONDS
+    runner_leave N SECONDS         the runner shuts down cleanly, and restarts after SECONDS
+    runner_hang N SECONDS          the runner is not scheduled
+    unit_fail N SECONDS            the running services fail, and so do all starts for SECONDS
+    unit_jam N SECONDS             no process can be stopped or killed for SECONDS
+    unit_slow N SECONDS            from now on a stop takes SECONDS unless the processes are killed
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from itertools import count
+from typing import Final
+
+from totemd.ha.core.ownership import AUTOMATIC
+from totemd.ha.core.ports import Condition
+from totemd.ids import NodeId
+from totemd.sim.schedules.schedule import SERVICE_VERBS, Action
+from totemd.sim.services.checker import OwnerChecker
+from totemd.sim.services.files import Administrator
+from totemd.sim.services.process import SimulatedRunner
+from totemd.sim.services.systemd import JOB_S, Systemd
+from totemd.sim.simulation import Daemon, Simulation
+from totemd.sim.stores import FileChecker
+
+REVIEW_S: Final = 0.2
+REBOOT_S: Final = 3.0
+RECOVERY_S: Final = 15.0
+"""The time, besides the wait before a takeover, within which all services must run once the cluster has settled."""
+
+_COMMANDS: Final[dict[str, Callable[..., None]]] = {
+    "service_add": Administrator.add,
+    "service_start": Administrator.start,
+    "service_stop": Administrator.stop,
+    "service_remove": Administrator.remove,
+    "service_takeover": Administrator.take_over,
+    "service_erase": Administrator.erase,
+}
+
+
+class ServiceCluster:
+    """The service runners of all hosts. `act` carries out a schedule action, such as powering a host off."""
+
+    def __init__(
+        self, sim: Simulation, lives: Mapping[NodeId, Daemon], files: FileChecker, act: Callable[[Action], None]
+    ) -> None:
+        self._sim = sim
+        self._lives = lives
+        self._files = files
+        self._act = act
+        self.checker = OwnerChecker(sim)
+        self._admin = Administrator(sim, files)
+        self._hosts = {
+            nodeid: Systemd(sim, host, partial(self.checker.changed, nodeid), partial(self._reset, nodeid))
+            for nodeid, host in sim.hosts.items()
+        }
+        self._runners: dict[NodeId, SimulatedRunner] = {}
+        self._numbers = count(1)
+        self._is_finished = False
+        self._tick()
+
+    def _tick(self) -> None:
+        self._review()
+        self._sim.at(self._sim.now + REVIEW_S, self._tick)
+
+    def _review(self) -> None:
+        """Start and end the runners according to their hosts' state."""
+        self.checker.read_clocks()
+        for nodeid in self._lives:
+            systemd, runner = self._hosts[nodeid], self._runners.get(nodeid)
+            if self._is_finished or not systemd.host.is_on:
+                self._power_off(nodeid)
+            elif runner is None or (not runner.alive and self._sim.now >= runner.restart_at):
+                number = next(self._numbers)
+                self._runners[nodeid] = SimulatedRunner(systemd, self._lives, self._files, self.checker, number)
+
+    def _power_off(self, nodeid: NodeId) -> None:
+        if nodeid in self._runners:
+            self._runners.pop(nodeid).kill()
+            self._hosts[nodeid].power_off()
+
+    def _reset(self, nodeid: NodeId) -> None:
+        sim = self._sim
+        self._power_off(nodeid)
+        # The other checkers require that daemons stay up after the last fault.
+        if self._lives[nodeid].alive and max(sim.now, sim.hosts[nodeid].busy_until) + REBOOT_S < sim.schedule.calm_s:
+            back_at = max(sim.now, sim.hosts[nodeid].busy_until) + REBOOT_S
+            self._act(Action(sim.now, "off", nodeid, ("0",)))
+            sim.at(back_at, self._act, Action(back_at, "start", nodeid))
+
+    def perform(self, action: Action) -> None:
+        """Carry out one of the actions that this module's description lists, or adapt to the effects of another."""
+        sim = self._sim
+        self._review()
+        if action.verb not in SERVICE_VERBS:
+            return
+        first, *rest = map(float, action.arguments)
+        if action.verb in _COMMANDS:
+            _COMMANDS[action.verb](self._admin, f"s{first:.0f}", *rest)
+        elif action.verb == "service_policy":
+            self._admin.set_policy(first, *rest)
+        elif action.verb == "service_steady":
+            self._expect_running("at the start of a period without faults of its owner")
+            self.checker.steady_until = sim.now + first
+        elif action.verb == "service_leaves":
+            sim.at(sim.now + first, self._expect_running, f"{first:g} s after node {action.node} failed", action.node)
+        elif action.node in self._runners and not sim.is_calm:
+            self._inject(action.verb, action.node, min(first, sim.schedule.calm_s - sim.now))
+
+    def _inject(self, verb: str, nodeid: NodeId, seconds: float) -> None:
+        systemd, runner, until = self._hosts[nodeid], self._runners[nodeid], self._sim.now + seconds
+        match verb:
+            case "runner_kill":
+                runner.kill(seconds)
+            case "runner_leave":
+                runner.leave(seconds)
+            case "runner_hang":
+                runner.hangs_until = until
+            case "unit_slow":
+                systemd.stop_s = seconds
+            case "unit_jam":
+                systemd.jammed_until, self.checker.jammed_until[nodeid] = until, until + 2 * JOB_S
+            case _:
+                systemd.fails_until = until
+                for workload in runner.workloads.values():
+                    workload.fail()
+
+    def _missing(self, without: NodeId = 0) -> list[str]:
+        """Return the services that are not running, ignoring node `without`."""
+        running = {
+            name
+            for nodeid, runner in self._runners.items()
+            for name, workload in runner.workloads.items()
+            if nodeid != without and runner.alive and workload.condition is Condition.RUNNING
+        }
+        snapshot = self._admin.snapshot()
+        known = {name for systemd in self._hosts.values() for name in systemd.units}
+        return sorted((known if snapshot is None else snapshot.definitions.keys()) - running)
+
+    def _expect_running(self, when: str, without: NodeId = 0) -> None:
+        if missing := self._missing(without):
+            self._sim.violated("a service fails over", "OWN-5", f"service {missing[0]} has no new owner {when}")
+
+    def finish(self) -> None:
+        """Require that all services can be started in the settled cluster, and then end the runners."""
+        sim, admin = self._sim, self._admin
+        for systemd in self._hosts.values():
+            systemd.stop_s = JOB_S
+        sim.run_until(sim.now + RECOVERY_S, lambda: not admin.pending)
+        snapshot = admin.snapshot()
+        if snapshot is not None:
+            admin.set_policy(0, 0)
+            for name in snapshot.definitions:
+                admin.start(name)
+            for name, found in snapshot.owners.items():
+                if found.owner.instance and found.terms.mode != AUTOMATIC and not self._lives[found.owner.nodeid].alive:
+                    sim.hosts[found.owner.nodeid].is_on = False
+                    self._review()
+                    admin.take_over(name)
+            within_s = RECOVERY_S + self.checker.takeover_s
+            sim.run_until(sim.now + within_s, lambda: not (admin.pending or self._missing()))
+            self._expect_running(f"{within_s:.1f} s after the cluster has settled")
+        self._is_finished, self.checker.steady_until = True, 0.0
+        self._review()

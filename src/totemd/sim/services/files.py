@@ -1,0 +1,126 @@
+"""Access to the simulated shared files about services: reads, conditional writes, and an administrator's commands."""
+
+from collections.abc import Callable
+from typing import Final
+
+from totemd.files.core.operations import Change
+from totemd.files.core.steps import MakeDirectory, Put, Remove, Step
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, ROOT, Definition, Resources, Snapshot
+from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
+from totemd.ids import NodeId
+from totemd.record import replace
+from totemd.sim.simulation import Simulation
+from totemd.sim.stores import FileChecker, SimulatedStore
+
+RETRY_S: Final = 0.5
+
+
+def is_writable(store: SimulatedStore) -> bool:
+    """Return whether a store is running and accepts writes."""
+    return store.alive and not store.replica.reason and not store.replica.behind
+
+
+def read(store: SimulatedStore) -> Snapshot:
+    """Return the files about services in a store's replica, including writes that are not yet acknowledged."""
+    tree = store.replica.state.tree
+    root = tree.find(ROOT)
+    entries = () if root is None else tree.below(root)
+    return Snapshot({tree.path_of(entry): (entry.version, entry.data) for entry in entries if entry.data})
+
+
+def _put(snapshot: Snapshot, path: str, document: object) -> list[Step]:
+    return [Put(path, encode(document), snapshot.versions.get(path, 0))]
+
+
+class Administrator:
+    """Carries out an administrator's commands on any node that accepts writes. Each is retried until it succeeds."""
+
+    def __init__(self, sim: Simulation, files: FileChecker) -> None:
+        self._sim = sim
+        self._files = files
+        self.pending = 0
+        """The number of unfinished commands."""
+
+    def snapshot(self) -> Snapshot | None:
+        """Return the current files, or None if no node accepts writes."""
+        return next(map(read, filter(is_writable, self._files.current_stores())), None)
+
+    def _change(self, plan: Callable[[Snapshot], list[Step]]) -> None:
+        versions: list[int] = []
+
+        def attempt() -> None:
+            store = next(filter(is_writable, self._files.current_stores()), None)
+            steps = None if store is None else tuple(plan(read(store)))
+            if any(versions) or steps == ():
+                self.pending -= 1
+                return
+            if store is not None and steps:
+                store.change(Change(steps), versions.append)
+            self._sim.at(self._sim.now + RETRY_S, attempt)
+
+        self.pending += 1
+        attempt()
+
+    def add(self, name: str, grace_s: float, stop_s: float, watchdog_s: float, prefer: float, failback: float) -> None:
+        """Add a service or replace its settings. Its unit's name depends on the preferred node."""
+        resources, terms = Resources((f"{name}-{prefer:g}.service",)), Terms(grace_s, stop_s, int(watchdog_s))
+        new = Definition(resources, terms, (int(prefer),), failback=bool(failback))
+
+        def plan(snapshot: Snapshot) -> list[Step]:
+            old = snapshot.definitions.get(name, new)
+            put = _put(snapshot, f"{DEFINITIONS}/{name}", replace(new, revision=old.revision + 1, request=old.request))
+            return [*(MakeDirectory(path, may_exist=True) for path in (ROOT, DEFINITIONS, OWNERS, NODES)), *put]
+
+        self._change(plan)
+
+    def _edit(self, name: str, edit: Callable[[Definition], Definition]) -> None:
+        def plan(snapshot: Snapshot) -> list[Step]:
+            old = snapshot.definitions.get(name)
+            return [] if old is None else _put(snapshot, f"{DEFINITIONS}/{name}", edit(old))
+
+        self._change(plan)
+
+    def start(self, name: str, target: float = 0) -> None:
+        """Start a service, and move it to node `target` unless that is 0."""
+        self._edit(name, lambda old: replace(old, started=True, request=old.request + 1, target=int(target)))
+
+    def stop(self, name: str) -> None:
+        """Stop a service."""
+        self._edit(name, lambda old: replace(old, started=False))
+
+    def remove(self, name: str) -> None:
+        """Delete the files of a service, provided that its last owner has released it."""
+
+        def plan(snapshot: Snapshot) -> list[Step]:
+            found, paths = snapshot.owners.get(name), (f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}")
+            if found is None or found.owner.instance:
+                return []
+            return [Remove(path, if_version=snapshot.versions[path]) for path in paths if path in snapshot.versions]
+
+        self._change(plan)
+
+    def erase(self, name: str) -> None:
+        """Delete the owner record of a running service, as if by mistake."""
+        self._change(lambda snapshot: [Remove(f"{OWNERS}/{name}")] if name in snapshot.owners else [])
+
+    def take_over(self, name: str) -> None:
+        """Release a service whose owner's host is powered off."""
+
+        def plan(snapshot: Snapshot) -> list[Step]:
+            found, path = snapshot.owners.get(name), f"{OWNERS}/{name}"
+            if found is None or not found.owner.instance or self._sim.hosts[found.owner.nodeid].is_on:
+                return []
+            return _put(snapshot, path, OwnerRecord(Contender(), found.terms, snapshot.versions[path]))
+
+        self._change(plan)
+
+    def set_policy(self, maintenance: float, drained: float) -> None:
+        """Turn maintenance on or off, and drain only node `drained`, or none for 0."""
+        nodes: tuple[NodeId, ...] = (int(drained),) if drained else ()
+
+        def plan(snapshot: Snapshot) -> list[Step]:
+            policy = replace(snapshot.policy, maintenance=bool(maintenance), drained=nodes)
+            return [MakeDirectory(ROOT, may_exist=True), *_put(snapshot, POLICY, policy)]
+
+        self._change(plan)

@@ -1,0 +1,188 @@
+"""A simulated totemd-services process: the real runner core, connected to a simulated daemon, store and systemd."""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from math import inf
+from random import Random
+from typing import Any, Final
+
+from totemd.errors import ServiceError
+from totemd.files.core.operations import Change
+from totemd.files.core.steps import Put
+from totemd.ha.core.documents import decode
+from totemd.ha.core.model import OWNERS, RUNNERS, Resources
+from totemd.ha.core.ownership import Contender, Done, LeaseState, OwnerRecord
+from totemd.ha.core.runner import Runner
+from totemd.ids import NodeId
+from totemd.services.cpg import EndpointState
+from totemd.sim.process import Guest
+from totemd.sim.services.checker import OwnerChecker
+from totemd.sim.services.files import is_writable, read
+from totemd.sim.services.systemd import SimulatedWorkload, Systemd
+from totemd.sim.simulation import Daemon
+from totemd.sim.stores import IPC_LATENCY_S, TIMEOUT_S, FileChecker
+
+PID: Final = 3_000_000
+POLL_TIMEOUT_S: Final = 2.0
+WITHDRAW_S: Final = 1.0
+RESTART_S: Final = 0.2
+WATCH_S: Final = 0.01, 0.2
+"""The minimum and maximum interval at which a runner looks for changed files."""
+LOST_REPLIES: Final = 0.05
+"""The fraction of writes whose outcome a runner does not learn, in runs without deadlines."""
+
+
+class SimulatedRunner:
+    """One process of the service runner. Implements `totemd.ha.core.ports.Host`."""
+
+    def __init__(
+        self, systemd: Systemd, lives: Mapping[NodeId, Daemon], files: FileChecker, checker: OwnerChecker, number: int
+    ) -> None:
+        self._sim = systemd.sim
+        self._systemd = systemd
+        self._lives = lives
+        self._files = files
+        self._checker = checker
+        self._random = Random(f"{self._sim.schedule.seed} runner {number}")
+        self._me = Contender(f"r{number}", systemd.host.nodeid, f"m{systemd.host.nodeid}")
+        self._core = Runner(self._me, self)
+        self.workloads: dict[str, SimulatedWorkload] = {}
+        self.alive = True
+        self.hangs_until = self.restart_at = self._withdrawn_until = 0.0
+        self._is_leaving = self._has_watchdog = False
+        self._endpoint = Guest()
+        self._read_version = -1
+        self._step_at = inf
+        self._poll()
+        self._watch()
+
+    def _later(self, seconds: float, action: Callable[[], None], *, steps: bool = True) -> None:
+        """Run `action` in this process after `seconds` or at the end of a hang, and then let the core act."""
+
+        def run() -> None:
+            if self.alive and self._sim.now < self.hangs_until:
+                self._systemd.after(self.hangs_until - self._sim.now + self._random.uniform(*IPC_LATENCY_S), run)
+            elif self.alive:
+                try:
+                    action()
+                    if steps:
+                        self._step()
+                except Exception as error:
+                    self._sim.report_exception(self._me.nodeid, error)
+                    self.kill(inf)
+
+        self._systemd.after(seconds, run)
+
+    def _soon(self, action: Callable[[], None]) -> None:
+        self._later(self._random.uniform(*IPC_LATENCY_S), action)
+
+    def _step(self) -> None:
+        now = self._systemd.now
+        due = self._core.step(now)
+        if self._is_leaving and not self._core.owned(now):
+            self.kill(self.restart_at - self._sim.now)
+        elif not now < self._step_at <= due:
+            self._step_at = due
+            self._later(due - now, lambda: None)
+
+    def kill(self, restart_s: float = RESTART_S) -> None:
+        """End the process. Another one starts after `restart_s`."""
+        if self.alive:
+            self.alive, self.restart_at = False, self._sim.now + restart_s
+            self._systemd.runner_ended(had_watchdog=self._has_watchdog)
+            self._disconnect()
+
+    def leave(self, restart_s: float) -> None:
+        """Shut down cleanly. Another process starts after `restart_s`."""
+        self._is_leaving, self.restart_at = True, self._sim.now + restart_s
+        self._soon(self._core.leave)
+
+    # The daemon
+
+    def _in_daemon(self, action: Callable[[Daemon], None], done: Callable[[], None] = lambda: None) -> None:
+        sim, host, life = self._sim, self._systemd.host, self._lives[self._me.nodeid]
+        if life.alive and host.busy_until > sim.now:
+            sim.at(host.free_at(sim.now), self._in_daemon, action, done)
+            return
+        with suppress(ServiceError):
+            life.call(partial(action, life))
+        done()
+
+    def _disconnect(self) -> None:
+        endpoint, self._endpoint = self._endpoint, Guest()
+        self._sim.at(self._sim.now, self._in_daemon, lambda life: life.node.cpg.disconnect(endpoint))
+
+    def _poll(self) -> None:
+        sent_at = self._systemd.now
+        reply: dict[str, Any] = {}
+
+        def handle(life: Daemon) -> None:
+            node = life.node
+            assert node.api.contenders is not None
+            if self.alive and sent_at >= self._withdrawn_until:
+                node.set_time(node.now)
+                if node.cpg.state(self._endpoint) is EndpointState.UNJOINED:
+                    node.cpg.join(self._endpoint, RUNNERS + self._me.instance.encode(), PID)
+                reply.update(node.api.contenders.poll(self._endpoint, RUNNERS, POLL_TIMEOUT_S, self._disconnect))
+
+        def replied() -> None:
+            self._core.polled(LeaseState(**reply), sent_at, self._systemd.now)
+            self._later(self._core.poll_s, self._poll, steps=False)
+
+        self._in_daemon(handle, partial(self._soon, replied))
+
+    def withdraw(self) -> None:
+        self._withdrawn_until = self._systemd.now + WITHDRAW_S
+        self._disconnect()
+
+    # The store
+
+    def _watch(self) -> None:
+        store, read_at = self._files.stores[self._me.nodeid], self._systemd.now
+        again = partial(self._later, self._random.uniform(*WATCH_S), self._watch, steps=False)
+        if store.is_frozen or not is_writable(store) or store.replica.state.version == self._read_version:
+            again()
+            return
+        self._read_version, snapshot = store.replica.state.version, read(store)
+
+        def received() -> None:
+            self._core.observe(snapshot, read_at, self._systemd.now)
+            again()
+
+        self._soon(received)
+
+    def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
+        directory, _, name = path.rpartition("/")
+        new = decode(OwnerRecord, data) if directory == OWNERS else None
+        if new is not None:
+            self._checker.submitted(name, self._core.services[name].ownership.record, new)
+        is_lost = self._random.random() < LOST_REPLIES and not (self._sim.schedule.locks or self._sim.is_calm)
+        waiting = [done]
+
+        def finish(version: int) -> None:
+            if waiting:
+                self._read_version = -1
+                if new is not None and version:
+                    self._checker.acknowledged(name, new)
+                waiting.pop()(version, self._systemd.now)
+
+        change = Change((Put(path, data, if_version),))
+        store = self._files.stores[self._me.nodeid]
+        store.change(change, lambda version: self._soon(partial(finish, 0 if is_lost else version)))
+        self._later(TIMEOUT_S if store.alive else 0.0, partial(finish, 0))
+
+    # systemd
+
+    def workload(self, name: str, resources: Resources) -> SimulatedWorkload:
+        self.workloads[name] = SimulatedWorkload(self._systemd, name, resources, self._later, self.kill)
+        return self.workloads[name]
+
+    def feed_watchdog(self, timeout_s: int) -> str:
+        self._has_watchdog = True
+        self._systemd.feed_watchdog(timeout_s)
+        return ""
+
+    def note(self, name: str, event: str, text: str) -> None:
+        if self._sim.trace is not None:
+            self._sim.trace.line(self._sim.now, self._me.nodeid, f"service {name} {event}: {text}")

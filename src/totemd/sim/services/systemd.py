@@ -1,0 +1,185 @@
+"""The parts of a simulated host that outlive its service runner: systemd, the units and the watchdog."""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from totemd.ha.core.model import Resources
+from totemd.ha.core.ports import Condition
+from totemd.sim.host import CLOCK_GRAIN_S, Host
+from totemd.sim.simulation import Simulation
+
+JOB_S: Final = 0.05
+"""The time that systemd needs to examine, start or kill a unit."""
+STOP_TIMEOUT_S: Final = 1.0
+"""How long after a stop or kill should have ended it is reported as failed."""
+
+
+class Units:
+    """The true state of one service's processes on one host."""
+
+    def __init__(self) -> None:
+        self.token = 0
+        """The fencing token of the running processes; 0 if none is running."""
+        self.killed = False
+        self.deadline = inf
+        """The time at which systemd kills the runner and these processes."""
+
+
+class Systemd:
+    """One host's service manager and watchdog. All its times are by the host's clock, except those of faults."""
+
+    def __init__(self, sim: Simulation, host: Host, changed: Callable[[str, int], None], reset: Callable[[], None]):
+        """`changed(name, token)` reports a service's start, or with 0 its end. The watchdog calls `reset`."""
+        self.sim = sim
+        self.host = host
+        self._changed = changed
+        self._reset = reset
+        self.units: dict[str, Units] = {}
+        self.stop_s = JOB_S
+        self.fails_until = self.jammed_until = 0.0
+        self._watchdog_s = 0
+        self._reset_at = inf
+        self._boots = 0
+
+    @property
+    def now(self) -> float:
+        """The reading of the host's clock."""
+        return self.host.clock(self.sim.now)
+
+    def after(self, seconds: float, action: Callable[[], None]) -> None:
+        """Run `action` when the host's clock has advanced by `seconds`, unless the host loses power first."""
+        deadline, boots, sim = self.now + max(seconds, CLOCK_GRAIN_S), self._boots, self.sim
+
+        def wait() -> None:
+            if self.now < deadline:
+                # A stalled host may resume sooner than planned.
+                sim.at(min(self.host.moment(deadline), sim.now + 1.0) + CLOCK_GRAIN_S, wait)
+            elif boots == self._boots:
+                action()
+
+        wait()
+
+    def set_token(self, name: str, token: int) -> None:
+        """Start the processes of a service with this fencing token, or end them for 0."""
+        units = self.units[name]
+        if units.token != token:
+            units.token, units.killed = token, False
+            self._changed(name, token)
+
+    def kill(self, name: str) -> None:
+        """Kill the processes of a service. They end as soon as the host is not jammed."""
+        units = self.units[name]
+
+        def reap() -> None:
+            if units.killed and self.sim.now < self.jammed_until:
+                self.after(JOB_S, reap)
+            elif units.killed:
+                self.set_token(name, 0)
+
+        if units.token and not units.killed:
+            units.killed = True
+            self.after(JOB_S, reap)
+
+    def feed_watchdog(self, timeout_s: int) -> None:
+        """Reset the host unless this is called again within `timeout_s`. 0 disarms the watchdog."""
+        self._watchdog_s, self._reset_at = timeout_s, self.now + timeout_s if timeout_s else inf
+        if timeout_s:
+            self.after(timeout_s, lambda: self._reset() if self.now >= self._reset_at else None)
+
+    def runner_ended(self, *, had_watchdog: bool) -> None:
+        """Kill the services that have a deadline. Closing the watchdog device feeds it once more."""
+        for name, units in self.units.items():
+            if units.deadline != inf:
+                self.kill(name)
+        if had_watchdog:
+            self.feed_watchdog(self._watchdog_s)
+
+    def power_off(self) -> None:
+        """End all processes and timers."""
+        self._boots += 1
+        self.feed_watchdog(0)
+        for name in self.units:
+            self.set_token(name, 0)
+
+
+class SimulatedWorkload:
+    """A runner's view of one service's units. Implements `totemd.ha.core.ports.Workload`."""
+
+    detail = "a simulated fault"
+    problem = warning = ""
+
+    def __init__(
+        self,
+        systemd: Systemd,
+        name: str,
+        resources: Resources,
+        later: Callable[[float, Callable[[], None]], None],
+        expired: Callable[[], None],
+    ) -> None:
+        """`later(seconds, action)` runs an action in the runner's process. `expired` kills that process."""
+        self.resources = resources
+        self.condition = Condition.UNKNOWN
+        self._systemd = systemd
+        self._name = name
+        self._later = later
+        self._expired = expired
+        self._units = systemd.units.setdefault(name, Units())
+        self._blocked_at = inf
+        self._starts = 0
+        later(JOB_S, self._examine)
+
+    def _examine(self) -> None:
+        systemd, condition = self._systemd, self.condition
+        if condition is Condition.UNKNOWN:
+            self.condition = Condition.STRAY if self._units.token else Condition.STOPPED
+        elif condition is Condition.STARTING:
+            self.condition = Condition.FAILED if systemd.sim.now < systemd.fails_until else Condition.RUNNING
+        elif condition in (Condition.STOPPING, Condition.BLOCKED):
+            if not self._units.token:
+                self.condition = Condition.STOPPED
+                return
+            if systemd.now >= self._blocked_at:
+                self.condition = Condition.BLOCKED
+            self._later(JOB_S, self._examine)
+
+    def fail(self) -> None:
+        """Let the health check fail while the processes run on."""
+        if self.condition is Condition.RUNNING:
+            self.condition = Condition.FAILED
+
+    def start(self, token: int) -> None:
+        assert self.condition is Condition.STOPPED or self._units.token in (0, token), "the stop was not verified"
+        self.condition = Condition.STARTING
+        self._starts += 1
+        self._systemd.set_token(self._name, token)
+        self._later(JOB_S, self._examine)
+
+    def stop(self) -> None:
+        systemd, before = self._systemd, (self._starts, self._units.token)
+        self.condition, self._blocked_at = Condition.STOPPING, systemd.now + systemd.stop_s + STOP_TIMEOUT_S
+
+        def finish() -> None:
+            if before == (self._starts, self._units.token):
+                systemd.kill(self._name)
+
+        systemd.after(systemd.stop_s, finish)
+        self._later(JOB_S, self._examine)
+
+    def kill(self) -> None:
+        self._blocked_at = min(self._blocked_at, self._systemd.now + STOP_TIMEOUT_S)
+        self._systemd.kill(self._name)
+
+    def expire_at(self, deadline: float) -> None:
+        units, systemd = self._units, self._systemd
+
+        def check() -> None:
+            if units.token and not units.killed and units.deadline == deadline:
+                self._expired()
+
+        if deadline not in (inf, units.deadline):
+            systemd.after(deadline - systemd.now, check)
+        units.deadline = deadline
+
+    def close(self) -> None:
+        assert not self._units.token, "a running service was abandoned"
