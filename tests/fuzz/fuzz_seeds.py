@@ -27,6 +27,9 @@ from seal_targets import key_file_seeds, seal_seeds
 from totemd.cli.developer.pcap import parse_datagrams
 from totemd.diagnosis.doctor.exchange import Exchange
 from totemd.files.core.survey import Report, encode_report
+from totemd.ha.core import documents
+from totemd.ha.core.model import Definition, Fitness, NodeReport, Resources
+from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
 from totemd.ids import NodeId
 from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.requests import REQUESTS
@@ -73,6 +76,14 @@ def seeds_of(target: str) -> dict[str, bytes]:
         return parcel_seeds()
     if target == "store_report":
         return {"question": encode_report(Report(7, False, "disk full", 900, 2**33), asks=True)}
+    if target == "service_files":
+        resources = Resources(("a.service",), ("192.0.2.1/24", "fd00::1/64"), "eth0", "http://[::1]:80/")
+        files = (
+            Definition(resources),
+            OwnerRecord(Contender("a", 1), Terms()),
+            NodeReport("a", services=(Fitness("web"),)),
+        )
+        return {type(file).__name__: documents.encode(file).strip() for file in files}
     if target == "joining":
         return joining_seeds()
     if target == "tickets_and_identities":

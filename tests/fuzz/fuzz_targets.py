@@ -39,6 +39,7 @@ from totemd.diagnosis.doctor.exchange import SMALL_BYTES, Exchange
 from totemd.errors import BadFrame, BadPacket, ConfigError, OperatorError
 from totemd.files.core.survey import decode_report, encode_report
 from totemd.groups.reassembly import Reassembly
+from totemd.ha.core import documents, model
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.session import Session
@@ -437,6 +438,19 @@ def store_report(data: bytes) -> None:
     assert decode_report(encode_report(report, asks=asks)) == (report, asks)
 
 
+def service_files(data: bytes) -> None:
+    """Each kind of file about services is reported as invalid, or survives another round of encoding."""
+    paths = model.POLICY, f"{model.DEFINITIONS}/web", f"{model.OWNERS}/web", f"{model.NODES}/1"
+    snapshot = model.Snapshot(dict.fromkeys(paths, (1, data)))
+    for found in (
+        snapshot.policy,
+        *snapshot.definitions.values(),
+        *snapshot.owners.values(),
+        *snapshot.reports.values(),
+    ):
+        assert documents.decode(type(found), documents.encode(found)) == found
+
+
 TARGETS: Final[dict[str, Target]] = {
     target.__name__: target
     for target in (
@@ -461,6 +475,7 @@ TARGETS: Final[dict[str, Target]] = {
         config,
         key_file,
         store_report,
+        service_files,
         sealed_datagrams,
         knet_datagrams,
         knet_encryption,

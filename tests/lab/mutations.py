@@ -74,6 +74,10 @@ import totemd.totem.ordering.fast_messages
 import totemd.totem.ordering.old_ring
 import totemd.totem.ordering.token
 import totemd.totem.ring
+from totemd.ha.core.ownership import Ownership, Terms
+from totemd.ha.core.runner import Runner
+from totemd.ha.core.service import Service
+from totemd.node.contenders import Contenders
 from totemd.sim.schedules.faults import PRESETS, Faults
 
 if TYPE_CHECKING:
@@ -232,6 +236,13 @@ LOST = ("self-delivery", "all delivered", "settles", "no gaps", "virtual synchro
 
 STUCK = ("one ring", "settles", "all delivered")
 """What shows that no ring is made, or nothing goes on in it."""
+
+
+def _ownership(
+    name: str, where: type, function: str, old: str, new: str, case: str, finds: str = "one owner"
+) -> Mutation:
+    return Mutation(name, where, function, old, new, (finds,), schedule=f"planted/service-{case}.txt")
+
 
 MUTATIONS = (
     # The ring: ordering
@@ -1364,6 +1375,132 @@ MUTATIONS = (
         "return False",
         ("no overlap", "one quorate", "one history"),
         faults=PRESETS["witness"],
+    ),
+    # highly available services
+    _ownership(
+        "an unacknowledged write counts (OWN-1)",
+        Ownership,
+        "_submit",
+        "if not version:",
+        "if not (version := version or self.version):",
+        "evicted",
+    ),
+    _ownership(
+        "all owners get the same fencing token (OWN-1)",
+        Ownership,
+        "_submit",
+        "written.token or version",
+        "1",
+        "slow-stop",
+        "fencing tokens rise",
+    ),
+    _ownership(
+        "any lease term extends a deadline (OWN-2)",
+        Ownership,
+        "_confirms",
+        "term == self._lease.term",
+        "self._lease.quorate",
+        "evicted",
+    ),
+    _ownership("a lease term outlasts its connection (OWN-2)", Contenders, "poll", ".{serial}", "", "evicted"),
+    _ownership("a lease term outlasts a loss of quorum (OWN-2)", Contenders, "poll", ".{presence.lapses}", "", "lapse"),
+    _ownership(
+        "a lease term ends with each ring (OWN-2)",
+        Contenders,
+        "poll",
+        "{serial}",
+        "{serial}{context.members}",
+        "bystander",
+        "bystanders stop no service",
+    ),
+    _ownership(
+        "a hung runner has no deadline (OWN-3)",
+        Service,
+        "step",
+        "expire_at(ownership.stopped_by)",
+        "expire_at(inf)",
+        "hang",
+    ),
+    _ownership(
+        "a slow service is killed late (OWN-3)",
+        Ownership,
+        "stopped_by",
+        "terms.stop_s",
+        "2 * terms.stop_s",
+        "slow-stop",
+    ),
+    _ownership(
+        "the watchdog is fed after a failed stop (OWN-4)",
+        Service,
+        "needs_reset",
+        "and overdue",
+        "and False",
+        "jam-alone",
+    ),
+    _ownership(
+        "a new runner opens the watchdog at once (OWN-4)",
+        Runner,
+        "_feed_watchdog",
+        "not self._owns_watchdog or ",
+        "",
+        "jam",
+    ),
+    _ownership(
+        "a takeover does not wait for the stop (OWN-5)", Terms, "takeover_s", "max(self.stop_s,", "max(0,", "slow-stop"
+    ),
+    _ownership(
+        "a takeover waits for one watchdog timeout (OWN-5)", Terms, "takeover_s", "2 * self", "self", "jam-hang"
+    ),
+    _ownership(
+        "an owner that has returned stays absent (OWN-5)",
+        Ownership,
+        "_adopt",
+        "now, inf",
+        "now, self._absent_at",
+        "returns",
+    ),
+    _ownership(
+        "a service is released before it has stopped (OWN-6)",
+        Service,
+        "_operate",
+        "if self.stopped:",
+        "if True:",
+        "blocked",
+    ),
+    _ownership("a blocked service is taken over (OWN-6)", Terms, "takeover_s", "!= AUTOMATIC", "== FROZEN", "blocked"),
+    _ownership("a new runner lifts a block (OWN-6)", Service, "_is_blocked", "(inherited and", "(False and", "blocked"),
+    _ownership(
+        "shorter terms wait for their acknowledgement (OWN-7)",
+        Ownership,
+        "hold",
+        "self._promises.setdefault(",
+        "(",
+        "thaw",
+    ),
+    _ownership(
+        "longer terms apply before their acknowledgement (OWN-7)",
+        Ownership,
+        "hold",
+        "self._promises.setdefault(",
+        "self._promises.__setitem__(",
+        "evicted",
+    ),
+    _ownership(
+        "an owner ignores that quorum can overlap (OWN-8)",
+        Service,
+        "_terms",
+        "situation.lease.overlap",
+        "False",
+        "manual",
+        "a service fails over",
+    ),
+    _ownership(
+        "a deleted owner record is claimed at once (OWN-9)",
+        Ownership,
+        "may_claim",
+        " or now < self._distrust_until",
+        "",
+        "erased",
     ),
     # knet
     Mutation(

@@ -6,6 +6,8 @@ from totemd.client import requests
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.ipc.native.ports import Credentials
+from totemd.sim.schedules.schedule import decode_schedule
+from totemd.sim.world import World
 from worlds.detector_world import cut_off, formed, power_off, stall
 
 PID = 7
@@ -194,3 +196,37 @@ def test_a_contender_that_stops_polling_is_disconnected_unless_it_has_left(leave
     assert client.session.closing is None
     world.run(0.2)
     assert (client.session.closing is None) == leaves
+
+
+@pytest.mark.parametrize("option", ["two_node", "last_man_standing", "allow_downscale", "auto_tie_breaker"])
+def test_status_names_an_option_that_lets_quorum_overlap(option):
+    world = World(decode_schedule(f"nodes 2\nquorum {option} 1\nat 0 start 1\ncalm 1"))
+    world.run_until(1)
+    assert Client(world, 1).ask("status")["quorum_overlap"] == f"{option} is set"
+
+
+@pytest.mark.parametrize(
+    ("lines", "reason"),
+    [
+        ("totem silence 0", "no quorum lease"),
+        ("at 1 force 1 1 60 1", "expected votes"),
+        ("at 1 expect 1 1", "expected votes"),
+        ("at 1 vote 1 1 3", "more votes"),
+        ("at 1 list 1 1,2 2", "nodelists"),
+    ],
+)
+def test_a_minority_that_may_gain_quorum_has_a_reason_and_no_term(lines, reason):
+    world = World(decode_schedule(f"nodes 3\nat 0 start 1\n{lines}\ncalm 3"))
+    world.run_until(2)
+    client = Contender(world)
+    world.run_until(3)
+    assert client.poll().term == ""
+    assert reason in client.poll().overlap
+
+
+def test_a_managed_change_that_a_node_has_missed_does_not_count_as_overlap():
+    lines = ["nodes 5", f"totem cluster_id {1:032x}", "totem crypto_cipher none", "at 3 unlist 1 5", "calm 6"]
+    world = World(decode_schedule("\n".join([*lines, *(f"at 0 start {nodeid}" for nodeid in (1, 2, 3))])))
+    world.run_until(6)
+    status = Client(world, 1).ask("status")
+    assert (status["votes"]["expected"], status["quorum_overlap"]) == (4, "")

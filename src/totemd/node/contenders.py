@@ -3,11 +3,12 @@
 The replies are specified in protocol/, chapter "Service ownership".
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from itertools import count
 
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
+from totemd.node.nodelist.in_force import Nodelists
 from totemd.node.presence import Presence, expect_keepalive
 from totemd.node.reporting.detector_report import without_lease
 from totemd.services.base import Listener
@@ -26,7 +27,7 @@ class Contenders:
         cpg: Cpg,
         votequorum: VoteQuorum | None,
         presence: Presence,
-        votes: Callable[[], Mapping[NodeId, int]],
+        nodelists: Nodelists,
         incarnation: str,
     ) -> None:
         self._context = context
@@ -34,7 +35,7 @@ class Contenders:
         self._cpg = cpg
         self._votequorum = votequorum
         self._presence = presence
-        self._votes = votes
+        self._nodelists = nodelists
         self._incarnation = incarnation
         self._next_serial = count(1)
         self._serials: dict[Listener, int] = {}
@@ -82,9 +83,11 @@ class Contenders:
         """Return why two partitions could both have quorum (docs/guarantees.md, "Exceptions"), or "" if they cannot."""
         if self._votequorum is None:
             return "no quorum provider is configured"
-        electorate, votes = self._votequorum.electorate, self._votes()
+        electorate, votes = self._votequorum.electorate, self._nodelists.in_force.votes
         settings, total = electorate.settings, sum(votes.values())
         changed = any(voter.votes > votes.get(voter.nodeid, voter.votes) for voter in electorate.present())
+        # In a managed cluster, a node that has missed a change of the nodelist cannot form a second majority (CHG-12).
+        unmanaged = self._context.configuration.cluster_id is None
         reasons = {
             "two_node is set": settings.two_node,
             "last_man_standing is set": settings.last_man_standing,
@@ -93,7 +96,7 @@ class Contenders:
             "the cluster uses a quorum device": settings.device_model is not None,
             "the configuration has no nodelist": not votes,
             "a member has no quorum lease (corosync, totemd 0.1.0 or silence: 0)": without_lease(self._core),
-            "the nodes' nodelists may differ": not electorate.agreed,
+            "the nodes' nodelists may differ": unmanaged and (self._nodelists.waits_for or not electorate.agreed),
             "the expected votes are forced": self._votequorum.forced.reported is not None,
             "the expected votes are below the sum of all votes": settings.expected_votes < total
             or 0 < 2 * electorate.quorum <= total,

@@ -364,7 +364,7 @@ class Node:
         )
         self.api.witness = self.witness
         self.api.contenders = Contenders(
-            self.context, self.ring.core, self.cpg, self.votequorum, self.presence, self.voting.votes, self.incarnation
+            self.context, self.ring.core, self.cpg, self.votequorum, self.presence, self.nodelists, self.incarnation
         )
         if self.api.history is not None:
             cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")

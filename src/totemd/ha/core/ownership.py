@@ -240,8 +240,8 @@ class Ownership:
         self._submit(replace(wanted, token=self.token or wanted.token))
 
     def release(self, reason: str, now: float) -> None:
-        """Give up the ownership. Call this only when everything that it protects is known to have stopped (OWN-6)."""
-        assert self.token
+        """Record that there is no owner. Call this only when the last owner is known to have stopped (OWN-6)."""
+        assert self.token or self.may_claim(now)
         assert self.record is not None
         if now >= self._retry_at:
             self.token = 0

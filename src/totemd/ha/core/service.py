@@ -35,6 +35,7 @@ KILL_LEAD_S: Final = 0.1
 """The runner kills a service this long before its deadline, at which systemd would kill the runner too."""
 REASON_LENGTH_MAX: Final = 300
 
+_STOPPED_BY_ADMINISTRATOR: Final = "an administrator stopped it"
 _ACTIVE: Final = (Condition.STRAY, Condition.STARTING, Condition.RUNNING, Condition.FAILED)
 
 
@@ -206,7 +207,7 @@ class Service:
     def _reason_to_leave(self, situation: Situation) -> str:
         placement, nodeid = self.placement, self._me.nodeid
         if self.removed or not self.definition.started:
-            return "an administrator stopped it"
+            return _STOPPED_BY_ADMINISTRATOR
         if placement.target not in (0, nodeid):
             return "an administrator moved it"
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.
@@ -256,6 +257,11 @@ class Service:
             state = found.state if adopting or self._is_blocked() else Condition.STARTING.value
             terms = self._terms(situation) if self.stopped else found.terms
             ownership.hold(replace(found, owner=self._me, terms=terms, token=token, state=state), now)
+        elif not self.definition.started and found is not None and found.owner.instance:
+            # No node will claim a stopped service, so the end of a lost owner is recorded here.
+            self._claimable_since = inf
+            if self.stopped and ownership.may_claim(now):
+                ownership.release(_STOPPED_BY_ADMINISTRATOR, now)
         elif self._has_turn(situation):
             self._placed_reason = self._claim_reason()[:REASON_LENGTH_MAX]
             state, request = Condition.STARTING.value, self.definition.request

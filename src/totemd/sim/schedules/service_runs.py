@@ -58,7 +58,7 @@ class ServiceRun:
             self._add(verb, nodeid, seconds, *([0] if verb == "respawn" else []))
 
     def timed(self) -> Schedule:
-        """Return a run in which faults of bystanders and stores stop nothing, and then the owner is replaced in time."""
+        """Return a run in which faults of bystanders and stores stop nothing, and the owner is replaced in time."""
         random = self._random
         terms = self._define(0, self._owner)
         self._now = BEGIN_S
@@ -73,7 +73,8 @@ class ServiceRun:
 
     def _replace_owner(self, terms: Terms) -> float:
         random, owner = self._random, self._owner
-        failures = ("off", "off", "down", "down", "crash", "runner_kill")
+        # With a watchdog, a killed runner resets its host, which then takes the service back.
+        failures = ("off", "off", "down", "down", "crash", "off" if terms.watchdog_s else "runner_kill")
         how = random.choice((*failures, "runner_leave", "unit_fail", "move", "drain", "erase"))
         within_s = HANDOVER_S * (1 + (how == "unit_fail"))
         if how in (*failures, "erase"):

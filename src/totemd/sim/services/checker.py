@@ -1,4 +1,4 @@
-"""Checks that a simulated service never runs on two hosts, that fencing tokens rise, and that nothing stops it idly."""
+"""Checks that a service never runs on two hosts, that its fencing tokens rise, and that bystanders do not stop it."""
 
 from math import inf
 
@@ -57,9 +57,10 @@ class OwnerChecker:
         """Note a runner's attempt to replace an owner record."""
         terms = new.terms
         self.takeover_s = max(self.takeover_s, Terms(terms.grace_s, terms.stop_s, terms.watchdog_s).takeover_s)
-        if old is not None and old.owner.instance and old.owner.nodeid != new.owner.nodeid:
-            if old.terms.mode == AUTOMATIC and not old.terms.watchdog_s:
-                self._presumed_dead |= {(name, old.owner.nodeid)} & (self._active - self._blocked)
+        if old is None or not old.owner.instance or old.owner.nodeid == new.owner.nodeid:
+            return
+        if old.terms.mode == AUTOMATIC and not old.terms.watchdog_s:
+            self._presumed_dead |= {(name, old.owner.nodeid)} & (self._active - self._blocked)
 
     def acknowledged(self, name: str, new: OwnerRecord) -> None:
         """Note that an owner record was written."""

@@ -1,0 +1,115 @@
+"""The ownership rules against a model of the store and the daemon in which any request or reply can be late."""
+
+from functools import partial
+from random import Random
+
+import pytest
+
+from totemd.ha.core.ownership import FROZEN, MANUAL, Contender, LeaseState, OwnerRecord, Ownership, Terms
+
+TERMS = (*[Terms(0.5, 0.5)] * 4, Terms(), Terms(0.5, 0.5, mode=MANUAL), Terms(mode=FROZEN))
+
+
+class Model:
+    def __init__(self, seed):
+        self.random = Random(seed)
+        self.now = 0.0
+        self.file = None, 0
+        self.events = []
+        self.views = {me: Ownership(me, self.write) for me in (Contender(f"c{n}", n) for n in (1, 2, 3))}
+        self.lease_terms = dict.fromkeys(self.views, "first")
+        self.wanted = dict.fromkeys(self.views, TERMS[0])
+        for me in self.views:
+            self.repeat(partial(self.poll, me))
+            self.repeat(partial(self.read, me))
+
+    def later(self, action):
+        self.events.append((self.now + self.random.uniform(0, 4 if self.random.random() < 0.1 else 0.1), action))
+
+    def repeat(self, request):
+        sent_at = self.now
+
+        def reply(handle):
+            handle(sent_at, self.now)
+            self.repeat(request)
+
+        self.later(lambda: self.later(partial(reply, request())))
+
+    def poll(self, me):
+        term, present = self.lease_terms[me], {one.instance: one.nodeid for one in self.views if self.lease_terms[one]}
+        return partial(self.views[me].polled, LeaseState(term, True, "", present) if term else LeaseState())
+
+    def read(self, me):
+        return partial(self.views[me].observe, *self.file, TERMS[0])
+
+    def write(self, record, done):
+        is_answered = self.random.random() < 0.8
+
+        def apply():
+            version = self.file[1] + 1 if record.previous == self.file[1] else 0
+            self.file = (record, version) if version else self.file
+            if is_answered:
+                self.later(lambda: done(version, self.now))
+
+        self.later(apply)
+        if not is_answered:
+            self.later(lambda: done(0, self.now))
+
+    def step(self):
+        """Handle one event. Return the fencing tokens of the contenders that may be running."""
+        self.events.sort(key=lambda event: event[0])
+        self.now, action = self.events.pop(0)
+        action()
+        for me, view in self.views.items():
+            draw = self.random.random()
+            if draw < 0.01:
+                self.lease_terms[me] = self.random.choice(("", f"{self.now}", f"{self.now}"))
+            elif draw < 0.02:
+                self.wanted[me] = self.random.choice(TERMS)
+            elif draw < 0.023 and view.token:
+                view.release("", self.now)
+            if view.token or view.may_claim(self.now):
+                view.hold(OwnerRecord(me, self.wanted[me]), self.now)
+        return [view.token for view in self.views.values() if view.token and self.now < view.stopped_by]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_there_is_at_most_one_owner_and_tokens_rise(seed):
+    model, tokens = Model(seed), []
+    for _ in range(6000):
+        running = model.step()
+        assert len(running) <= 1
+        tokens += running
+    assert tokens == sorted(tokens)
+    assert len(set(tokens)) > 5
+
+
+@pytest.mark.parametrize(
+    ("lease", "sent_at", "counts"),
+    [
+        (LeaseState("t", True, "", {}), 1.0, True),
+        (LeaseState("t", True, "", {}), 0.9, False),
+        (LeaseState("t", True, "", {"a": 1}), 1.0, False),
+        (LeaseState("t", True, "", None), 1.0, False),
+        (LeaseState("", True, "", {}), 1.0, False),
+        (LeaseState("t", True, "two_node is set", {}), 1.0, False),
+    ],
+)
+def test_only_a_conclusive_poll_starts_the_wait_for_a_takeover(lease, sent_at, counts):
+    view = Ownership(Contender("b", 2), pytest.fail)
+    view.observe(OwnerRecord(Contender("a", 1), Terms()), 5, Terms(), 0.5, 1.0)
+    view.polled(lease, sent_at, 2.0)
+    view.polled(LeaseState(), 2.0, 2.1)
+    assert not view.may_claim(7.59)
+    assert view.may_claim(7.61) == counts
+    view.polled(LeaseState("t", True, "the expected votes are forced", {}), 8.0, 8.0)
+    assert not view.may_claim(100.0)
+
+
+@pytest.mark.parametrize(("found", "version"), [(None, 0), (None, 9), (OwnerRecord(Contender(), Terms(), 2), 9)])
+def test_a_deleted_invalid_or_restored_record_binds_for_the_last_owners_terms(found, version):
+    view, terms = Ownership(Contender("b", 2), pytest.fail), Terms(30.0)
+    view.observe(OwnerRecord(Contender("a", 1), terms), 5, Terms(), 0.0, 0.0)
+    view.observe(found, version, Terms(), 1.0, 1.0)
+    assert not view.may_claim(0.9 + terms.takeover_s)
+    assert view.may_claim(1.1 + terms.takeover_s)
