@@ -71,7 +71,9 @@ def test_every_operation_needs_a_token_with_its_role(cluster, api, capsys):
             assert call(api, operation, invalid, 401).headers["WWW-Authenticate"] == "Bearer"
         lower = API_ROLES[: API_ROLES.index(operation.role)]
         for role in (*lower, read_only) if lower else ():
-            assert call(api, operation, role, 403).body["code"] == "access"
+            refusal = call(api, operation, role, 403).body
+            assert refusal["code"] == "access"
+            assert role == read_only or f"'the-{role}' has the role {role}, but" in refusal["error"], operation.path
         if operation.method == "GET" and "{" not in operation.path:
             api("HEAD", operation.path, role=operation.role)
 

@@ -12,8 +12,8 @@ from totemd.client.api_tokens import TOKEN_PREFIX, authenticate, check_support
 from totemd.client.errors import ConnectionLost, Refused
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
-from totemd.limits import API_ROLES
 from totemd.record import record
+from totemd.services.api_roles import role_denial
 from totemd.web.logins import Logins
 from totemd.web.source import REPLY_TIMEOUT_S
 
@@ -38,7 +38,7 @@ class Caller:
 
         The web UI uses this only to decide what to display, not for access control.
         """
-        return bool(self.token) and API_ROLES.index(self.role) >= API_ROLES.index(role)
+        return bool(self.token) and not role_denial(self.name, self.role, role)
 
     def secret(self) -> str:
         """Return the API token's secret. Raise Refused if there is none."""

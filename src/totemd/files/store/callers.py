@@ -19,6 +19,7 @@ from totemd.files.core.rights import ROOT_CALLER, Caller
 from totemd.files.store.daemon import Daemon
 from totemd.files.store.readiness import Readiness
 from totemd.limits import API_ROLES
+from totemd.services.api_roles import role_denial
 
 TOKEN_REQUESTS: Final = {
     "viewer": ("files_status", "files_stat", "files_get", "files_list", "files_watch", "untrack", "lock_list"),
@@ -77,8 +78,8 @@ def check_role(token: ApiToken, request: str) -> None:
     role = next((role for role, requests in TOKEN_REQUESTS.items() if request in requests), None)
     if role is None:
         raise FileError("access", f"no API token may send the request {request}")
-    if API_ROLES.index(token.role) < API_ROLES.index(role):
-        raise FileError("access", f"this needs the role {role}, but token {token.name} has {token.role}")
+    if denial := role_denial(token.name, token.role, role):
+        raise FileError("access", denial)
 
 
 async def follow_token(

@@ -9,6 +9,7 @@ from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
+from totemd.services.api_roles import role_denial
 from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, sha256
 from totemd.services.history.event import EventKind
 
@@ -47,8 +48,8 @@ def authorize(services: Services, client: Client, request: Request, given: Argum
     role, change = CHANGES.get(request.name) or (QUERIES.get(request.name), "")
     if role is None:
         raise ServiceError(Code.ACCESS, f"no API token may send the request {request.name}")
-    if API_ROLES.index(token.role) < API_ROLES.index(role):
-        raise ServiceError(Code.ACCESS, f"this request needs the role {role}, but token {token.name} has {token.role}")
+    if denial := role_denial(token.name, token.role, role):
+        raise ServiceError(Code.ACCESS, denial)
     if change:
         tokens.check_quorum(token)
         _note(services, token.name, f"token {token.name} requested {change.format_map(given)}")
