@@ -140,11 +140,20 @@ groups:
           summary: "{{ $labels.cluster }}: nodes have different configuration versions"
           description: "In a ring configured by hand, make the files identical and reload. Otherwise run totemctl cluster status."
 
+      - alert: TotemdServiceDown
+        expr: max by (cluster, subject) (totemd_problem{check="services"} * on (job, instance) group_left (cluster) totemd_info)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.cluster }}: {{ $labels.subject }} is not running, or cannot be stopped"
+          description: "Run totemctl service status for the reason."
+
       - alert: TotemdCheckFailed
         # The rules above cover the excluded checks. Without quorum, most other checks fail as a consequence.
         expr: |
           max by (cluster, check, severity, subject) (
-            totemd_problem{check!~"quorum|quorum_margin|members|links|daemon_warnings"}
+            totemd_problem{check!~"quorum|quorum_margin|members|links|daemon_warnings|services"}
               * on (job, instance) group_left (cluster) totemd_info
             and on (job, instance) ha_cluster_corosync_quorate == 1
           )

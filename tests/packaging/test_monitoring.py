@@ -23,6 +23,8 @@ from totemd.diagnosis.health.model import (
     StoreStatus,
     SurveyResults,
 )
+from totemd.ha.core.model import Definition, Resources
+from totemd.ha.status import Overview, ServiceStatus
 from totemd_lab.requirements import refuse
 from worlds.node_world import World, lose
 
@@ -54,7 +56,9 @@ def told(world, nodeid):
     survey = SurveyResults((StoreReport(1, None, 1, False, "", 3.0 - len(status.members), 2**30),))
     store = StoreStatus(True, "", "", False, 1, 1, (), "", limits=StoreLimits(9, 9), survey=survey)
     nodes, passed = decode_nodes({"nodes": node.nodes()}), Observation(Outcome.PASSED, "")
-    return metrics_text(Measured(0.0, status, nodes, (), passed, passed, store, passed), metrics)
+    state = {3: "running", 2: "lost", 1: "unknown"}[len(status.members)]
+    services = Overview((ServiceStatus("web", state, "", 3, "", 7, "", Definition(Resources()), ()),), False, (), {})
+    return metrics_text(Measured(0.0, status, nodes, (), passed, passed, store, passed, services), metrics)
 
 
 def scene(world):
@@ -121,7 +125,7 @@ def test_alerts(scenes, tmp_path):
     expected = [
         [],
         ["TotemdLoss", "TotemdWarning", "TotemdWarning", "TotemdWarning"],
-        ["TotemdDown", "TotemdNodeMissing", "TotemdNoReserve", "TotemdCheckFailed"],
+        ["TotemdDown", "TotemdNodeMissing", "TotemdNoReserve", "TotemdCheckFailed", "TotemdServiceDown"],
         ["TotemdDown", "TotemdDown", "TotemdNodeMissing", "TotemdNodeMissing", "TotemdNoQuorum"],
     ]
     asked = [

@@ -33,7 +33,18 @@ CASE = {"nodeid": 4, "reason": "loss", "evidence": HOSTILE, "strikes": 1, "since
         "next_attempt_in_s": 4, "probation_s": 1}  # fmt: skip
 WITNESS = {"id": "", "address": HOSTILE, "port": 5407, "state": "ready", "message": HOSTILE, "reachable": True,
            "error": "", "holder": None, "covers_files": True, "round_trip_s": 0.1}  # fmt: skip
-VIEWS = ("/", "/node?id=1", "/history", "/configuration", "/files", "/doctor", "/commands", "/locks", "/network")
+VIEWS = (
+    "/",
+    "/node?id=1",
+    "/history",
+    "/configuration",
+    "/files",
+    "/doctor",
+    "/commands",
+    "/locks",
+    "/network",
+    "/services",
+)
 
 
 @contextmanager

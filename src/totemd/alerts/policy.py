@@ -21,11 +21,11 @@ from typing import Any, Final, TypeAlias
 from totemd.alerts.problems import (
     ABSENT,
     DIAGNOSED,
-    LOCAL,
     QUORUM,
     Key,
     Problem,
     absent_nodes,
+    check_of,
     inhibited,
     is_local,
     problems,
@@ -196,7 +196,7 @@ class AlertPolicy:
             passed = self._incidents(events, absent, now, quorate=status.quorate)
             present = {key for each in (*found, *passed) for key in each.keys}
             # Only a check that was evaluated can end its alert.
-            undecided = {key for key in self._open_keys() if key[0].removeprefix(LOCAL) in unknown | skipped}
+            undecided = {key for key in self._open_keys() if check_of(key) in unknown | skipped}
             alerts = self._resolve(present | undecided, events, now)
             self._track_clearing(present | undecided, now)
             self._due = {key: due for key, due in self._due.items() if key in present}

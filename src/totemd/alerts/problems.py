@@ -13,7 +13,8 @@ from totemd.record import record, replace
 Key: TypeAlias = tuple[str, NodeId]
 """The identity of a problem: its kind and the id of the affected node (0 for the whole cluster).
 
-The kind is the id of the check, or the cause for a check in `DIAGNOSED`. Keys are stored across restarts and upgrades.
+The kind is the id of the check, or the cause for a check in `DIAGNOSED`, or CHECK/NAME for a problem of one highly
+available service. Keys are stored across restarts and upgrades.
 """
 
 # A missing node has the kind "absent" whatever the cause, so that a revised diagnosis does not count as a new problem.
@@ -54,6 +55,11 @@ def is_local(keys: Collection[Key]) -> bool:
     return any(kind.startswith(LOCAL) for kind, _ in keys)
 
 
+def check_of(key: Key) -> str:
+    """Return the id of the health check that reports a problem, or the cause for a check in `DIAGNOSED`."""
+    return key[0].removeprefix(LOCAL).partition("/")[0]
+
+
 def absent_nodes(status: Status, nodes: Sequence[Node]) -> set[NodeId]:
     """Return the nodes that belong in the ring but are missing."""
     return {node.nodeid for node in nodes if node.state != "leaving"} - {member.nodeid for member in status.members}
@@ -67,7 +73,7 @@ def inhibited(results: Sequence[Result], *, is_paused: bool) -> set[str]:
     failed = {each.id for each in results if each.observation.outcome is Outcome.FAILED}
     found = set()
     if failed & {"members", "quorum_device", "witness"}:
-        found |= {"quorum_margin"}
+        found |= {"quorum_margin", "service_failover"}
     if is_paused or failed & {"quorum", "ring_progress"}:
         found |= {"files_writable", "files_replicas"}
     if is_paused or "quorum" in failed:
@@ -87,7 +93,8 @@ def problems(
             continue
         if result.id in _LOCAL_CHECKS:
             what = replace(what, nodes=(me,))
-        if keys := frozenset(key for key in _keys(result.id, what, me, absent) if key[1] not in paused):
+        kind = f"{result.id}/{service}" if (service := result.observation.service) else result.id
+        if keys := frozenset(key for key in _keys(kind, what, me, absent) if key[1] not in paused):
             found.append(Problem(what, keys, result.id))
     return found
 

@@ -24,7 +24,7 @@ from totemd.cli.command import (
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
-from totemd.cli.monitoring.health_summary import problem_texts, verdict_facts, verdict_text
+from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
 from totemd.cli.monitoring.history import with_names
 from totemd.client import blocking
 from totemd.client.errors import Refused
@@ -62,6 +62,7 @@ def _notes(found: Status, results: Sequence[Result]) -> Iterator[str]:
     if blocker := quorum_blocker(found):
         yield f"warning: no quorum although enough votes are present: {blocker}"
     yield from (f"warning: {text}" for text in problem_texts(found, results))
+    yield from (f"services: {text}" for text in service_texts(results))
     if results:
         yield f"health: {verdict_text(results)}"
 

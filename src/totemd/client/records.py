@@ -490,6 +490,8 @@ class Status:
     """The state of the witness. None if the cluster has none."""
     quorum_overlap: str = ""
     """Why two partitions could both have quorum, which rules out automatic takeover of services; otherwise empty."""
+    service_runners: Mapping[str, NodeId] | None = None
+    """The node of each connected totemd-services process, by instance id. None if the daemon is too old."""
 
 
 @record

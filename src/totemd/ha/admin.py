@@ -21,7 +21,6 @@ from totemd.ha.core.model import (
     OWNERS,
     POLICY,
     ROOT,
-    RUNNERS,
     Definition,
     Policy,
     Snapshot,
@@ -73,15 +72,7 @@ class Admin:
     def view(self) -> View:
         """Read the files about services and the state of the ring."""
         store, snapshot, ring = self._files.status(), self._snapshot(), self._daemon.status()
-        try:
-            groups = [one for one in self._daemon.cpg_groups() if one.group.startswith(RUNNERS) and one.members]
-            present = {one.group[len(RUNNERS) :].decode(errors="replace"): one.members[0].nodeid for one in groups}
-        except Refused as error:
-            if error.code != "access":
-                raise
-            # Read-only users may not list process groups, so assume that the runners of ring members are connected.
-            members = {member.nodeid for member in ring.members}
-            present = {report.instance: nodeid for nodeid, report in snapshot.reports.items() if nodeid in members}
+        present = ring.service_runners or {}
         return View(snapshot, ring, self._daemon.nodes(), present, "" if store["writable"] else store["text"])
 
     def _snapshot(self) -> Snapshot:

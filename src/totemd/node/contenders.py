@@ -52,11 +52,12 @@ class Contenders:
             "term": f"{self._incarnation}.{serial}.{presence.lapses}" if joined and presence.holds_lease() else "",
             "quorate": quorate,
             "overlap": self.overlap(),
-            "present": self._present(prefix) if settled else None,
+            "present": self.present(prefix) if settled else None,
             "members": list(context.members),
         }
 
-    def _present(self, prefix: bytes) -> dict[str, NodeId]:
+    def present(self, prefix: bytes) -> dict[str, NodeId]:
+        """Return the node of each connected contender whose group name has this prefix, by instance id."""
         groups = [one for one in self._cpg.groups() if one.group.startswith(prefix)]
         return {one.group[len(prefix) :].decode(errors="replace"): one.members[0].nodeid for one in groups}
 

@@ -29,8 +29,8 @@ from totemd.client import prometheus
 from totemd.client.api_tokens import TOKEN_PREFIX
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.diagnosis.health.metrics import metrics_text
-from totemd.diagnosis.health.model import Severity
-from totemd.diagnosis.health.registry import Verdict, verdict
+from totemd.diagnosis.health.model import Observation, Outcome, Result
+from totemd.diagnosis.health.registry import Verdict, is_ready, verdict, without_daemon
 from totemd.errors import printable
 from totemd.web.api.errors import error_response
 from totemd.web.api.server import Api
@@ -101,19 +101,18 @@ class Application:
         await (self._api if scope.get("path", "").startswith("/api/") else self._pages)(scope, receive, send)
 
     async def _healthz(self, request: Request) -> Response:
-        overall = await self._verdict(*Severity)
+        overall = verdict(await self._health_results())
         return PlainTextResponse(f"{overall.name.lower()}\n", 200 if overall <= Verdict.WARNING else 503)
 
     async def _readyz(self, request: Request) -> Response:
-        ready = await self._verdict(Severity.CRITICAL) is Verdict.OK
+        ready = is_ready(await self._health_results())
         return PlainTextResponse("ready\n" if ready else "not ready\n", 200 if ready else 503)
 
-    async def _verdict(self, *severities: Severity) -> Verdict:
-        """Return the overall health, counting only the health checks whose severity is one of `severities`."""
+    async def _health_results(self) -> tuple[Result, ...]:
         try:
-            return verdict([each for each in (await self._source.seen()).results if each.severity in severities])
-        except TotemdClientError:
-            return Verdict.CRITICAL
+            return (await self._source.seen()).results
+        except TotemdClientError as error:
+            return without_daemon(Observation(Outcome.FAILED, str(error)))
 
     async def _login_with_token(self, request: Request, token: str) -> Response:
         try:

@@ -18,6 +18,7 @@ from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, Result, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, diagnose, evaluate, verdict
+from totemd.ha.status import Overview
 from totemd.record import record
 from totemd.web.charts import INTERVAL_S, Samples
 
@@ -60,6 +61,12 @@ class ClusterSnapshot:
     def store(self) -> StoreStatus | None:
         """The state of the shared files; None if this node's store does not run or does not answer."""
         return None if self.measured is None else self.measured.store
+
+    @property
+    def services(self) -> Overview:
+        """The state of the highly available services; empty if there are none, or if they could not be read."""
+        found = None if self.measured is None else self.measured.services
+        return found or Overview((), False, (), {})
 
 
 class QueryCache(Generic[T]):

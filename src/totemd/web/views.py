@@ -20,6 +20,7 @@ from totemd.cli.monitoring.top_page import LOSS_PERCENT
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, summary
+from totemd.diagnosis.health.registry import FAILOVER, SERVICES
 from totemd.web import actions
 from totemd.web.callers import ANONYMOUS, Caller, daemon_as
 from totemd.web.charts import draw_charts
@@ -55,6 +56,7 @@ class Views:
         self.by_path: Final[Mapping[str, Callable[[Query, Caller], Awaitable[ViewResult]]]] = {
             "/": self.cluster,
             "/node": self.node,
+            "/services": self.services,
             "/history": self.history,
             "/configuration": partial(configuration, source, self._doctor_arguments.config),
             "/files": files,
@@ -114,6 +116,20 @@ class Views:
             "cards": [card for card in problem_cards(seen) if node.nodeid in card.problem.nodes],
             "events": about[:OF_NODE_SHOWN],
             "actions": actions.node_actions(self._parser, node, seen.status),
+        }
+
+    async def services(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
+        """Build the view of the highly available services, with the maintenance switch and the drained nodes."""
+        seen, problem = await self._latest_snapshot()
+        if seen is None or (measured := seen.measured) is None:
+            return "away.html", {"problem": problem}
+        return "services.html", {
+            "seen": seen,
+            "problem": problem,
+            "names": names_of(seen.nodes),
+            "overview": seen.services,
+            "unavailable": measured.services_error if measured.store else measured.store_reply.evidence,
+            "cards": [card for card in problem_cards(seen) if card.check in (SERVICES.id, FAILOVER.id)],
         }
 
     async def history(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:

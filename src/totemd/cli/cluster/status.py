@@ -10,7 +10,7 @@ from totemd.cli import render
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
-from totemd.cli.monitoring.health_summary import further_failures, verdict_facts, verdict_text
+from totemd.cli.monitoring.health_summary import further_failures, service_texts, verdict_facts, verdict_text
 from totemd.cli.monitoring.history import reason_text, with_names
 from totemd.cli.monitoring.top_page import ago
 from totemd.cli.table import Table
@@ -98,6 +98,7 @@ def status_text(
         names, remarks = names_of(absent), {"never": " never seen", "leaving": " leaving"}
         listed = ", ".join(render.node_label(node.nodeid, names) + remarks.get(node.state, "") for node in absent)
         lines.append(("Absent", listed))
+    lines += [("Services", text) for text in service_texts(results)]
     if results:
         lines.append(("Health", verdict_text(results)))
         lines += [

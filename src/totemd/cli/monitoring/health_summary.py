@@ -6,7 +6,7 @@ from typing import Final
 from totemd.client.records import Status
 from totemd.diagnosis.detector_messages import warning_texts
 from totemd.diagnosis.health.model import Outcome, Result
-from totemd.diagnosis.health.registry import Verdict, concerns, verdict
+from totemd.diagnosis.health.registry import SERVICES, Verdict, concerns, verdict
 
 _ADVICE: Final = "see totemctl health"
 
@@ -18,6 +18,12 @@ def verdict_text(results: Sequence[Result]) -> str:
         return "OK: all applicable checks passed"
     ending = "could not be evaluated" if overall is Verdict.UNKNOWN else "failed"
     return f"{overall.name}: {', '.join(dict.fromkeys(each.id for each in concerns(results)))} {ending}; {_ADVICE}"
+
+
+def service_texts(results: Sequence[Result]) -> list[str]:
+    """Return a line that says where the highly available services run, unless there are none or one has a problem."""
+    found = [each.observation for each in results if each.id == SERVICES.id]
+    return [each.evidence for each in found if each.outcome is Outcome.PASSED]
 
 
 def verdict_facts(results: Sequence[Result]) -> dict[str, object]:

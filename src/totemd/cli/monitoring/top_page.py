@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias
 from totemd.cli import render
 from totemd.cli.colours import Colour
 from totemd.cli.command import counted, names_of
-from totemd.cli.monitoring.health_summary import problem_texts, verdict_text
+from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_text
 from totemd.cli.monitoring.history import reason_text, with_names
 from totemd.cli.table import Table
 from totemd.client.records import Node, Status
@@ -122,6 +122,8 @@ def _health(results: Sequence[Result]) -> Iterator[Line]:
     if results:
         colour = {Verdict.OK: Colour.GOOD, Verdict.CRITICAL: Colour.BAD}.get(verdict(results), Colour.CARE)
         yield [(_cut(f"health {verdict_text(results)}", WIDTH - 1), colour)]
+    for text in service_texts(results):
+        yield [(_cut(f"services: {text}", WIDTH - 1), Colour.PLAIN)]
 
 
 def _last_change(status: Status, names: Mapping[int, str]) -> Iterator[Line]:

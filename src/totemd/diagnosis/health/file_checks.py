@@ -20,10 +20,11 @@ def of_store(check: Callable[[StoreStatus], T]) -> Callable[[Measured], T | Obse
 
     The result is then "unknown", or "not applicable" if totemd-files is not set up on this node.
     """
-    return lambda state: _without_status(state) if state.store is None else check(state.store)
+    return lambda state: without_store(state) if state.store is None else check(state.store)
 
 
-def _without_status(state: Measured) -> Observation:
+def without_store(state: Measured) -> Observation:
+    """Return the result of a check that needs totemd-files, when that is not set up or has not answered."""
     if state.store_reply.outcome is Outcome.NOT_APPLICABLE:
         return state.store_reply
     return Observation(Outcome.UNKNOWN, "the status of totemd-files is unavailable")
@@ -68,7 +69,7 @@ def writable(state: Measured) -> Observation:
     """Check that writes to the shared files are accepted and committed."""
     store, commit = state.store, state.commit
     if store is None:
-        return _without_status(state)
+        return without_store(state)
     if store.reason == "no_store" and any(not each.local and not each.version for each in state.status.members):
         # Automatic initialization needs a store on every node, and a corosync node has none.
         text = "the shared files are not initialized, and some members run corosync or an older totemd"

@@ -13,6 +13,9 @@ from totemd.client._files import Files, open_files
 from totemd.client.errors import Refused, TotemdClientError, TryAgain
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus, SurveyResults
+from totemd.ha.admin import Admin
+from totemd.ha.core.model import ROOT
+from totemd.ha.status import Overview
 from totemd.record import replace
 
 TIMEOUT_S: Final = 3.0
@@ -57,7 +60,22 @@ def measure(
     if store and store.survey and store.survey.is_stalled and delivery.outcome is not Outcome.FAILED:
         text = f"a message of totemd-files has not reached all members for {store.survey.undelivered_s:.0f} s"
         delivery = Observation(Outcome.FAILED, text)
-    return Measured(now, status, nodes, events, delivery, reply, store, commit)
+    services = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
+    return Measured(now, status, nodes, events, delivery, reply, store, commit, *services)
+
+
+def _read_services(
+    daemon_socket: str | None, store_socket: str | None, timeout_s: float
+) -> tuple[Overview | None, str]:
+    """Return the state of the highly available services, if any were ever defined, and an error message or ""."""
+    try:
+        with open_files(store_socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+            files.stat(ROOT)
+            with blocking.connect(daemon_socket, name=CLIENT_NAME, timeout_s=timeout_s) as daemon:
+                return Admin(daemon, files).overview(), ""
+    except TotemdClientError as error:
+        unused = isinstance(error, Refused) and error.code == "not_found"
+        return None, "" if unused else f"cannot read the state of the services: {error}"
 
 
 def _polls(timeout_s: float) -> Iterator[None]:

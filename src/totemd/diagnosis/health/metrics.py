@@ -9,6 +9,7 @@ from totemd.client.prometheus import Sample
 from totemd.client.records import Vitals, WitnessStatus
 from totemd.diagnosis.health.model import Measured, Outcome, Result, StoreReport, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS, evaluate, verdict
+from totemd.ha.status import Overview
 from totemd.record import record
 
 
@@ -72,6 +73,10 @@ def _of_replicas(name: str, text: str, read: Callable[[StoreStatus, StoreReport]
     return Gauge(name, ("node_id",), text, samples)
 
 
+def _of_services(name: str, labels: tuple[str, ...], text: str, read: Callable[[Overview], Iterable[Sample]]) -> Gauge:
+    return Gauge(name, labels, text, lambda state, _: [] if state.services is None else read(state.services))
+
+
 def _lag(store: StoreStatus, report: StoreReport) -> int | None:
     return None if report.stored is None else max(each.stored or 0 for each in store.reports) - report.stored
 
@@ -88,7 +93,7 @@ GAUGES: Final = (
     Gauge(
         "totemd_problem",
         ("check", "severity", "subject"),
-        "1 for each health check failure; the subject label names the affected nodes, or the cluster",
+        "1 for each health check failure; the subject label names the affected nodes or service, or the cluster",
         _problems,
     ),
     _of_vitals(
@@ -140,4 +145,42 @@ GAUGES: Final = (
         "totemd_files_disk_free_bytes", "free space on the replica's disk", lambda _, report: report.disk_free_bytes
     ),
     _of_store("totemd_locks", "number of cluster locks that are held", lambda store: store.locks),
+    _of_services(
+        "totemd_service_state",
+        ("name", "state"),
+        "1 for the current state of each highly available service",
+        lambda seen: [((each.name, each.state), 1) for each in seen.services],
+    ),
+    _of_services(
+        "totemd_service_running",
+        ("name",),
+        "1 if the service is running on some node; absent if this node cannot tell",
+        lambda seen: [((each.name,), each.state == "running") for each in seen.services if each.state != "unknown"],
+    ),
+    _of_services(
+        "totemd_service_owner",
+        ("name",),
+        "id of the node that owns the service, or 0; absent if this node cannot tell",
+        lambda seen: [((each.name,), each.nodeid or 0) for each in seen.services if each.state != "unknown"],
+    ),
+    _of_services(
+        "totemd_service_failures",
+        ("name",),
+        "the service's unexpired failures on all connected nodes",
+        lambda seen: [
+            ((each.name,), sum(node.failures for node in each.nodes)) for each in seen.services if each.nodes
+        ],
+    ),
+    _of_services(
+        "totemd_services_maintenance",
+        (),
+        "1 while maintenance freezes all services",
+        lambda seen: [((), seen.maintenance)],
+    ),
+    _of_services(
+        "totemd_node_drained",
+        ("node_id",),
+        "1 for each node that is drained of services",
+        lambda seen: [((str(nodeid),), 1) for nodeid in seen.drained],
+    ),
 )

@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.explanation import Explanation
+from totemd.ha.status import Overview
 from totemd.ids import NodeId
 from totemd.record import record
 
@@ -38,6 +39,8 @@ class Observation:
     nodes: tuple[NodeId, ...] = ()
     explanation: Explanation | None = None
     """The diagnosis of the cause, if more than the symptom is known."""
+    service: str = ""
+    """The name of the highly available service that is affected, if any."""
 
 
 @record
@@ -152,6 +155,9 @@ class Measured:
     store: StoreStatus | None = None
     commit: Observation | None = None
     """Whether writes are committed. None unless the store accepts writes."""
+    services: Overview | None = None
+    """The state of the highly available services. None if they are not in use, or could not be read."""
+    services_error: str = ""
 
 
 @record
@@ -165,6 +171,8 @@ class Result:
 
     @property
     def subject(self) -> str:
-        """The affected nodes, such as "node:2,3", or "cluster"."""
+        """The affected service or nodes, such as "service:web" or "node:2,3", or else "cluster"."""
+        if self.observation.service:
+            return f"service:{self.observation.service}"
         nodes = self.observation.nodes
         return f"node:{','.join(map(str, sorted(nodes)))}" if nodes else "cluster"

@@ -14,9 +14,10 @@ from totemd.diagnosis.explanation import (
     problems_by_area,
     ruled_out_for,
 )
-from totemd.diagnosis.health import checks, file_checks
+from totemd.diagnosis.health import checks, file_checks, service_checks
 from totemd.diagnosis.health.file_checks import of_store
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, Result, Severity
+from totemd.diagnosis.health.service_checks import of_services
 from totemd.record import record
 
 
@@ -77,6 +78,8 @@ def _diagnosed(area: str, passed: str) -> Check:
 
 
 DAEMON: Final = Check("daemon", Severity.CRITICAL, lambda _: Observation(Outcome.PASSED, "the daemon answers"))
+SERVICES: Final = Check("services", Severity.CRITICAL, of_services(service_checks.running))
+FAILOVER: Final = Check("service_failover", Severity.WARNING, of_services(service_checks.failover))
 
 CHECKS: Final = (
     DAEMON,
@@ -84,6 +87,7 @@ CHECKS: Final = (
     Check("ring_progress", Severity.CRITICAL, _ring_progress),
     Check("files_store", Severity.CRITICAL, lambda state: state.store_reply),
     Check("files_writable", Severity.CRITICAL, file_checks.writable),
+    SERVICES,
     _diagnosed("members", "all nodes are in the ring"),
     _diagnosed("state_disk", "no daemon reports a disk error"),
     _diagnosed("configuration_file", "no node has rejected its configuration file"),
@@ -96,6 +100,7 @@ CHECKS: Final = (
     Check("files_disk", Severity.WARNING, of_store(file_checks.disks)),
     Check("files_replicas", Severity.WARNING, of_store(file_checks.replicas)),
     Check("files_space", Severity.WARNING, of_store(file_checks.space)),
+    FAILOVER,
     Check("slow_clients", Severity.WARNING, checks.slow_clients),
     Check("clock_skew", Severity.WARNING, checks.clock_skew),
     Check("versions", Severity.WARNING, checks.versions),
@@ -158,6 +163,12 @@ def verdict(results: Sequence[Result]) -> Verdict:
     if found[0].observation.outcome is Outcome.UNKNOWN:
         return Verdict.UNKNOWN
     return Verdict.CRITICAL if any(each.severity is Severity.CRITICAL for each in found) else Verdict.WARNING
+
+
+def is_ready(results: Sequence[Result]) -> bool:
+    """Return whether this node serves clients: all critical checks passed, apart from the one of the services."""
+    # One failed service would otherwise take every node out of a load balancer.
+    return not concerns([each for each in results if each.severity is Severity.CRITICAL and each.id != SERVICES.id])
 
 
 def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, ...]:

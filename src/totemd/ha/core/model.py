@@ -12,6 +12,7 @@ from ipaddress import ip_interface
 from typing import Final
 from urllib.parse import urlsplit
 
+from totemd.ha.core import RUNNERS as RUNNERS
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.ownership import OwnerRecord, Terms
 from totemd.ids import NodeId
@@ -23,9 +24,6 @@ DEFINITIONS: Final = f"{ROOT}/definitions"
 OWNERS: Final = f"{ROOT}/owners"
 NODES: Final = f"{ROOT}/nodes"
 POLICY: Final = f"{ROOT}/policy"
-
-RUNNERS: Final = b"totemd.services/"
-"""Each runner joins a process group whose name is this prefix followed by the runner's instance id."""
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+)?\.(service|mount|socket|timer|path)", re.ASCII)

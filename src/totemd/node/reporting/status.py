@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
 from totemd.config.model import HASH_ONLY_SUFFIX, Configuration, NodeEntry
+from totemd.ha.core import RUNNERS
 from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
 from totemd.ipc.native.services import Services
@@ -155,6 +156,7 @@ def status(node: StatusSources) -> dict[str, object]:
         "uptime_s": round(node.now - node.started_at, 3),
         "vitals": _vitals(node),
         "quorum_overlap": "" if node.api.contenders is None else node.api.contenders.overlap(),
+        "service_runners": {} if node.api.contenders is None else node.api.contenders.present(RUNNERS),
         "paths": node.paths.report(),
         "witness": None if node.api.witness is None else node.api.witness.status(),
     }

@@ -10,15 +10,13 @@ from msgspec import Meta
 
 from totemd.cli.monitoring import report
 from totemd.cli.monitoring.health import HealthReport, health_report
-from totemd.client import blocking
-from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
 from totemd.client.records import HistoryEvent, LinkMeasurement, Node, Status
 from totemd.diagnosis.explanation import Explanation
 from totemd.record import record
 from totemd.services.history.event import TIME_MAX
 from totemd.web.api.operation import Call, Download, EventStream, NodeNumber, Operation
-from totemd.web.callers import CLIENT_NAME
+from totemd.web.callers import blocking_daemon_as
 from totemd.web.charts import Sample
 from totemd.web.incidents import Incident, group_by_incident
 from totemd.web.source import EVENTS_MAX
@@ -121,12 +119,11 @@ async def download_report(call: Call) -> Download:
 
     It contains no keys. Unlike `totemctl report`, it omits the host's log, which the web service may not read.
     """
-    secret, seen = call.caller.secret(), await call.source.seen()
+    seen = await call.source.seen()
     name = f"totemd-report-{seen.status.nodeid}-{time.strftime('%Y%m%d-%H%M%S')}"
 
     def collect() -> bytes:
-        with blocking.connect(call.source.socket, name=CLIENT_NAME) as client:
-            client.call(authenticate(secret))
+        with blocking_daemon_as(call.caller, call.source.socket) as client:
             parts = report.daemon_data(client)
             with suppress(Refused):
                 parts["corosync.conf"] = client.config_show().text or ""

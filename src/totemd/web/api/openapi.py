@@ -27,7 +27,7 @@ _VERDICT: Final = {"text/plain": {"schema": {"type": "string"}}}
 
 _PROBES: Final = {
     "healthz": "Get the overall health: ok, warning (200), critical or unknown (503).",
-    "readyz": "Test whether this node serves clients: all critical health checks have passed.",
+    "readyz": "Test whether this node serves clients: all critical health checks except `services` have passed.",
 }
 
 

@@ -16,7 +16,7 @@ from starlette.types import Receive, Scope, Send
 from totemd.cli.render import jsonable
 from totemd.client._background import in_background
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
-from totemd.web.api import configuration, files, limits, management, monitoring
+from totemd.web.api import configuration, files, limits, management, monitoring, services
 from totemd.web.api.arguments import read_arguments
 from totemd.web.api.errors import error_response
 from totemd.web.api.openapi import openapi_document
@@ -25,7 +25,13 @@ from totemd.web.callers import Caller, bearer_token, identify
 from totemd.web.logins import Logins
 from totemd.web.source import Source
 
-OPERATIONS: Final = (*monitoring.OPERATIONS, *management.OPERATIONS, *configuration.OPERATIONS, *files.OPERATIONS)
+OPERATIONS: Final = (
+    *monitoring.OPERATIONS,
+    *management.OPERATIONS,
+    *configuration.OPERATIONS,
+    *files.OPERATIONS,
+    *services.OPERATIONS,
+)
 
 
 @cache

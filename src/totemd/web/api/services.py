@@ -1,0 +1,166 @@
+"""API operations that show, define, start, stop and move highly available services."""
+
+from collections.abc import Callable
+from contextlib import closing
+from typing import Annotated, Final, TypeVar
+
+import trio
+from msgspec import Meta
+
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.ha.admin import Admin, find_service
+from totemd.ha.admin import Operation as Change
+from totemd.ha.core.model import Definition, Resources
+from totemd.ha.core.ownership import Terms
+from totemd.ha.status import Overview, ServiceStatus
+from totemd.record import record
+from totemd.web.api.operation import Body, Call, Name, NodeNumber, Number, Operation
+from totemd.web.callers import blocking_daemon_as, blocking_store_as
+
+T = TypeVar("T")
+
+WAIT_S: Final = 30.0
+_Wait = Annotated[float, Meta(ge=0, le=60, description="Seconds to wait for the nodes to act. 0 returns at once.")]
+_DEFAULTS: Final = Terms()
+
+
+class ServiceSettings(Body):
+    """The settings of a service, as for `totemctl service add`. Units need their suffix, such as ".service"."""
+
+    units: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+    interface: str = ""
+    check: str = ""
+    prefer: tuple[NodeNumber, ...] = ()
+    allow: tuple[NodeNumber, ...] = ()
+    failback: bool = False
+    grace_s: float = _DEFAULTS.grace_s
+    stop_s: float = _DEFAULTS.stop_s
+    watchdog_s: Number = 0
+
+
+class Destination(Body):
+    """The node to move a service to. The default is the best node other than the owner."""
+
+    nodeid: NodeNumber | None = None
+
+
+@record
+class ServiceChange:
+    """Whether a request changed anything, and the state of all services afterwards."""
+
+    changed: bool
+    overview: Overview
+
+
+async def _with_admin(call: Call, work: Callable[[Admin], T]) -> T:
+    """Run `work` in a thread, with the rights of the request's API token."""
+
+    def run() -> T:
+        with (
+            blocking_daemon_as(call.caller, call.source.socket) as daemon,
+            closing(blocking_store_as(call.caller)) as files,
+        ):
+            return work(Admin(daemon, files))
+
+    return await trio.to_thread.run_sync(run, abandon_on_cancel=True)
+
+
+async def _change(call: Call, begin: Callable[[Admin], Change], wait_s: float = 0.0) -> ServiceChange:
+    """Request a change, and wait up to `wait_s` until the service runners have carried it out."""
+    # The store enforces this too, but only if there is something to write.
+    call.caller.require_role("admin")
+
+    def work(admin: Admin) -> ServiceChange:
+        change = begin(admin)
+        try:
+            return ServiceChange(change.changed, (admin.wait(change, wait_s) if wait_s else admin.view()).overview())
+        except TotemdClientError as error:
+            if isinstance(error, Refused) and error.code in ("failed", "timeout"):
+                raise
+            # Other errors would tell the client that nothing was changed.
+            raise Refused("open", f"the request is stored, but its result is unknown: {error}") from None
+
+    return await _with_admin(call, work)
+
+
+async def list_services(call: Call) -> Overview:
+    """Get the state of all services, the maintenance switch and the drained nodes."""
+    return await _with_admin(call, Admin.overview)
+
+
+async def get_service(call: Call, name: Name) -> ServiceStatus:
+    """Get a service's state and the reason for it, its settings, and the nodes that can run it."""
+    return await _with_admin(call, lambda admin: find_service(admin.view(), name))
+
+
+async def put_service(call: Call, name: Name, body: ServiceSettings, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Define and start a service, or replace all of its settings.
+
+    A stopped service stays stopped.
+    """
+    resources = Resources(body.units, body.addresses, body.interface, body.check)
+    terms = Terms(body.grace_s, body.stop_s, body.watchdog_s)
+    settings = Definition(resources, terms, body.prefer, body.allow, body.failback)
+    return await _change(call, lambda admin: admin.add(name, settings, replaces=True), wait_s)
+
+
+async def remove_service(call: Call, name: Name) -> ServiceChange:
+    """Remove a service, which must not be running."""
+    return await _change(call, lambda admin: admin.remove(name))
+
+
+async def start_service(call: Call, name: Name, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Start a service, and reset its failure counts."""
+    return await _change(call, lambda admin: admin.start(name), wait_s)
+
+
+async def stop_service(call: Call, name: Name, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Stop a service until it is started again."""
+    return await _change(call, lambda admin: admin.stop(name), wait_s)
+
+
+async def move_service(call: Call, name: Name, body: Destination, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Stop a service, and start it on another node."""
+    return await _change(call, lambda admin: admin.move(name, body.nodeid or 0), wait_s)
+
+
+async def drain_node(call: Call, nodeid: NodeNumber, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Move all services off a node, and keep them off."""
+
+    def drain(admin: Admin) -> Change:
+        if all(node.nodeid != nodeid for node in admin.view().nodes):
+            raise Refused("not_found", f"node {nodeid} is not in this cluster")
+        return admin.drain(nodeid)
+
+    return await _change(call, drain, wait_s)
+
+
+async def undrain_node(call: Call, nodeid: NodeNumber) -> ServiceChange:
+    """Let a drained node run services again."""
+    return await _change(call, lambda admin: admin.undrain(nodeid))
+
+
+async def begin_maintenance(call: Call, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Freeze all services where they are, even if quorum is lost."""
+    return await _change(call, lambda admin: admin.maintenance(on=True), wait_s)
+
+
+async def end_maintenance(call: Call, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Resume restarting and moving services."""
+    return await _change(call, lambda admin: admin.maintenance(on=False), wait_s)
+
+
+OPERATIONS: Final = (
+    Operation("GET", "/services", "viewer", list_services),
+    Operation("GET", "/services/{name}", "viewer", get_service),
+    Operation("PUT", "/services/{name}", "admin", put_service),
+    Operation("DELETE", "/services/{name}", "admin", remove_service),
+    Operation("POST", "/services/{name}/start", "admin", start_service),
+    Operation("POST", "/services/{name}/stop", "admin", stop_service),
+    Operation("POST", "/services/{name}/move", "admin", move_service),
+    Operation("POST", "/nodes/{nodeid}/drain", "admin", drain_node),
+    Operation("POST", "/nodes/{nodeid}/undrain", "admin", undrain_node),
+    Operation("PUT", "/maintenance", "admin", begin_maintenance),
+    Operation("DELETE", "/maintenance", "admin", end_maintenance),
+)

@@ -1,0 +1,87 @@
+"""What health, why, status, alerts and metrics say in each state of a highly available service."""
+
+from dataclasses import replace
+
+import pytest
+
+from totemd.alerts.policy import AlertPolicy
+from totemd.cli.cluster.status import status_text
+from totemd.diagnosis.health.metrics import metrics_text
+from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus
+from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
+from totemd.ha.core.model import Definition, Resources
+from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus
+from worlds.noting import Cluster
+
+PASSED = Observation(Outcome.PASSED, "works")
+STORE = StoreStatus(True, "", "", False, 1, 1, (), "", 0.001, 1)
+STATUS, NODES = Cluster().seen(1)
+DEFINITION = Definition(Resources(("nginx.service",)))
+
+
+def service(state="running", name="web", no_takeover="", allow=(), **standby):
+    definition = None if state == "invalid" else replace(DEFINITION, started=state != "stopped", allow=allow)
+    nodes = (NodeFitness(1, "hake", ""), replace(NodeFitness(2, "ling", ""), **standby))
+    return ServiceStatus(name, state, "the reason", 1, "hake", 7, no_takeover, definition, nodes)
+
+
+def measured(*services, **policy):
+    overview = replace(Overview(services, False, (), {}), **policy)
+    return Measured(0.0, STATUS, NODES, (), PASSED, PASSED, STORE, PASSED, overview)
+
+
+@pytest.mark.parametrize("state", STATES)
+def test_only_a_running_or_stopped_service_is_healthy(state):
+    seen = measured(service(state), invalid={"/web": "the reason"} if state == "invalid" else {})
+    results = evaluate(seen)
+    expected = {"running": "OK", "stopped": "OK", "unknown": "UNKNOWN", "invalid": "WARNING"}.get(state, "CRITICAL")
+    assert verdict(results).name == expected
+    assert is_ready(results)
+    assert any("the reason" in each.sentence for each in diagnose(seen, results)) == (expected != "OK")
+    assert ("web" in status_text(STATUS, NODES, None, results)) == (state != "unknown")
+    metrics = metrics_text(seen, ()).decode()
+    assert f'totemd_service_state{{name="web",state="{state}"}} 1' in metrics
+    assert (f'totemd_service_running{{name="web"}} {state == "running":d}' in metrics) == (state != "unknown")
+
+
+@pytest.mark.parametrize(
+    ("seen", "warning"),
+    [
+        (measured(), ""),
+        (measured(service(), maintenance=True), "maintenance is on"),
+        (measured(service(no_takeover="two_node")), "no automatic takeover because two_node"),
+        (measured(service(problem="no unit")), "cannot run on ling: no unit"),
+        (measured(service(warning="enabled")), "on ling: enabled"),
+        (measured(service(failures=1, last_failure="exit 1")), "on ling: exit 1"),
+        (measured(service(problem="drained"), drained=(2,)), ""),
+        (measured(service(problem="drained", no_takeover="alone"), drained=(2,)), "because alone"),
+        (measured(service(problem="not allowed", no_takeover="alone", allow=(1,))), ""),
+        (measured(service("stopped", problem="no unit")), ""),
+    ],
+)
+def test_risks_to_a_failover_are_warnings(seen, warning):
+    found = [(each.id, warning in each.observation.evidence) for each in concerns(evaluate(seen))]
+    assert found == [("service_failover", True)] * bool(warning)
+
+
+def test_unreadable_services_are_not_healthy():
+    assert verdict(evaluate(replace(measured(), services=None, services_error="timed out"))) is Verdict.UNKNOWN
+
+
+def test_each_service_has_its_own_alert():
+    policy, now = AlertPolicy(1), 1000.0
+    policy.set_monitors({1}, now)
+    for web, db, seconds, expected in [
+        ("running", "running", 30, []),
+        ("waiting", "running", 10, []),
+        ("running", "running", 5, []),
+        ("failed", "running", 30, ["firing"]),
+        ("failed", "blocked", 30, ["firing"]),
+        ("unknown", "unknown", 90, []),
+        ("running", "blocked", 90, ["resolved"]),
+        ("running", "stopped", 90, ["resolved"]),
+    ]:
+        results = evaluate(measured(service(web), service(db, "db")))
+        alerts = [each for at in range(seconds) for each in policy.look(STATUS, NODES, (), now + at, results)]
+        assert [each.state for each in alerts] == expected, (web, db)
+        now += seconds
