@@ -70,7 +70,7 @@ def main() -> int:
     with ExitStack() as stack:
         site = Site(stack.enter_context(closing(MachineRoom())), arguments.failure_timeout)
         if arguments.journals:
-            stack.callback(_save_journals, site, arguments.journals)
+            stack.callback(site.save_journals, arguments.journals)
         if arguments.round_trip:
             host, delay = site.hosts[WITNESS], Impairment(delay_s=arguments.round_trip / 2000)
             stack.enter_context(impaired_port(site.switch, host.port, delay, host.out / "relay.log"))
@@ -81,12 +81,6 @@ def main() -> int:
             print(f"FAILED: {failure}", file=sys.stderr)
             failed = True
     return int(failed)
-
-
-def _save_journals(site: Site, directory: Path) -> None:
-    directory.mkdir(parents=True, exist_ok=True)
-    for name, host in site.hosts.items():
-        (directory / f"{name}.log").write_text(host.journal())
 
 
 if __name__ == "__main__":

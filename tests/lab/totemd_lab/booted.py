@@ -134,7 +134,7 @@ class BootedMachine:
         ("guest.service", "totemd.service.d/lab.conf"); those `enabled` are started by and by. With an empty
         `corosync_conf` there is none."""
         self._directory = Path(tempfile.mkdtemp(prefix="totemd-boot-"))
-        self._cgroup = _unified_hierarchy() / f"totemd-lab-{os.getpid()}-{name}"
+        self.cgroup = _unified_hierarchy() / f"totemd-lab-{os.getpid()}-{name}"
         self._popen: subprocess.Popen[bytes] | None = None
         self.pid = 0
         self.out = self._directory / "out"
@@ -181,7 +181,7 @@ class BootedMachine:
 
     def _boot(self, enabled: Sequence[str], *, with_address: bool = True) -> None:
         name, bridge, address = self._plugged
-        self._cgroup.mkdir(exist_ok=True)
+        self.cgroup.mkdir(exist_ok=True)
         namespaces = ["--mount", "--net", "--pid", "--uts", "--ipc", "--fork", "--kill-child"]
         self._popen = subprocess.Popen(
             self._disk.command(["unshare", *namespaces, "sh", "-c", BOOT]),
@@ -192,7 +192,7 @@ class BootedMachine:
                 "PATH": os.environ["PATH"],
                 "NAME": name,
                 "ENABLED": " ".join(enabled),
-                "CGROUP": str(self._cgroup),
+                "CGROUP": str(self.cgroup),
                 "WORK": str(self._directory / "disk"),
                 "GIVEN": str(self._directory / "given"),
                 "OUT": str(self.out),
@@ -262,8 +262,8 @@ class BootedMachine:
             self._popen.kill()
             self._popen.wait()
         deadline = time.monotonic() + 5
-        while self._cgroup.exists() and time.monotonic() < deadline:
-            for directory, _, _ in os.walk(self._cgroup, topdown=False):
+        while self.cgroup.exists() and time.monotonic() < deadline:
+            for directory, _, _ in os.walk(self.cgroup, topdown=False):
                 with suppress(OSError):
                     Path(directory).rmdir()
             time.sleep(0.02)

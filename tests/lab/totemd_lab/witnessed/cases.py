@@ -6,7 +6,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import combinations, groupby, pairwise
 
-from totemd_lab.witnessed.hosts import LOCK_LEASE_S, NODES, NUMBERS, WITNESS, Site, other
+from totemd_lab.named_hosts import NAMES
+from totemd_lab.witnessed.hosts import LOCK_LEASE_S, NODES, WITNESS, Site, other
 
 
 @dataclass(frozen=True)
@@ -19,8 +20,8 @@ class Case:
 
 _HOST_FAULTS = {"stop": Site.stopped, "power-off": Site.powered_off, "cut-off": Site.cut_off}
 CASES = {
-    **{f"{kind}-{name}": Case(fault, (name,)) for kind, fault in _HOST_FAULTS.items() for name in NUMBERS},
-    **{f"cut-{'-'.join(ends)}": Case(Site.link_cut, ends) for ends in combinations(NUMBERS, 2)},
+    **{f"{kind}-{name}": Case(fault, (name,)) for kind, fault in _HOST_FAULTS.items() for name in NAMES},
+    **{f"cut-{'-'.join(ends)}": Case(Site.link_cut, ends) for ends in combinations(NAMES, 2)},
 }
 
 

@@ -1,0 +1,198 @@
+"""Three ways to keep Debian's nginx available at a floating address: totemd, keepalived and pacemaker."""
+
+import shlex
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from totemd_lab.booted import MachineRoom
+from totemd_lab.configuration import Member, RingSettings, corosync_conf
+from totemd_lab.failover.observer import Observer
+from totemd_lab.failover.probes import IPV4, IPV6
+from totemd_lab.named_hosts import NAMES, NamedHosts
+from totemd_lab.places import run
+from totemd_lab.stack import fencing, sbd
+
+_SUBNET = """\
+[Unit]
+Before=network-online.target
+[Service]
+Type=oneshot
+ExecStart=ip address add 192.0.2.%i/24 dev eth0
+ExecStart=ip address add 2001:db8::%i/64 dev eth0 nodad
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+class WebCluster(NamedHosts):
+    """Hosts with nginx installed, and an observer. `stack` removes them."""
+
+    nodes: tuple[str, ...] = NAMES
+    parts: tuple[str, ...] = ("nginx", IPV4)
+    debian_units: tuple[str, ...] = ()
+
+    def __init__(self, stack: ExitStack) -> None:
+        room = stack.enter_context(closing(MachineRoom()))
+        units = {name: Path("/lib/systemd/system", name).read_text() for name in ("nginx.service", *self.debian_units)}
+        super().__init__(room, {"subnet@.service": _SUBNET, **units})
+        self.observer = Observer(stack, room.bridge, [host.cgroup for host in self.hosts.values()], self.parts)
+
+    def add_subnet(self) -> None:
+        """Give each host its own addresses in the subnets of the floating addresses."""
+        for number, name in enumerate(NAMES, 1):
+            self.shell(name, f"systemctl enable --now subnet@{number}")
+
+    def wait_for_owner(self, other_than: str = "") -> str:
+        """Wait until exactly one host, not counting `other_than`, has the service and answers. Return its name."""
+        self.wait("one host has the service", lambda: len(self.observer.owners() - {other_than}) == 1)
+        now = time.monotonic()
+        self.wait("the service answers", lambda: self.observer.answered(now))
+        (owner,) = self.observer.owners() - {other_than}
+        return owner
+
+    def next_node(self, node: str) -> str:
+        """Return the node that follows `node`, in a circle."""
+        return self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
+
+    def time_restart(self) -> float:
+        """Return the seconds that nginx needs to stop and start. Call it before the cluster manages nginx."""
+        self.shell("hake", "systemctl start nginx")
+        began = time.monotonic()
+        self.shell("hake", "systemctl restart nginx")
+        restart_s = time.monotonic() - began
+        self.shell("hake", "systemctl stop nginx")
+        return restart_s
+
+
+class Totemd(WebCluster):
+    """A service of totemd with an IPv4 and an IPv6 address. `options` are for `totemctl service add`."""
+
+    parts = ("nginx", IPV4, IPV6)
+    move = "totemctl service move web {target}"
+    drain, undrain = "totemctl cluster drain {node}", "totemctl cluster undrain {node}"
+
+    def __init__(self, stack: ExitStack, options: str = "", *, witness: bool = False) -> None:
+        super().__init__(stack)
+        self._options, self._witness = options, witness
+        self.nodes = NAMES[:2] if witness else NAMES
+
+    def install(self) -> None:
+        """Create the cluster and the service."""
+        for node in self.nodes:
+            self.hosts[node].add_fuse()
+        self.create_cluster(self.nodes, failure_timeout_s=1)
+        if self._witness:
+            self.shell("tope", "totemctl witness join", self.shell("hake", "totemctl cluster invite --witness"))
+        self.add_subnet()
+        addresses = f"--address {IPV4}/24 --address {IPV6}/64"
+        self.shell("hake", f"totemctl service add web --unit nginx.service {addresses} {self._options}")
+
+    def wait_for_standby(self, node: str) -> None:
+        """Wait until `node` could take over."""
+        self.hosts[node].wait_active("totemd-services")
+        self.shell(node, "totemctl files wait --timeout 150")
+        if self._witness:
+            for each in self.nodes:
+                self.wait_for_witness(each)
+
+
+_KEEPALIVED = f"""\
+vrrp_instance web {{
+    interface eth0
+    virtual_router_id 1
+    priority %d
+    nopreempt
+    virtual_ipaddress {{
+        {IPV4}/24
+    }}
+}}
+"""
+
+
+class Keepalived(WebCluster):
+    """VRRP with default timers. nginx runs on all hosts, and only the address moves."""
+
+    parts = (IPV4,)
+    debian_units = ("keepalived.service",)
+    move = ""
+    drain, undrain = "systemctl stop keepalived", "systemctl start keepalived"
+
+    def install(self) -> None:
+        """Configure and start keepalived and nginx."""
+        self.add_subnet()
+        for index, node in enumerate(NAMES):
+            self.shell(node, "cat >/etc/keepalived/keepalived.conf", _KEEPALIVED % (110 - 10 * index))
+            self.shell(node, "systemctl enable --now nginx keepalived")
+
+    def wait_for_standby(self, node: str) -> None:
+        """Wait until `node` could take over."""
+        self.hosts[node].wait_active("keepalived")
+        self.hosts[node].wait_active("nginx")
+
+
+_CIB = f"""\
+property stonith-watchdog-timeout={fencing.STONITH_WATCHDOG_TIMEOUT_S}s
+rsc_defaults resource-stickiness=100
+primitive address ocf:heartbeat:IPaddr2 params ip={IPV4} cidr_netmask=24 op monitor interval=10s
+primitive nginx systemd:nginx op monitor interval=10s
+group web address nginx
+"""
+_WITH_SBD = """\
+[Service]
+Environment={environment}
+ProtectKernelTunables=yes
+ExecStart=
+ExecStart=:{command}
+"""
+
+
+class Pacemaker(WebCluster):
+    """pacemaker on corosync with default timers and diskless sbd, whose watchdog is a plain file."""
+
+    debian_units = ("corosync.service", "pacemaker.service", "dbus.service", "dbus.socket")
+    move = "crm_resource -r web --move --node {target} && crm_resource --wait && crm_resource -r web --clear"
+    drain, undrain = "crm_standby --node {node} -v on", "crm_standby --node {node} -v off"
+
+    def install(self) -> None:
+        """Create the cluster and the resources."""
+        sbd.unpack()
+        self.add_subnet()
+        settings = RingSettings(transport="knet")
+        members = [Member(number, settings.network.format(number)) for number in (1, 2, 3)]
+        conf = corosync_conf(members, settings, "/var/lib/corosync", "/tmp/unused.log")
+        for member, name in zip(members, NAMES, strict=True):
+            conf = conf.replace(f"name: {member.name}", f"name: {name}")
+        both = f"{shlex.join(sbd.watch_command(Path('/lab/out/watchdog')))}; exec pacemakerd"
+        drop_in = _WITH_SBD.format(
+            environment=" ".join(f"{key}={value}" for key, value in sbd.ENVIRONMENT.items()),
+            command=shlex.join([*sbd.NO_REBOOT, "sh", "-ec", both]),
+        )
+        self._watchdogs = {node: sbd.Watchdog(host.out / "watchdog") for node, host in self.hosts.items()}
+        for node, host in self.hosts.items():
+            shutil.copytree(sbd.UNPACKED, host.out / "sbd")
+            self.shell(node, "cp /lab/out/sbd/* /usr/sbin && cat >/etc/corosync/corosync.conf", conf)
+            self.shell(node, "install -Dm644 /dev/stdin /etc/systemd/system/pacemaker.service.d/sbd.conf", drop_in)
+            self.shell(node, "systemctl enable --now --no-block pacemaker")
+        for node in NAMES:
+            self.wait_for_standby(node)
+        self.shell("hake", "crm --force configure load update -", _CIB)
+
+    def wait_for_standby(self, node: str) -> None:
+        """Wait until `node` could take over."""
+        online = f"Online: [ {' '.join(NAMES)} ]"
+        self.wait("all nodes are online", lambda: online in self.shell(node, "crm_mon -1", check=False))
+        time.sleep(fencing.SETTLE_S)
+
+    @contextmanager
+    def cut_off(self, name: str) -> Iterator[None]:
+        """Drop all traffic of a host, and act as its watchdog, which resets it."""
+        run(self.switch, ["ip", "link", "set", self.hosts[name].port, "nomaster"])
+        self.wait("the watchdog expires", self._watchdogs[name].expired)
+        with self.powered_off(name):
+            yield
+
+
+Cluster = Totemd | Keepalived | Pacemaker

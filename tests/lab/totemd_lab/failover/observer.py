@@ -1,0 +1,76 @@
+"""Run the probes on a client host, and compute outages and overlaps from their reports."""
+
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+from totemd_lab.failover import probes
+from totemd_lab.named_hosts import NAMES, read_reports
+from totemd_lab.places import Bridge, LabError, Namespace, Process, run
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The observations of one period."""
+
+    outage_s: float
+    """The longest time between two successful requests to one address."""
+    disturbed: bool
+    """Whether a request failed, or a part of the service started or stopped."""
+    overlap: bool
+    """Whether two hosts had parts of the service at the same time."""
+
+
+def summarize(start: float, end: float, requests: list[list[list[Any]]], changes: list[list[set[str]]]) -> Outcome:
+    """Compute an outcome from each address's [time, success] pairs, and each host's parts after each change."""
+    successes = [[start, *(at for at, ok in rows if ok), end] for rows in requests]
+    return Outcome(
+        max(later - earlier for times in successes for earlier, later in pairwise(times)),
+        bool(changes) or not all(ok for rows in requests for _, ok in rows),
+        any(sum(map(bool, held)) > 1 for held in changes),
+    )
+
+
+class Observer:
+    """Watches `parts`, which only one host may have: floating addresses, and "nginx" for that unit's processes."""
+
+    def __init__(self, stack: ExitStack, bridge: Bridge, cgroups: Sequence[Path], parts: Sequence[str]) -> None:
+        self._parts = set(parts)
+        self._addresses = self._parts - {"nginx"}
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-probes-")))
+        client = stack.enter_context(closing(Namespace(mounts=())))
+        bridge.attach(client, "192.0.2.99/24")
+        run(client, ["ip", "address", "add", "2001:db8::99/64", "dev", "eth0", "nodad"])
+        commands = {"holders": ["holders", *map(str, cgroups)], **{each: ["request", each] for each in self._addresses}}
+        self._probes = {}
+        for name, argv in commands.items():
+            probe = Process(client, [sys.executable, "-P", probes.__file__, *argv], directory / name)
+            self._probes[name] = stack.enter_context(closing(probe))
+
+    def _reports(self, name: str, since: float) -> list[list[Any]]:
+        probe = self._probes[name]
+        if not probe.running():
+            raise LabError(f"the probe {name} has ended: {probe.output.read_text()[-2000:]}")
+        return read_reports(probe.output, since)
+
+    def owners(self) -> set[str]:
+        """Return the hosts that now have all parts."""
+        latest = self._reports("holders", 0)[-1:]
+        return {NAMES[index] for _, held in latest for index, parts in enumerate(held) if self._parts <= set(parts)}
+
+    def answered(self, since: float) -> bool:
+        """Return whether each address has answered a request after the time `since`."""
+        return all(any(ok for _, ok in self._reports(address, since)) for address in self._addresses)
+
+    def outcome(self, since: float) -> Outcome:
+        """Summarize the period from `since` until now."""
+        now = time.monotonic()
+        requests = [self._reports(address, since) for address in self._addresses]
+        changes = [[self._parts & set(parts) for parts in held] for _, held in self._reports("holders", since)]
+        return summarize(since, now, requests, changes)
