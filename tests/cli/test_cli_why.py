@@ -61,7 +61,7 @@ n4 (4) is unreachable (no reply from daemon or host).
 Evidence:
   {when}  n1: n4 (4) is silent
 
-Not known yet: whether it lost power, stalled or was disconnected; that will be known when it is back.
+Not known yet: whether the node lost power, stalled or was disconnected; that will be known when it is back.
 
 To do: check that host's console and power, then its cable and switch port.
 
@@ -147,7 +147,7 @@ def test_a_report_without_a_daemon(run, tmp_path, capsys):
 def test_advice_names_the_unit_that_runs_the_daemon(run, tmp_path, monkeypatch, capsys, unit):
     monkeypatch.setattr(why, "replaces_corosync", lambda: unit == "corosync")
     assert run("why") == 1
-    assert f"journalctl -u {unit}; start it with systemctl start {unit}." in capsys.readouterr().out
+    assert f"journalctl -u {unit}`; to start it, run: systemctl start {unit}." in capsys.readouterr().out
     (tmp_path / "corosync.conf").write_text("totem {")
     assert run("why") == 1
     assert f"(check with totemd -t), then: systemctl start {unit}." in capsys.readouterr().out

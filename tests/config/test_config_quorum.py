@@ -89,7 +89,7 @@ def test_tie_breaker(text: str, kind: TieBreaker, nodes: tuple[int, ...]) -> Non
 def test_tie_breaker_nodes_may_be_unlisted() -> None:
     settings, warnings = _settings("auto_tie_breaker: 1\nauto_tie_breaker_node: 9 2")
     assert (settings.tie_breaker, settings.tie_breaker_nodes) == (TieBreaker.LIST, (9, 2))
-    assert "(1 2) lacks 9, so the other listed nodes break a tie" in warnings["quorum.auto_tie_breaker_node"]
+    assert "9 is not in the nodelist (1 2), so only the remaining" in warnings["quorum.auto_tie_breaker_node"]
     _, warnings = _settings("auto_tie_breaker: 1\nauto_tie_breaker_node: 9")
     assert "no node breaks a tie" in warnings["quorum.auto_tie_breaker_node"]
 

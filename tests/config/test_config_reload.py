@@ -139,7 +139,7 @@ def test_a_running_node_cannot_change_its_id(load_conf: Load, conf: Conf) -> Non
             (error,) = compare(old, new, members).errors
             assert error.key == "nodelist.node.0.nodeid"
             assert edited.split("\n")[error.line - 1] == "nodeid: 7"
-            assert re.match(f"{who} is 1 and would become 7, .*stop the daemon", error.text)
+            assert re.match(f"the id of {who} is 1 and would become 7, .*stop the daemon", error.text)
 
 
 def test_a_node_that_is_off_may_get_another_id(load_conf: Load, conf: Conf) -> None:

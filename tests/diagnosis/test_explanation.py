@@ -78,7 +78,9 @@ def test_cable_fault_and_power_loss_look_the_same_at_first(cluster):
     cluster.run(12.0)
     found = first(cluster)
     assert found.sentence == "node 3 is unreachable (no reply from daemon or host)"
-    assert found.undecided == ("whether it lost power, stalled or was disconnected; that will be known when it is back")
+    assert found.undecided == (
+        "whether the node lost power, stalled or was disconnected; that will be known when it is back"
+    )
     alone = first(cluster, 3)
     assert (alone.cause, alone.nodes) == ("isolated", (3,))
     assert "most likely its own network is cut, not that of nodes 1, 2" in alone.sentence
@@ -246,7 +248,7 @@ def test_a_link_failure_between_two_other_nodes_is_reported(cluster):
     words = [event(2, 1, "link_down", nodes=(2, 3), text="link 1 from node 2 to node 3 does not work", link=1, to=[3])]
     words.append(event(3, 1, "link_down", nodes=(2, 3), link=1, to=[2]))
     (found,) = explain(status, nodes, words, 0.0)
-    assert (found.cause, found.nodes, found.undecided) == ("link_down", (2, 3), "which end is at fault")
+    assert (found.cause, found.nodes, found.undecided) == ("link_down", (2, 3), "which end of the link is at fault")
     assert found.sentence == "link 1 from node 2 to node 3 does not work"
     assert found.remedy.startswith("check the cables")
     words += [event(node, 2, "link_up", nodes=(2, 3), link=1, to=[5 - node]) for node in (2, 3)]

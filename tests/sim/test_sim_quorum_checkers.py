@@ -58,7 +58,10 @@ def test_a_claim_that_ends_before_the_takeover_is_no_overlap(end):
 def test_an_overlap_is_reported_with_its_duration():
     (violation,) = found("no overlap", RETRACTS_LATE, LEASES)
     assert violation.time == 5
-    assert violation.text == "node 3 claims quorum for (1, 2, 3) while node 1 claims it for (1, 2), for 2.000 s"
+    assert (
+        violation.text
+        == "split brain: node 3 claims quorum for (1, 2, 3) while node 1 claims it for (1, 2), for 2.000 s"
+    )
 
 
 def test_a_late_claim_for_an_old_ring_overlaps():

@@ -47,7 +47,7 @@ def test(arguments: Namespace) -> int:
             print(line)
         if not outcomes:
             raise CommandError(
-                "no alert handler can be run: see totemctl alerts for the installed handlers and their problems"
+                "no alert handler can be run: see `totemctl alerts` for the installed handlers and their problems"
             )
     return EXIT_ERROR if not outcomes or any(outcome.problem for outcome in outcomes) else EXIT_OK
 

@@ -33,7 +33,9 @@ async def run(order: bytes, directory: Path) -> bytes:
         request = json.loads(order)
         alert, only = request["alert"], request["only"]
     except (ValueError, LookupError, TypeError):
-        return json.dumps({"error": 'expected an object with "alert" and "only"'}).encode()
+        return json.dumps(
+            {"error": 'invalid request to run alert handlers: expected an object with "alert" and "only"'}
+        ).encode()
     try:
         outcomes = await run_here(alert, only, directory)
     except OperatorError as error:
@@ -78,7 +80,9 @@ async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> 
         raise MachineError(f"permission denied on {socket}: run this command as root") from None
     except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
         why = getattr(error, "strerror", None) or "no reply"
-        text = f"cannot reach the handler service at {socket} ({why}): systemctl enable --now totemd-alerts"
+        text = (
+            f"cannot reach the handler service at {socket} ({why}); start it with: systemctl enable --now totemd-alerts"
+        )
         raise MachineError(text) from None
     except (ValueError, LookupError, TypeError):
         text = f"the service at {socket} exited without replying: see journalctl -u 'totemd-alerts-run@*'"

@@ -128,8 +128,8 @@ def _run(options: argparse.Namespace) -> int:
         from totemd.cli.cluster.files import describes_no_cluster
 
         if describes_no_cluster(Path(options.config)):
-            text = f"{options.config} is a package's default file and describes no cluster. {FIRST_STEPS}"
-            print(f"totemd: {text}", file=sys.stderr)
+            text = f"totemd: {options.config} is a package's default file and describes no cluster. {FIRST_STEPS}"
+            print(text, file=sys.stderr)
             # EXIT_USAGE keeps systemd from restarting the unit every two seconds.
             return EXIT_ERROR if options.test else EXIT_USAGE
         return int(getattr(error, "exit_status", EXIT_ERROR))
@@ -346,8 +346,11 @@ def _check_version(configuration: Configuration, options: argparse.Namespace) ->
 
     if digest(read_text(Path(options.config))) == digest(committed.text):
         return []
-    text = f"differs from version {committed.version} of the cluster's configuration, which is in effect"
-    return [f"{options.config} {text}; totemctl cluster config diff shows the changes, config apply proposes them"]
+    text = (
+        f"{options.config} differs from version {committed.version} of the cluster's configuration, which is in "
+        "effect; `totemctl cluster config diff` shows the changes, and `totemctl cluster config apply` proposes them"
+    )
+    return [text]
 
 
 def _parser() -> argparse.ArgumentParser:

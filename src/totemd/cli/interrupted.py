@@ -12,7 +12,7 @@ from totemd.client.errors import ConnectionLost
 from totemd.errors import TotemdError, printable
 from totemd.managed.editing.nodelist import leaving_nodes
 
-HISTORY: Final = "totemctl cluster config history shows the outcome"
+HISTORY: Final = "to see the outcome, run: totemctl cluster config history"
 
 
 @contextmanager

@@ -63,8 +63,8 @@ def pending_restart_lines(configuration: ConfigurationInForce | None) -> Iterabl
     alone = [key for key in configuration.after_restart if key not in together]
     if together:
         yield f"Not in effect, as all nodes must change it at once: {', '.join(map(printable, together))}."
-        yield "Stop the daemons on all nodes, then start them. A node that restarts alone, even after a crash,"
-        yield "uses the new value and can no longer join the others."
+        yield "Stop the daemons on all nodes, then start them."
+        yield "A node that restarts alone, even after a crash, uses the new value and can no longer join the others."
     if alone:
         yield f"Not in effect until the daemon is restarted: {', '.join(map(printable, alone))}."
 

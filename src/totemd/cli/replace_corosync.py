@@ -209,7 +209,7 @@ def _install_replacement() -> dict[str, Any]:
         text = f"{REPLACING_UNIT} runs totemd and was not restarted. To apply an update: systemctl restart corosync"
     else:
         next_step = f"systemctl {'start' if enabled else 'enable --now'} corosync"
-        text = f"{REPLACING_UNIT} will run totemd. Next, unless pcs or crmsh do it: {next_step}"
+        text = f"{REPLACING_UNIT} will run totemd. Unless you start the cluster with pcs or crmsh, run: {next_step}"
     return {"text": text, "unit": REPLACING_UNIT, "enabled": enabled, "changed": changed}
 
 

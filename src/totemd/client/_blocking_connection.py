@@ -321,7 +321,11 @@ class BlockingConnection(Closing):
             self._socket.sendall(frame)
         except TimeoutError:
             # Part of the frame may have been sent, so the stream is no longer usable.
-            raise self._fail(ConnectionLost(f"{self._protocol.end.called} does not read its socket")) from None
+            raise self._fail(
+                ConnectionLost(
+                    f"{self._protocol.end.called} does not read its socket, so the request could not be sent"
+                )
+            ) from None
         except OSError:
             raise self._end() from None
 

@@ -62,7 +62,7 @@ async def poll_lease(
 
 
 class Follower:
-    """Follows a file or directory tree in the shared files, and makes conditional writes to it."""
+    """Watches a file or directory tree in the shared files, and writes files there if their version is unchanged."""
 
     def __init__(
         self,
@@ -72,10 +72,11 @@ class Follower:
         failed: Failed = lambda error: None,
         trusted: Callable[[Sequence[FileEntry]], Sequence[FileEntry]] = lambda entries: entries,
     ) -> None:
-        """`observe` gets ({path: (version, content)}, start of the read, current time) after each change and write.
+        """Prepare to watch the shared files at or below `path`.
 
-        Only a writable replica is read, since any other may be outdated. `trusted` selects from all entries at or below
-        `path`; the other files are reported as empty.
+        After each change or write, `observe` is called with ({path: (version, content)}, time when the read began,
+        current time). Only a writable replica is read, since any other may be outdated. `trusted` gets all entries and
+        selects those to read; the other files are reported as empty.
         """
         self._socket = socket_path(socket, TOTEMD_FILES)
         self._path = path
@@ -88,7 +89,7 @@ class Follower:
         self._cache: dict[str, FileEntry] = {}
 
     async def run(self) -> None:
-        """Follow the files until cancelled, reconnecting as needed."""
+        """Watch the shared files for changes until cancelled, reconnecting to totemd-files as needed."""
         async with anyio.create_task_group() as self._tasks:
             while True:
                 try:
@@ -147,7 +148,10 @@ class Follower:
         return found
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
-        """Start to write a file, creating missing directories. Call `done` at the end, then read the files again."""
+        """Start writing a shared file, creating missing directories.
+
+        When the write ends, call `done` and read the watched files again.
+        """
         assert self._tasks is not None, "a write needs an earlier read"
         self._tasks.start_soon(self._write, path, data, if_version, done)
 

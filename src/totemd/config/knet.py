@@ -138,7 +138,8 @@ def _key(document: Document, cipher: str, hash_name: str) -> tuple[str | None, b
         for key in ("keyfile", "key"):
             if key in totem.values:
                 text = (
-                    "no key is used: packets are neither encrypted nor authenticated; write secauth: on, or remove this"
+                    "no key is used: packets are neither encrypted nor authenticated; write secauth: on, or remove "
+                    "this setting"
                 )
                 document.warn(totem.warning(key, text))
         return None, b""

@@ -74,7 +74,7 @@ def load(
     transport = read_transport(document, kind, local, times)
     seal = None if kind is TransportKind.KNET else read_seal(document)
     if seal is None and len(transport.links) > 1:
-        text = "an unencrypted ring uses only its first network; write secauth: on"
+        text = "an unencrypted ring uses only its first link; to use all links, write secauth: on"
         document.warn(document.table("totem").warning("crypto_cipher", text))
     quorum = read_quorum(document, nodes, local)
     if quorum.witness is not None:
@@ -155,7 +155,8 @@ def _read_totem(
         silence_s, source = silence / 1000, TimeoutSource.SILENCE
         if 0 < silence_s < SILENCE_MIN_S:
             text = (
-                f"found {silence} ms; at least {SILENCE_MIN_S * 1000:.0f} ms are required for the failure timeout, or 0"
+                f"found {silence} ms; at least {SILENCE_MIN_S * 1000:.0f} ms are required for the failure timeout, "
+                "or 0 to turn heartbeat-based failure detection off"
             )
             raise section.error("silence", text)
     parameters = timing.parameters(

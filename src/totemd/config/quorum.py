@@ -131,8 +131,13 @@ def _warn_unlisted(document: Document, chosen: tuple[NodeId, ...], known: set[No
     unlisted = {nodeid for nodeid in chosen if nodeid not in known}
     if not unlisted:
         return
-    effect = "the other listed nodes break a tie" if known.intersection(chosen) else "no node breaks a tie now"
-    text = f"the nodelist ({_ids(known)}) lacks {_ids(unlisted)}, so {effect}; use only ids from the nodelist"
+    effect = (
+        "only the remaining tie breaker nodes are used" if known.intersection(chosen) else "no node breaks a tie now"
+    )
+    text = (
+        f"the tie breaker node {_ids(unlisted)} is not in the nodelist ({_ids(known)}), so {effect}; use only ids "
+        "from the nodelist"
+    )
     document.warn(document.table("quorum").warning("auto_tie_breaker_node", text))
 
 
@@ -150,7 +155,7 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
     elif (count := sum(not node.votes_later for node in nodes)) > 2:
         text = f"ignored: the nodelist has {count} nodes, and two_node with more than two could cause split brain"
         if quorum.number("wait_for_all") is None and not _is_managed(nodes):
-            text += "; it still makes all nodes wait for each other after a start (wait_for_all). Remove it"
+            text += "; two_node still makes all nodes wait for each other after a start (wait_for_all). Remove it"
     else:
         return True
     document.warn(quorum.warning("two_node", text))
@@ -218,8 +223,11 @@ def _check_expected(document: Document, quorum: Table, expected: int, listed: in
     if expected > 2**32 - 1:
         raise document.table("nodelist").error("", f"the votes add up to {expected}; at most {2**32 - 1} are allowed")
     if expected > listed + device_votes:
-        text = f"{expected} expected votes, but the nodelist has {listed}; remove this key to use that sum"
+        text = f"{expected} expected votes, but the nodelist has {listed} in total; remove this key to use that sum"
         document.warn(quorum.warning("expected_votes", text))
     if expected > PEER_EXPECTED_VOTES_MAX:
-        text = f"{expected} expected votes: corosync 3.1 stores the quorum in 8 bits and fails with values above"
-        document.warn(quorum.warning("expected_votes", f"{text} {PEER_EXPECTED_VOTES_MAX}"))
+        text = (
+            f"{expected} expected votes: corosync 3.1 stores the quorum in 8 bits and fails with values above "
+            f"{PEER_EXPECTED_VOTES_MAX}"
+        )
+        document.warn(quorum.warning("expected_votes", text))

@@ -216,10 +216,10 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
     errors: list[ConfigError] = []
     renumbered = _renumbered(old, new, members)
     for before, after in renumbered:
-        who, there = (f"node {describe(before)}", "there") if before != old.local else ("this node", "here")
+        node_label, where = (f"node {describe(before)}", "there") if before != old.local else ("this node", "here")
         text = (
-            f"{who} is {before.nodeid} and would become {after.nodeid}, but a running node keeps its id; stop the "
-            f"daemon {there}, reload the others (totemctl reload), and start it again"
+            f"the id of {node_label} is {before.nodeid} and would become {after.nodeid}, but a running node keeps "
+            f"its id; stop the daemon {where}, reload the others (totemctl reload), and start it again"
         )
         errors.append(_error(new, f"nodelist.node.{after.position}.nodeid", text))
     reported = {before.nodeid for before, _ in renumbered}
@@ -239,8 +239,10 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
 def _address_errors(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> Iterator[ConfigError]:
     """Yield an error for each link on which an existing node's address would change."""
     addresses = dict(earlier.links)
-    what = "remove the node" if new.transport.knet is None or len(node.links) < 2 else "remove the link"
-    remedy = f"{what} and reload, then add it with the new address and reload again; or restart all nodes"
+    node_or_link = "node" if new.transport.knet is None or len(node.links) < 2 else "link"
+    remedy = (
+        f"remove the {node_or_link} and reload, then add it with the new address and reload again; or restart all nodes"
+    )
     for number, address in node.links:
         before = addresses.get(number, address)
         if before != address:
@@ -305,13 +307,14 @@ def _deferral_warnings(new: Configuration, kept: list[Change]) -> list[ConfigWar
 
 
 def _deferral_text(change: Change) -> str:
-    stays = f"cannot be changed at run time: {_shown(change.old)} stays in effect"
+    old_value = _shown(change.old)
     if _reload(change.key) is not Reload.TOGETHER:
-        return f"{stays} until the daemon is restarted"
-    alone = "and both halves could have quorum" if change.key.startswith("quorum.") else "and would be isolated"
+        return f"cannot be changed at run time: {old_value} stays in effect until the daemon is restarted"
+    risk = "both halves could have quorum" if change.key.startswith("quorum.") else "would be isolated"
     return (
-        f"{stays} until all nodes change it at once: stop the daemons of all nodes, then start them. A node that is "
-        f"restarted alone, even after a crash, uses the new value {alone}"
+        f"cannot be changed at run time: {old_value} stays in effect until all nodes change it at once: stop the "
+        "daemons of all nodes, then start them. A node that is restarted alone, even after a crash, uses the new "
+        f"value and {risk}"
     )
 
 

@@ -46,5 +46,5 @@ def _check_unencrypted(document: Document) -> None:
         text = f'found "{crypto_hash}", but no cipher is set; write crypto_cipher: aes256, or remove it'
         raise totem.error("crypto_hash", text)
     if "keyfile" in totem.values:
-        text = "no key is used: the ring is unencrypted; write secauth: on to encrypt it, or remove this"
+        text = "no key is used: the ring is unencrypted; write secauth: on to encrypt it, or remove this setting"
         document.warn(totem.warning("keyfile", text))

@@ -98,7 +98,10 @@ def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tupl
         found = f"window_size {values['window_size']} and max_messages {values['max_messages']}"
         yield (
             "window_size",
-            f"{found} together exceed {SEQUENCE_WINDOW // 2}, half of the ring's sequence number window; lower one",
+            (
+                f"{found} together exceed {SEQUENCE_WINDOW // 2}, half of the ring's sequence number window; lower "
+                "one of the two settings"
+            ),
         )
 
 
@@ -117,11 +120,17 @@ def warnings(values: Mapping[str, int], netmtu: int, node_count: int) -> Iterato
         )
         yield "consensus", text
     if values["send_join"] > values["consensus"]:
-        text = f"{values['send_join']} ms is more than consensus ({values['consensus']} ms): a ring may never form"
-        yield "send_join", f"{text}; 80 ms are enough for 128 nodes"
+        text = (
+            f"{values['send_join']} ms is more than consensus ({values['consensus']} ms): a ring may never form; a "
+            "send_join of 80 ms is enough for 128 nodes"
+        )
+        yield "send_join", text
     if values["max_messages"] * netmtu > _MESSAGES_BYTES_MAX:
         limit = _MESSAGES_BYTES_MAX // netmtu
-        yield "max_messages", f"{values['max_messages']} packets may overflow kernel buffers; {limit} are enough"
+        yield (
+            "max_messages",
+            f"{values['max_messages']} packets per token visit may overflow kernel buffers; use at most {limit}",
+        )
 
 
 def parameters(

@@ -624,7 +624,10 @@ class Daemon:
                 self._node.interface_carries(interface.name, interface.mtu_bytes, trio.current_time())
 
     async def _check_new_interface(self) -> None:
-        """Check the interface of this node's new address. This is a task, so that the node is not re-entered."""
+        """Check the network interface that has this node's new address.
+
+        This runs as a separate task, so that it does not call into `Node` while `Node` is still handling the change.
+        """
         self._check_interface()
 
     def _check_interface(self) -> None:

@@ -35,14 +35,14 @@ class AbsenceTexts:
     undecided: str = ""
 
 
-_START: Final = "run systemctl status totemd and totemctl why on that node to see why its daemon is not running"
+_START: Final = "to see why the daemon is not running, run `systemctl status totemd` and `totemctl why` on that node"
 _CABLE: Final = "check the cables, switches and firewalls between the nodes"
 
 ABSENT: Final = {
     "left": AbsenceTexts(
         "left cleanly and has not rejoined",
         "left cleanly and have not rejoined",
-        "run systemctl start totemd there; if it does not rejoin, run totemctl why there",
+        "on that node, run `systemctl start totemd`; if it does not rejoin, run `totemctl why` there",
     ),
     "crash": AbsenceTexts(
         "has crashed: its host is up, but its daemon exited unexpectedly",
@@ -52,14 +52,14 @@ ABSENT: Final = {
     "hang": AbsenceTexts(
         "does not answer, though its host does",
         "do not answer, though their hosts do",
-        "check that host: top; journalctl -u totemd",
+        "check that host's load and the daemon's log: top; journalctl -u totemd",
         "whether the daemon is suspended or the host is overloaded; the node will report that when it is back",
     ),
     "silence": AbsenceTexts(
         "is unreachable (no reply from daemon or host)",
         "are unreachable (no reply from daemons or hosts)",
         "check that host's console and power, then its cable and switch port",
-        "whether it lost power, stalled or was disconnected; that will be known when it is back",
+        "whether the node lost power, stalled or was disconnected; that will be known when it is back",
     ),
     "cut": AbsenceTexts("is cut off by a broken link", "are cut off by broken links", _CABLE),
     "quarantined": AbsenceTexts(
@@ -76,18 +76,18 @@ ABSENT: Final = {
     "file": AbsenceTexts(
         "has a different configuration",
         "have a different configuration",
-        "compare its configuration file with that of a member, and reload",
+        "compare that node's configuration file with that of a member, and reload",
     ),
     "unknown": AbsenceTexts(
         "is running but absent from the ring: cause unknown",
         "are running but absent from the ring: cause unknown",
-        "run totemctl why there, and compare the logs: journalctl -u totemd",
+        "run `totemctl why` on that node, and compare the logs: journalctl -u totemd",
     ),
     "unseen": AbsenceTexts(
         "has not been seen since the daemon here started",
         "have not been seen since the daemon here started",
-        "start them: systemctl start totemd; if one runs, see what totemctl why says there",
-        "whether they are stopped, or running but unreachable",
+        "run `systemctl start totemd` on the absent nodes; if a daemon is already running there, run: totemctl why",
+        "whether the absent nodes are stopped, or running but unreachable",
     ),
 }
 """The message texts that describe an absent node, keyed by the cause of its absence, such as "crash"."""
@@ -145,7 +145,7 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
     case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
     waits = case is not None and case.state == "waiting"
     repair = (
-        f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} lets the node rejoin sooner"
+        f"{_CABLE}; after the repair, `totemctl cluster readmit {nodeid}` lets the node rejoin sooner"
         if waits
         else _CABLE
     )

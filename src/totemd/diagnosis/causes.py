@@ -74,7 +74,7 @@ RULES: Final = (
         lambda path: path.other_address and not path.unicast,
         "packets of {who} come from {path.other_address}, which is not its address in the nodelist",
         "remove the address translation (NAT) between the nodes, or correct the nodelist",
-        "whether NAT rewrites the address, or the daemon runs at another one",
+        "whether NAT rewrites the node's address, or its daemon runs at another address",
     ),
     Rule(
         "encryption",
@@ -94,7 +94,7 @@ RULES: Final = (
         "duplicate_address",
         lambda path: _only_sends(path) and path.new_hardware_address,
         "another host ({path.new_hardware_address}) has taken the IP address of {who}, whose daemon is still sending",
-        "find that MAC address on the switch, and give its host another IP address",
+        "find the conflicting MAC address on the switch, and give its host another IP address",
         members=True,
     ),
     Rule(
@@ -154,7 +154,7 @@ RULES: Final = (
         "flapping",
         lambda path: path.dropouts or (path.outages >= 2 and path.partial_rounds * 2 < path.answered_rounds),
         "the link of {who} is flapping: it goes down and comes back repeatedly",
-        "check its cable, bonding and spanning tree: journalctl -k",
+        "check that node's cable, bonding and spanning tree, and its kernel log: journalctl -k",
         members=True,
         mutual=True,
     ),

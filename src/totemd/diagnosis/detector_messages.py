@@ -72,4 +72,7 @@ def warning_texts(status: Status) -> Iterator[str]:
     yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:
-        yield f"{exclusion_text(status)}; totemctl why there shows the reason and when this node may rejoin"
+        yield (
+            f"{exclusion_text(status)}; for the reason and the earliest time to rejoin, run `totemctl why` on a "
+            "member of that ring"
+        )

@@ -201,7 +201,7 @@ def _with_consequence(found: Explanation, status: Status, absences: Sequence[Abs
     if case is None or found.root_cause:
         return found
     sentence = f"node {case.nodeid} is quarantined: {found.sentence}; {next_attempt_text(case)}"
-    readmit = f"; after the repair, totemctl cluster readmit {case.nodeid} lets the node rejoin sooner" * (
+    readmit = f"; after the repair, `totemctl cluster readmit {case.nodeid}` lets the node rejoin sooner" * (
         case.state == "waiting"
     )
     sentence = quarantine_text(case) if case.reason == finer else sentence
@@ -302,7 +302,7 @@ def _partition(status: Status, absences: Sequence[Absence]) -> Explanation:
         f"most likely a network partition separates them from {listed(near)}"
     )
     remedy = "check the switches and links between the two groups; do not force quorum, as the others may be running"
-    undecided = "whether they run in a ring of their own, or lost power together"
+    undecided = "whether the absent nodes run in a ring of their own, or lost power together"
     return Explanation("silence", sentence, remedy, undecided, far, _departure_events(absences), "partition")
 
 
@@ -311,8 +311,8 @@ def _excluded(status: Status) -> Explanation:
     # Those nodes have the evidence, so the remedy refers the user to one of them.
     there = f"node {status.excluded_by[0]}"
     remedy = (
-        f"totemctl why on {there} shows the reason and when this node may rejoin; after the repair, "
-        f"totemctl cluster readmit {status.nodeid} there lets this node rejoin sooner"
+        f"for the reason and the earliest time to rejoin, run `totemctl why` on {there}; to rejoin sooner after the "
+        f"repair, run this on a member of that ring: totemctl cluster readmit {status.nodeid}"
     )
     return Explanation("excluded", exclusion_text(status), remedy, "", (status.nodeid,))
 
@@ -373,7 +373,12 @@ def _force_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryE
         has_ended = path.departure in ("left", "crashed") and path.host and not rule_for(path)
         if not has_ended or absence_of(node, status, events).cause not in ("left", "crash"):
             return ""
-    return "; if those daemons are still stopped and will stay so: totemctl cluster expected N" if absent else ""
+    return (
+        "; if those daemons are still stopped and will stay stopped, lower the expected votes: totemctl cluster "
+        "expected N"
+        if absent
+        else ""
+    )
 
 
 def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list[Explanation]:
@@ -417,7 +422,10 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
 
 
 def _without_witness(sentence: str, remedy: str, found: list[Explanation]) -> list[Explanation]:
-    """Merge the reason for the witness's missing vote into the first problem, which is the other node's absence."""
+    """Extend the diagnosis that the other node is absent with the reason why the witness does not vote for this node.
+
+    That diagnosis is the first entry of `found`.
+    """
     if not found:
         return [Explanation("witness", sentence, remedy)]
     first, *others = found
@@ -432,7 +440,7 @@ def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation
     if reason and not forming_text(status) and found and status.votes.total < status.votes.expected:
         # wait_for_all waits for the absent nodes, so their diagnosis and remedy apply.
         return [replace(found[0], sentence=f"{text}: {reason}, and {found[0].sentence}"), *found[1:]]
-    remedy = "if this lasts, run totemctl cluster doctor on two nodes at once"
+    remedy = "if this lasts, run `totemctl cluster doctor` on two nodes at once"
     lost = Explanation("no_quorum", f"{text}: {reason}" if reason else text, remedy)
     return [lost if reason and not forming_text(status) else _unexplained(lost, status), *found]
 
@@ -474,7 +482,7 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
     remedy = ABSENT["cut"].remedy
     for warning in status.warnings:
         if warning.kind == _LINK:
-            undecided = "which end is at fault" if len(warning.nodes) == 2 else ""
+            undecided = "which end of the link is at fault" if len(warning.nodes) == 2 else ""
             yield Explanation("link_down", warning.text, remedy, undecided, warning.nodes)
     members = {member.nodeid for member in status.members}
     # Assume that a node unreachable from here on a link is unreachable for the others too, and report it once.
@@ -484,7 +492,7 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
         if status.nodeid in ends or not ends <= members or any((number, end) in known for end in ends):
             continue
         known |= {(number, end) for end in ends}
-        undecided = "which end is at fault" if len(ends) == 2 else ""
+        undecided = "which end of the link is at fault" if len(ends) == 2 else ""
         yield Explanation("link_down", event.text, remedy, undecided, tuple(sorted(ends)), (event,))
 
 
@@ -521,7 +529,7 @@ def _losses(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanat
         sentence, _, remedy = warning.text.rpartition(": ")
         between_two = len(warning.nodes) == 2
         nodes = warning.nodes if between_two else warning.nodes[:1]
-        undecided = "which end loses the packets" if between_two else ""
+        undecided = "which end of the link loses the packets" if between_two else ""
         yield Explanation("loss", sentence, remedy, undecided, nodes, _warning_evidence(warning, events))
 
 
@@ -577,11 +585,15 @@ def stalled(event: HistoryEvent) -> Explanation:
     if resource:
         sentence = f"the host of node {event.node} was overloaded, processes waited for {resource}: {event.text}"
         remedy = (
-            f"check what uses {resource} there: top; the daemon should have real-time priority: systemctl cat totemd"
+            f"use `top` on that node to see what uses {resource}; check with `systemctl cat totemd` that the daemon "
+            "has real-time priority"
         )
         return Explanation("overload", sentence, remedy, "", (event.node,), (event,))
     sentence = f"node {event.node} was frozen, with no sign of overload: {event.text}"
-    remedy = "if its hypervisor paused, migrated or snapshotted it, announce that next time: totemctl pause SECONDS"
+    remedy = (
+        "if the hypervisor paused, migrated or snapshotted that node, announce the next pause beforehand with: "
+        "totemctl pause SECONDS"
+    )
     return Explanation("frozen", sentence, remedy, "", (event.node,), (event,))
 
 
@@ -591,7 +603,7 @@ def _crash_loops(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
     for nodeid, count in Counter(event.node for event in crashes).items():
         if count >= CRASH_LOOP_MIN:
             sentence = f"the daemon or host of node {nodeid} has crashed {count} times in ten minutes"
-            remedy = "check journalctl -u totemd there, and dmesg for the out-of-memory killer"
+            remedy = "on that node, read `journalctl -u totemd`, and check `dmesg` for the out-of-memory killer"
             own = tuple(event for event in crashes if event.node == nodeid)
             yield Explanation("crash_loop", sentence, remedy, "", (nodeid,), own)
 
@@ -602,7 +614,7 @@ def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
     count = sum(map(times, lost))
     if count >= LOST_RINGS:
         sentence = f"the ring re-formed {count} times in ten minutes with no node joining or leaving: cause unknown"
-        remedy = "test the network: run totemctl cluster doctor on two nodes at once"
+        remedy = "test the network: run `totemctl cluster doctor` on two nodes at once"
         yield Explanation("loss", sentence, remedy, "whether packets are lost or daemons stall", (), lost, "unknown")
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from totemd.client.records import Status, WitnessStatus
 
-_ADD_AGAIN: Final = "with both nodes running, run totemctl cluster witness remove and add the witness again"
+_ADD_AGAIN: Final = "with both nodes running, run `totemctl cluster witness remove` and add the witness again"
 
 
 def spare_votes(status: Status) -> int:
@@ -27,11 +27,11 @@ def witness_fault(witness: WitnessStatus) -> tuple[str, str] | None:
     """Return the reason why the witness cannot give its vote to any node, and the remedy; None if there is no fault."""
     subject = f"the witness at {witness.address}"
     if witness.error:
-        remedy = f"on the witness, check systemctl status totemd-witness and that TCP port {witness.port} is open"
+        remedy = f"on the witness, check `systemctl status totemd-witness` and that TCP port {witness.port} is open"
         return f"{subject} is unreachable ({witness.error})", remedy
     return {
         "unknown": (f"{subject} has no record of this node", _ADD_AGAIN),
-        "enrolling": (f"{subject} is not fully added yet", "keep both nodes running until it is ready"),
+        "enrolling": (f"{subject} is not fully added yet", "keep both nodes running until the witness is ready"),
         "retiring": (f"{subject} is being removed", "keep both nodes running until the change is decided"),
     }.get(witness.state)
 
@@ -47,7 +47,7 @@ def missing_vote(status: Status) -> tuple[str, str] | None:
     if witness.holder not in (None, status.nodeid):
         reason = f"node {witness.holder} continued alone with the witness's vote, and may have newer data"
     remedy = (
-        "only if the other node is powered off and lost for good, totemctl cluster witness takeover --yes continues "
-        "here and discards its latest writes"
+        "only if the other node is powered off and lost for good: to continue on this node and discard the other "
+        "node's latest writes, run `totemctl cluster witness takeover --yes`"
     )
     return f"this node is stale, because {reason}", remedy

@@ -26,7 +26,10 @@ Found = TypeVar("Found")
 
 
 class Search(Protocol):
-    """A search for the node's new address that runs while the daemon waits. `advice` is a hint for the log."""
+    """A query to the other nodes for this node's new address, run while the host lacks the configured one at startup.
+
+    `advice` is a hint for the operator, to be logged.
+    """
 
     advice: str
 

@@ -122,7 +122,7 @@ def parse_code(text: str) -> bytes:
             return secret
     raise OperatorError(
         f'invalid code: expected "{CODE_PREFIX}" followed by 26 letters and digits; copy the whole line that '
-        "totemctl cluster adopt printed on the first node"
+        "`totemctl cluster adopt` printed on the first node"
     )
 
 
@@ -166,8 +166,8 @@ def _octets(value: object, least: int, most: int) -> bytes:
     if type(value) is not bytes or not least <= len(value) <= most:
         raise BadPacket(
             "bad adoption message",
-            text="invalid field in a message from totemctl cluster adopt on another node: "
-            f"expected {least} to {most} bytes of binary data",
+            text=f"invalid field in a message from `totemctl cluster adopt` on another node: expected {least} to "
+            f"{most} bytes of binary data",
         )
     return value
 
@@ -176,8 +176,8 @@ def _text(value: object, most: int = _TEXT_MAX) -> str:
     if type(value) is not str or len(value) > most:
         raise BadPacket(
             "bad adoption message",
-            text="invalid field in a message from totemctl cluster adopt on another node: "
-            f"expected a string of at most {most} characters",
+            text="invalid field in a message from `totemctl cluster adopt` on another node: expected a string of at "
+            f"most {most} characters",
         )
     return value
 

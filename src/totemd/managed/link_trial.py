@@ -152,13 +152,19 @@ def _pair_problems(
 ) -> Iterable[str]:
     port = network.port
     ports = f"UDP ports {port - 1} and {port}" if network.group is not None else f"UDP port {port}"
-    size = f"and check that datagrams of {network.size_bytes} bytes pass"
+    size_advice = f"check that datagrams of {network.size_bytes} bytes pass"
     there, back = lost
     if ASK_UNICAST in there and ASK_UNICAST in back:
-        yield f"{one} and {other} cannot reach each other: check that both are connected, allow {ports} on both, {size}"
+        yield (
+            f"{one} and {other} cannot reach each other: check that both are connected, allow {ports} on both, and "
+            f"{size_advice}"
+        )
         return
     for sender, receiver, kinds in ((one, other, there), (other, one, back)):
         if ASK_UNICAST in kinds:
-            yield f"{sender} cannot reach {receiver}, but the reverse works: allow {ports} on the receiver, {size}"
+            yield (
+                f"{sender} cannot reach {receiver}, but the reverse works: allow {ports} on the receiver, and "
+                f"{size_advice}"
+            )
         elif ASK_MULTICAST in kinds and network.group is not None:
             yield f"multicasts from {sender} to {network.group} port {port} do not reach {receiver}: {IGMP_ADVICE}"

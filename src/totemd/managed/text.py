@@ -82,9 +82,10 @@ def dropped_tombstones(old: str, new: str) -> list[str]:
 
 
 def undone_replacements(old: str, new: str) -> list[str]:
-    """Return the names or ids of the replaced nodes in `old` to which `new` gives another identity or `replaced_in`.
+    """Return the names or ids of the nodes whose host replacement would be undone by changing `old` to `new`.
 
-    Both arguments are corosync.conf texts. Raises ConfigError if either does not parse or has a non-numeric node id.
+    That is the case if `new` changes such a node's identity or its `replaced_in` key. Both arguments are corosync.conf
+    texts. Raises ConfigError if either does not parse or has a non-numeric node id.
     """
     after = {_nodeid(section): section for section in _listed(new)}
     return [

@@ -18,7 +18,10 @@ from totemd.totem.core import Core, State
 
 
 class Contenders:
-    """Tells local contenders whether they may keep running, and disconnects those that stop polling."""
+    """Tells local service runners and election candidates whether they may keep running.
+
+    Those that stop polling are disconnected.
+    """
 
     def __init__(
         self,
@@ -42,7 +45,10 @@ class Contenders:
         """A unique number for each group membership on which a contender has polled."""
 
     def poll(self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]) -> dict[str, object]:
-        """Return the reply to `lease_poll` for a group member. Call `evict` unless it polls again in `timeout_s`."""
+        """Answer a `lease_poll` request, in which a client asks whether this node still holds the quorum lease.
+
+        Call `evict` to disconnect the client if it does not poll again within `timeout_s`.
+        """
         context, presence = self._context, self._presence
         serial = self._watch(endpoint, timeout_s, evict)
         joined = self._cpg.state(endpoint) is EndpointState.JOIN_COMPLETED and not context.stopping

@@ -659,7 +659,7 @@ class Node:
 
     @property
     def witness(self) -> "WitnessService | None":
-        """The client of the witness; None unless the cluster is managed."""
+        """The component that requests the witness's vote for this node; None unless the cluster is managed."""
         return self.voting.witness
 
     def witness_answered(self, reply: Reply, now: float) -> None:

@@ -62,7 +62,7 @@ class Presence:
         self._evict: dict[int, Callable[[], None]] = {}
 
     def witness_changed(self, holder: NodeId, granted: Collection[NodeId] | None) -> None:
-        """Record which member has the witness's vote (0: none). `granted` is as for `grants_changed`."""
+        """Record which member has the witness's vote (0: none), and whose votes this node may count now (`granted`)."""
         self._witness_holder = holder
         self.grants_changed(granted)
 

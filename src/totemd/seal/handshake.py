@@ -210,7 +210,9 @@ class Handshake:
         dealings.nonce = None
         verdict = self._judge(presented)
         if retired and verdict.admitted:
-            verdict = refused(Reason.STALE, "its key was retired", "it fetches the newer configuration automatically")
+            verdict = refused(
+                Reason.STALE, "its key was retired", "the outdated node fetches the newer configuration automatically"
+            )
         self.on_judged(peer.nodeid, presented, verdict)
         if session is None:
             session = Session(peer.nodeid, header.session, presented, verdict, header.key_ident, header.counter)

@@ -323,9 +323,10 @@ class Seal:
             self.renew(session)
 
     def recheck(self, activated: Collection[NodeId] = ()) -> None:
-        """After corosync.conf has changed, reject the authenticated nodes that it no longer allows in the ring.
+        """Check all authenticated peers against a changed corosync.conf, and reject any that may no longer be members.
 
-        `activated` lists the nodes known to have switched to the new file too.
+        `activated` lists the peers that are known to use the new corosync.conf already. They are not rejected as
+        outdated, although their handshakes named the old version.
         """
         # Those peers made the change at the same position in the total order as this node.
         self._handshake.recheck(activated)

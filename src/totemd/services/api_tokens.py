@@ -173,7 +173,11 @@ class ApiTokens:
         def stored(error: str | None) -> None:
             self._unsaved.discard(done)
             if error is not None and self._waiting.pop(done, None) is not None:
-                done(ServiceError(Code.FAILED_OPERATION, f"the change is in effect, but was not saved: {error}"))
+                done(
+                    ServiceError(
+                        Code.FAILED_OPERATION, f"the API token change is in effect, but was not saved: {error}"
+                    )
+                )
             self._finish_changes()
 
         self._merge(entries)
@@ -193,7 +197,7 @@ class ApiTokens:
         waiting, self._waiting = self._waiting, {}
         for done in waiting:
             missing = "been saved" if done in self._unsaved else "reached the other nodes"
-            text = f"the change is in effect on this node, but has not {missing} yet: see totemctl why"
+            text = f"the API token change is in effect on this node, but has not {missing} yet: see totemctl why"
             done(ServiceError(Code.TIMEOUT, text))
 
     def _merge(self, entries: Iterable[StoredToken]) -> bool:
@@ -225,7 +229,10 @@ class ApiTokens:
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         """Merge a member's list of API tokens into the local list. Raise BadPacket if the message is malformed."""
         if function != TABLE_FUNCTION:
-            raise BadPacket("tokens function unknown", f"node {sender} sent unknown message type {function}")
+            raise BadPacket(
+                "tokens function unknown",
+                f"node {sender} sent unknown message type {function} to the API token service",
+            )
         table = decode_table(message[SERVICE_HEADER_SIZE:])
         if self._merge(table):
             self._save(self._log_failure)
@@ -247,7 +254,9 @@ class ApiTokens:
         try:
             if (data := self._host.load(self._file)) is not None:
                 if data[:32] != sha256(self._cluster + data[32:]):
-                    raise BadPacket("token table damaged", "the file is damaged or belongs to another cluster")
+                    raise BadPacket(
+                        "token table damaged", "the API token file is damaged or belongs to another cluster"
+                    )
                 self._tokens = {each.digest: each for each in decode_table(data[32:])}
         except (BadPacket, MachineError) as error:
             self._host.log("warning", f"ignoring the saved API tokens in {self._file}: {error}")

@@ -258,8 +258,10 @@ class Links:
                     self._unused(life, best, "is not used")
 
     def _unused(self, life: Daemon, link: Link, what: str) -> None:
-        text = f"link {link.number} of node {life.nodeid} to node {link.nodeid} has worked for {USED_S:.0f} s"
-        self._sim.violated("links are used again", "KNET-20", f"{text}, but {what}")
+        text = (
+            f"link {link.number} of node {life.nodeid} to node {link.nodeid} has worked for {USED_S:.0f} s, but {what}"
+        )
+        self._sim.violated("links are used again", "KNET-20", text)
 
 
 def _knet(life: Daemon) -> Knet:

@@ -49,7 +49,10 @@ class Holder:
         if self._token and sim.now >= self._until - lease_s / 4:
             # `totemctl lock` stops its command now.
             if sim.now < self._survives_until:
-                text = f"node {self._nodeid} could not renew its lock (token {self._token}, lease {lease_s:g} s)"
+                text = (
+                    f"a stall that should be harmless cost a lock: node {self._nodeid} could not renew its lock "
+                    f"(token {self._token}, lease {lease_s:g} s)"
+                )
                 sim.violated("a holder survives stalls", "FIL-12", text)
             self._token = 0
         if sim.now >= self._next_at:

@@ -122,8 +122,10 @@ def _own_checks(world: World) -> list[Violation]:
     """
     found = []
     if world.settled_s is None:
-        text = f"the cluster has not recovered {world.now - world.schedule.calm_s:.1f} s after the last fault: "
-        text += world.unfinished()
+        text = (
+            f"the cluster has not recovered {world.now - world.schedule.calm_s:.1f} s after the last fault: "
+            f"{world.unfinished()}"
+        )
         found.append(Violation("settles", "MEM-25", text, world.now))
     elif world.instability is not None:
         text = f"the cluster recovered after {world.settled_s:.1f} s, but did not stay stable: {world.instability}"

@@ -133,7 +133,7 @@ _READMIT: Final = Offer(
 _REMOVE: Final = Offer(
     "Remove",
     "Delete this node from the cluster, and replace the encryption key. Stop its daemon first.",
-    "Permanent: that host can only rejoin as a new node, with a ticket.",
+    "Permanent: the removed host can only rejoin as a new node, with a ticket.",
     "totemctl cluster remove NODE",
     "DELETE /nodes/NODE",
     destructive=True,

@@ -89,7 +89,7 @@ class Agent:
                 ) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError, trio.EndOfChannel):
                 raise ConnectionLost(
-                    "totemctl web login --act has exited: run it again to use commands in the web UI"
+                    "`totemctl web login --act` has exited: run it again to use commands in the web UI"
                 ) from None
             except (ValueError, KeyError, TypeError) as error:
                 raise ConnectionLost(f"invalid reply from totemctl web login --act: {error}") from None

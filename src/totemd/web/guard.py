@@ -63,12 +63,13 @@ class Guard:
             return None
         if not self._is_ours(host):
             return (
-                "Unknown host name. Use this host's address or name; totemctl web serve --name NAME adds another one."
+                "Unknown host name. Use this host's address or name; to allow another name, run: totemctl web serve "
+                "--name NAME"
             )
         if scope["path"].startswith("/api/") and "origin" not in headers:
             return None
         if scope["method"] not in ("GET", "HEAD") and headers.get("origin") != f"{scope['scheme']}://{host}":
-            return "This request does not come from a page of this server."
+            return "This request was refused because it does not come from a page of this server."
         return None
 
     def _is_ours(self, host: str) -> bool:

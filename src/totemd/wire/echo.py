@@ -40,6 +40,8 @@ def pack_echo(echo: Echo) -> bytes:
 def unpack_echo(sender: NodeId, body: bytes) -> Echo:
     """Decode the body of an echo. Raise BadPacket if it is truncated."""
     if len(body) < ECHO_SIZE:
-        raise BadPacket("echo truncated", f"body of {len(body)} bytes, expected at least {ECHO_SIZE}")
+        raise BadPacket(
+            "echo truncated", f"the diagnostic ping's body has {len(body)} bytes, expected at least {ECHO_SIZE}"
+        )
     target, number, slot, is_reply, instance, side_port, stall_ms = _BODY.unpack_from(body)
     return Echo(sender, target, number, slot, bool(is_reply), instance, side_port, stall_ms, len(body) - ECHO_SIZE)

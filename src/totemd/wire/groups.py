@@ -67,7 +67,8 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
     start = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD * count
     if size < start:
         raise BadPacket(
-            "group packet truncated", f"{size} bytes are too few for the {count} messages that its header declares"
+            "group packet truncated",
+            f"the packet has {size} bytes, too few for the {count} messages that its header declares",
         )
     if count == 0:
         raise BadPacket("group packet empty")
@@ -165,7 +166,8 @@ def decode_group_message(message: bytes) -> tuple[tuple[bytes, ...], bytes]:
     start = _U16.size + PIECE_OVERHEAD * count
     if size < start:
         raise BadPacket(
-            "group header truncated", f"{size} bytes are too few for the {count} group names that it declares"
+            "group header truncated",
+            f"the message has {size} bytes, too few for the {count} group names that it declares",
         )
     names = []
     for length in _LENGTHS[count].unpack_from(message, _U16.size):

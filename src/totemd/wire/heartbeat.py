@@ -147,12 +147,14 @@ def pack_heartbeat(heartbeat: Heartbeat) -> bytes:
 def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
     """Decode the body of a heartbeat. Raise BadPacket if it is malformed."""
     if len(body) < _HEAD.size:
-        raise BadPacket("heartbeat truncated", f"body of {len(body)} bytes, expected at least {_HEAD.size}")
+        raise BadPacket(
+            "heartbeat truncated", f"the heartbeat's body has {len(body)} bytes, expected at least {_HEAD.size}"
+        )
     rep, seq, number, count = _HEAD.unpack_from(body)
     end = _HEAD.size + count * _REPORT.size
     if count > PROCESSOR_COUNT_MAX or len(body) < end:
         raise BadPacket(
-            "heartbeat truncated", f"its body of {len(body)} bytes declares too many link reports ({count})"
+            "heartbeat truncated", f"the heartbeat's body of {len(body)} bytes declares too many link reports ({count})"
         )
     reports = map(tuple.__new__, repeat(PeerReport), _REPORT.iter_unpack(body[_HEAD.size : end]))
     return Heartbeat(sender, flags, RingId(rep, seq), number, tuple(reports))

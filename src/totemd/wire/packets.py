@@ -434,7 +434,9 @@ def _decode_token(data: bytes) -> OrfToken:
                 "token retransmit list too long", f"{count} entries, expected 0 to {RETRANSMIT_ENTRIES_MAX}"
             )
         if len(data) < _TOKEN.size + count * _RTR_ITEM.size:
-            raise BadPacket("token truncated", f"{len(data)} bytes are too few for its {count} retransmit entries")
+            raise BadPacket(
+                "token truncated", f"the token has {len(data)} bytes, too few for its {count} retransmit entries"
+            )
         end = _TOKEN.size + count * _RTR_ITEM.size
         rtr = tuple((RingId(r, s), q) for r, s, q in _RTR_ITEM.iter_unpack(data[_TOKEN.size : end]))
     return OrfToken(sender, target, seq, token_seq, aru, aru_addr, RingId(rep, ring_seq), backlog, fcc, retrans, rtr)
@@ -551,7 +553,8 @@ def _decode_join(data: bytes) -> Join:
     end = _JOIN.size + 4 * (procs + failed)
     if len(data) < end:
         raise BadPacket(
-            "join truncated", f"{len(data)} bytes are too few for its {procs} known and {failed} failed nodes"
+            "join truncated",
+            f"the join message has {len(data)} bytes, too few for its {procs} known and {failed} failed nodes",
         )
     nodes = Struct(f"<{procs + failed}I").unpack_from(data, _JOIN.size)
     features, nodelist, hearing = _decode_tail(data, end, procs)
@@ -626,7 +629,9 @@ def _decode_commit_token(data: bytes) -> CommitToken:
     addresses_end = _COMMIT.size + 4 * count
     end = addresses_end + _COMMIT_ENTRY.size * count
     if len(data) < end:
-        raise BadPacket("commit token truncated", f"{len(data)} bytes are too few for its {count} members")
+        raise BadPacket(
+            "commit token truncated", f"the commit token has {len(data)} bytes, too few for its {count} members"
+        )
     members = Struct(f"<{count}I").unpack_from(data, _COMMIT.size)
     if any(a >= b for a, b in pairwise(members)):
         # The order of this list defines the ring, and nodes must never disagree about it.
@@ -880,7 +885,7 @@ def decode_packet(data: bytes) -> Packet:
 def _explain_magic(data: bytes) -> tuple[str, str]:
     magic = data[0] | data[1] << 8
     if magic == MAGIC_SWAPPED:
-        return "big-endian peer", "rings of mixed byte order never synchronize"
+        return "big-endian peer", "nodes with different byte orders cannot be in the same ring"
     if magic in (0xFFFF, 0xFEFE):
-        return "corosync 2 peer", "its wire format cannot join a corosync 3 ring"
+        return "corosync 2 peer", "the sender's packet format is incompatible with a corosync 3 ring"
     return "not a ring packet", f"starts with {data[:2].hex()}"

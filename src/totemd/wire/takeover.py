@@ -1,7 +1,8 @@
-"""Marks an operator's takeover in the floor, the version of the shared files that the witness has recorded.
+"""Encodes `totemctl cluster witness takeover` as a special version number of the shared files.
 
-A version consists of an epoch and a counter. A takeover raises the floor above all epochs that the absent node can have
-used, and sets the counter to its maximum. The file store recognizes such a floor, and continues in the next epoch.
+The witness stores the oldest version with which a replica may continue alone, called the floor. A version consists of
+an epoch and a counter. A takeover raises the floor above all epochs that the absent node can have used, and sets the
+counter to its maximum. The file store recognizes such a floor, and continues in the next epoch.
 """
 
 from typing import Final
@@ -12,10 +13,16 @@ _FLOOR_MAX: Final = 2**63 - 1
 
 
 def takeover_floor(floor: int) -> int:
-    """Return the floor that the witness records at a takeover, given the current one."""
+    """Return the version of the shared files that the witness records at `totemctl cluster witness takeover`.
+
+    `floor` is the version recorded so far. The result is newer than anything that the absent node can have written.
+    """
     return min(_FLOOR_MAX, (floor | _COUNTER_MAX) + _SKIPPED_EPOCHS * (_COUNTER_MAX + 1))
 
 
 def is_takeover(floor: int) -> bool:
-    """Return whether `floor` comes from a takeover, and is not the version of a committed write."""
+    """Return whether `floor`, the version of the shared files that the witness has recorded, marks a takeover.
+
+    `totemctl cluster witness takeover` records a special value instead of the version of a committed write.
+    """
     return floor & _COUNTER_MAX == _COUNTER_MAX

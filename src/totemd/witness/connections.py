@@ -19,7 +19,10 @@ class Connection:
 
 
 class Connections:
-    """The open connections, oldest first. Unauthenticated peers can never displace a node. Thread-safe."""
+    """The witness server's open connections, oldest first. Thread-safe.
+
+    An authenticated node's connection is never dropped to make room for an unauthenticated one.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -55,5 +55,11 @@ def answer_command(connection: socket.socket, handlers: Mapping[str, Callable[..
         except TotemdError as error:
             reply = [None, str(error)]
         except (ValueError, TypeError, KeyError):
-            reply = [None, "the running witness does not understand this request: systemctl restart totemd-witness"]
+            reply = [
+                None,
+                (
+                    "the running witness does not understand this request; restart it with: systemctl restart "
+                    "totemd-witness"
+                ),
+            ]
         connection.sendall(framed(msgpack.packb(reply)))

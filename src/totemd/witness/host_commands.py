@@ -16,7 +16,9 @@ def status(arguments: Namespace) -> int:
     where = f"TCP port {found['port']} at {found['listen'] or 'all addresses'}"
     lines = [f"This witness listens on {where} and serves {counted(len(clusters), 'cluster')}."]
     if found["rejected"]:
-        lines.append(f"It has rejected {counted(found['rejected'], 'connection')} since it started: see its log.")
+        lines.append(
+            f"This witness has rejected {counted(found['rejected'], 'connection')} since it started: see its log."
+        )
     for cluster in clusters:
         lines += ["", _label(cluster), *map(_node_line, cluster["nodes"])]
         if cluster["problem"]:

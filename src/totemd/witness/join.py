@@ -63,7 +63,7 @@ def _start_service(arguments: Namespace) -> None:
 
 
 class _Enrolment:
-    """The dialogue with the node that issued the ticket. Every step can be repeated after a failure."""
+    """A new witness's exchange with the node that issued its ticket. Every step can be repeated after a failure."""
 
     def __init__(self, arguments: Namespace, ticket: Ticket) -> None:
         self._arguments = arguments
@@ -80,7 +80,10 @@ class _Enrolment:
         self.port: int = arguments.port or server["port"]
 
     def run(self) -> bool:
-        """Store the cluster's record, then ask the cluster to use it. Return False if it already does."""
+        """Register the cluster at this witness, then ask the cluster to add the witness to its corosync.conf.
+
+        Return False if the cluster already has this witness.
+        """
         directory, ticket = self._arguments.state_dir, self._ticket
         reply = self._ask(stored=False)
         if isinstance(reply, Welcome):
@@ -99,7 +102,10 @@ class _Enrolment:
         return True
 
     def wait_until_used(self) -> None:
-        """Wait until the nodes have told the witness that both stored the configuration. Until then it cannot vote."""
+        """Wait until the witness learns that both nodes have saved the corosync.conf that names it.
+
+        Until then it cannot vote.
+        """
         while True:
             clusters = ask_server(self._arguments.state_dir, "status")["clusters"]
             if any(cluster["id"] == self.witness_id.hex() and cluster["enrolled"] for cluster in clusters):

@@ -97,7 +97,7 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
     actions.add(
         "status",
         "witness.node_commands:status",
-        "show the witness and which nodes are current",
+        "show the witness and which nodes have current data",
         "Show the witness's address, whether this node is connected to it, and which nodes have current data.",
         status_exit,
     )

@@ -49,7 +49,7 @@ def listen(address: str | None, port: int) -> socket.socket:
 
 
 class Server:
-    """Serves the nodes of all clusters in `storage`."""
+    """The witness's TLS server, which answers vote requests from the nodes of all clusters in `storage`."""
 
     def __init__(
         self, storage: Storage, context: ssl.SSLContext, fingerprint: bytes, log: Callable[[str], None]
@@ -86,7 +86,7 @@ class Server:
         except (OperatorError, MachineError) as error:
             self._reject(connection, str(error))
         except BadPacket:
-            self._reject(connection, "it sent an invalid message")
+            self._reject(connection, "the peer sent an invalid message")
         except ssl.SSLError:
             if connection.node is None:
                 self._reject(connection, "the TLS handshake failed")

@@ -31,7 +31,7 @@ Sources = Mapping[tuple[bytes, bytes], str]
 
 
 class _Cluster:
-    """One cluster's record and its file. Methods that write must be called with `lock` held."""
+    """The witness's stored voting state for one cluster, and its file. Hold `lock` when calling methods that write."""
 
     def __init__(self, directory: Path, witness_id: bytes, name: str = "", ticket: str = "") -> None:
         self.lock = threading.Lock()
@@ -121,7 +121,7 @@ class Storage:
                 log(cluster.problem)
 
     def add(self, witness_id: bytes, name: str, ticket: str, record: bytes) -> None:
-        """Store a new cluster's initial record. An existing record with this id is never replaced."""
+        """Store a new cluster's initial voting state (`record`). Existing state is never replaced."""
         with self._table_lock:
             if witness_id in self._clusters:
                 return

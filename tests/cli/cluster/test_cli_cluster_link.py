@@ -60,7 +60,7 @@ def test_a_network_is_added(run, daemon, capsys):
     assert run("add", "n1=198.51.100.1", "2=2001:db8::2") == 0
     asked = {"addresses": {"n1": "198.51.100.1", "2": "2001:db8::2"}, "force": False}
     assert ("cluster_add_link", asked) in daemon.seen
-    assert "All members reach each other on it." in capsys.readouterr().out
+    assert "All members reach each other on the new link." in capsys.readouterr().out
     daemon.on("cluster_add_link", {"number": 1, "version": 7, "problems": ["n1 does not reach n2"]})
     assert run("add", "--force", "n1=198.51.100.1") == 0
     assert "Remaining problems on this link:\n  n1 does not reach n2\n" in capsys.readouterr().out

@@ -50,7 +50,7 @@ def test_unused_second_link_of_an_unencrypted_ring_can_be_removed():
     text = cluster(SECOND, nodes=2).replace("crypto_cipher: aes256", "crypto_cipher: none")
     assert front(text, (1, 2), None)._not_reached_over({0}) == []
     (warning,) = loaded(text).warnings
-    assert "uses only its first network" in warning.text
+    assert "uses only its first link" in warning.text
 
 
 @pytest.mark.parametrize(

@@ -87,12 +87,13 @@ def test_any_permitted_user_changes_other_keys(world: World, key: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("managed", "how"), [(False, "to corosync.conf, and reload"), (True, "using totemctl cluster config edit")]
+    ("managed", "how"), [(False, "to corosync.conf, and reload"), (True, "run: totemctl cluster config edit")]
 )
 def test_an_unauthorized_user_is_told_how_to_get_access(managed, how):
     refusal = AccessPolicy(0, AccessSettings(), managed=managed).refusal(Credentials(1, 1000, 1000))
     assert refusal is not None
-    assert refusal.endswith(f"add a section uidgid with the line uid: 1000 {how}")
+    assert "add a section uidgid with the line `uid: 1000`" in refusal
+    assert refusal.endswith(how)
 
 
 @pytest.mark.parametrize("group", RESERVED_GROUPS)

@@ -280,7 +280,7 @@ def test_socket_access_control(settings: AccessSettings, peer: Credentials, allo
         (answer,) = client.welcome
         assert answer["error"]["code"] == "access"
         assert f"uid {peer.uid} (gid {peer.gid}) may not" in answer["error"]["message"]
-        assert f"add a section uidgid with the line uid: {peer.uid} " in answer["error"]["message"]
+        assert f"add a section uidgid with the line `uid: {peer.uid}`" in answer["error"]["message"]
 
 
 def test_a_reload_changes_access_for_new_connections() -> None:

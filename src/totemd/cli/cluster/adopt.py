@@ -63,8 +63,11 @@ def adopt(arguments: Namespace) -> int:
                 (leader or AdoptionFollower(arguments, machine, files, group, secret or b"")).run()
     except KeyboardInterrupt:
         if files.prepared and not files.agreed:
-            text = "interrupted; nothing was changed on this node. If the other nodes switch over anyway, run "
-            print_error(f"{text}totemctl cluster adopt --finish", EXIT_INTERRUPTED, as_json=arguments.json)
+            text = (
+                "interrupted; nothing was changed on this node. If the other nodes switch over anyway, run totemctl "
+                "cluster adopt --finish"
+            )
+            print_error(text, EXIT_INTERRUPTED, as_json=arguments.json)
         raise
     return _switch_over(arguments, files)
 
@@ -100,17 +103,20 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     without_quorum_for_s = time.monotonic() - begun
     if found is None or not found.quorate:
         raise NoQuorumError(
-            f"this node has switched over to the managed cluster but has no quorum after {arguments.timeout:g} s: too "
-            "few other nodes have switched. On each node where totemctl cluster status does not show the managed "
-            "cluster, run totemctl cluster adopt --finish. To go back instead, run totemctl cluster adopt --undo on "
-            "each node that has switched"
+            f"this node has switched over to the managed cluster but has no quorum after {arguments.timeout:g} s: "
+            "too few other nodes have switched. On each node where `totemctl cluster status` does not show the "
+            "managed cluster, run totemctl cluster adopt --finish. To go back instead, run totemctl cluster adopt "
+            "--undo on each node that has switched"
         )
     found = _await(arguments, cluster_id, lambda status: len(status.members) == count) or found
     files.finish()
     here = {member.nodeid for member in found.members}
     absent = [name for nodeid, name in _names(document).items() if nodeid not in here]
-    text = f"This node is one of {len(here)} in the managed cluster {found.cluster_name}: totemctl cluster status.\n"
-    text += f"It was without quorum for {without_quorum_for_s:.1f} s."
+    text = (
+        f"This node is one of {len(here)} in the managed cluster {found.cluster_name}. For details, run: totemctl "
+        "cluster status\n"
+    )
+    text += f"This node was without quorum for {without_quorum_for_s:.1f} s."
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
     if absent:
         text += (

@@ -211,7 +211,7 @@ class AdoptionLeader(_Participant):
                 else:
                     minutes = f"{FOLLOWERS_TIMEOUT_S / 60:.0f} minutes"
                     raise CommandError(
-                        f"totemctl cluster adopt timed out: not all nodes were ready within {minutes}; nothing was "
+                        f"`totemctl cluster adopt` timed out: not all nodes were ready within {minutes}; nothing was "
                         "changed"
                     )
         finally:

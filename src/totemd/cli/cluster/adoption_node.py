@@ -120,8 +120,10 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
     absent = [node.name or node.address for node in client.nodes() if node.state != "member"]
     if not absent:
         return
-    text = f"not all nodes are in the ring: {printable(', '.join(absent))} "
-    text += "missing. Start them, or remove them from the nodelist on all nodes and run totemctl reload"
+    text = (
+        f"not all nodes are in the ring: {printable(', '.join(absent))} missing. Start them, or remove them from the "
+        "nodelist on all nodes and run totemctl reload"
+    )
     if prepared:
         text += (
             ". An adoption was interrupted on this node: if the others have switched over (see totemctl cluster "

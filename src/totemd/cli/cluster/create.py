@@ -194,8 +194,11 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     last = int(multicast_address(name, ipv6=True).rpartition(":")[2] or "0", 16) & 0xFF
     if last not in (0, 0xFF):
         return []
-    text = f"the multicast address {group}, derived from {name}, has twice the usual risk of a collision; "
-    return [text + "if there are other clusters in this network, compare them with totemctl cluster mcast-addr"]
+    text = (
+        f"the multicast address {group}, derived from {name}, has twice the usual risk of a collision; if there are "
+        "other clusters in this network, compare them with totemctl cluster mcast-addr"
+    )
+    return [text]
 
 
 def _other_sender(group: str, port: int, address: str) -> str:

@@ -469,11 +469,11 @@ def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:
             "join again"
         )
     if len(status.members) < 2:
-        return "it has found no other node"
+        return "its daemon has found no other node"
     if not status.quorate:
         return "there is no quorum"
     entries = {entry.key: entry.value for entry in client.cmap_list("nodelist.node.")}
     for key, value in entries.items():
         if key.endswith(".nodeid") and value == nodeid:
             return "its votes do not count yet" if key[: -len("nodeid")] + JOINING_VOTES in entries else ""
-    return "the configuration no longer lists it"
+    return "the configuration no longer lists this node"

@@ -53,7 +53,7 @@ def add(arguments: Namespace) -> int:
     if found["problems"]:
         lines += ["Remaining problems on this link:", *(f"  {printable(problem)}" for problem in found["problems"])]
     else:
-        lines.append("All members reach each other on it.")
+        lines.append("All members reach each other on the new link.")
     print_result(arguments, "\n".join(lines), **found, changed=True)
     return 0
 

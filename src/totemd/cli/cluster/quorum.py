@@ -59,19 +59,17 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
     if votes < configured:
         absent = [node for node in nodes if node.state not in ("member", "leaving")]
         names = {node.nodeid: node.name or node.address for node in absent}
-        yield "RISK: if these nodes are running but unreachable, they may have quorum as well, and both sides may"
-        yield "change the same data. Make sure that they are powered off and stay off:"
+        yield "RISK: if these nodes are running but unreachable, they may have quorum as well."
+        yield "Both sides may then change the same data. Make sure that they are powered off and stay off:"
         for node in absent:
             yield f"  {render.node_label(node.nodeid, names)}, {counted(node.votes, 'vote')}, {node.address}"
         if not absent:
             yield "  (no node is absent: this only lets the cluster survive the loss of more nodes)"
         elif status.witness is not None:
-            yield "This bypasses the witness, and does not make the shared files writable. If the witness is"
-            yield "reachable, see totemctl cluster witness takeover --help instead."
-    yield (
-        f"This lasts until enough nodes return for quorum, until a daemon restarts, or for {_duration(seconds)}; then"
-    )
-    yield f"{configured} votes are expected again. To remove a node permanently: totemctl cluster remove NODE."
+            yield "Forcing quorum bypasses the witness, and does not make the shared files writable."
+            yield "If the witness is reachable, use a takeover instead: totemctl cluster witness takeover --help"
+    yield f"This lasts until enough nodes return for quorum, until a daemon restarts, or for {_duration(seconds)}."
+    yield f"Then {configured} votes are expected again. To remove a node permanently: totemctl cluster remove NODE."
 
 
 def _duration(seconds: int) -> str:

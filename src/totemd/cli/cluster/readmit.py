@@ -35,6 +35,9 @@ def readmit(arguments: Namespace) -> int:
                     "cannot readmit the node: the running daemon is an older totemd, which never quarantines nodes"
                 ) from None
             raise
-    text = f"Ended the quarantine wait of node {label}. It rejoins after a probation of about a second if its links"
-    print_result(arguments, f"{text} are clean.", nodeid=node.nodeid, name=node.name, changed=True)
+    text = (
+        f"Ended the quarantine wait of node {label}. It rejoins after a probation of about a second if its links are "
+        "clean."
+    )
+    print_result(arguments, text, nodeid=node.nodeid, name=node.name, changed=True)
     return EXIT_OK

@@ -203,7 +203,7 @@ def _refusal_lines(status: Status) -> Iterable[tuple[str, str]]:
 
 def _ring_lines(status: Status, nodes: list[Node]) -> Iterable[tuple[str, str]]:
     if status.ring is None:
-        yield "Ring", "none yet: this node is looking for others"
+        yield "Ring", "none yet: this node is looking for other nodes"
         return
     listed = f" of {len(nodes)}" if nodes else ""
     state = ", services are synchronizing" if status.syncing else ""

@@ -126,7 +126,7 @@ def _run_steps(narrator: Narrator, cluster: Cluster) -> None:
 def _form(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step("1. Three daemons start and form one ring")
     narrator.start(*cluster.daemons)
-    took_s = narrator.wait("a ring of three, quorate on each node", lambda: whole(cluster.daemons))
+    took_s = narrator.wait("all three nodes to form one ring with quorum", lambda: whole(cluster.daemons))
     narrator.facts["formed_s"] = round(took_s, 2)
     _show_status(narrator, cluster.daemons[0], expected=0)
 

@@ -43,7 +43,7 @@ DISK_NEEDED_BYTES: Final = 1024 * 1024
 DISK_LOW_MIB: Final = 64
 
 SEE_RULES: Final = (
-    "run totemctl cluster doctor as root with nft(8) installed, or check the rules: nft list ruleset, iptables -S"
+    "run `totemctl cluster doctor` as root with nft(8) installed, or check the rules: nft list ruleset, iptables -S"
 )
 
 
@@ -118,12 +118,12 @@ def check_address(configuration: Configuration) -> Iterator[Finding]:
         yield unknown("address", f"cannot determine which interface has {address}: {error.strerror}")
         return
     if interface is None:
-        remedy = "assign it to an interface (ip address add), or correct ring0_addr"
+        remedy = "assign this node's ring address to an interface (ip address add), or correct ring0_addr"
         yield problem("address", f"no interface on this host has this node's ring address {address}", remedy)
         return
     if interface.flags & IFF_LOOPBACK and len(configuration.nodes) > 1:
         text = f"{address} is on {interface.name}: only nodes on this host can be reached"
-        yield advice("address", text, "fine for testing; otherwise use a network address")
+        yield advice("address", text, "a loopback address is fine for testing; a real cluster needs a network address")
     else:
         yield ok("address", f"{address} is on {interface.name}")
     yield from _check_interface(configuration, interface)
@@ -146,7 +146,7 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
         if interface.flags & IFF_MULTICAST:
             yield ok("interface", f"{name} supports multicast")
         else:
-            remedy = f"run ip link set {name} multicast on, or set transport: udpu in corosync.conf"
+            remedy = f"run `ip link set {name} multicast on`, or set transport: udpu in corosync.conf"
             yield problem("interface", f"interface {name} does not support multicast", remedy)
         yield from _check_bridge(name, ipv6=transport.ipv6)
     yield _check_mtu(configuration, interface)
@@ -175,7 +175,9 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
         yield unknown("igmp", f"cannot determine whether bridge {bridge} uses snooping")
     elif found == (True, False):
         where = f"/sys/class/net/{bridge}/bridge"
-        remedy = f"echo 1 > {where}/multicast_querier (one querier in the network is enough), or use transport: udpu"
+        remedy = (
+            f"run `echo 1 > {where}/multicast_querier` (one querier in the network is enough), or use transport: udpu"
+        )
         yield advice(
             "igmp", f"the bridge {bridge} uses snooping but is not a querier: {snooping_warning(ipv6=ipv6)}", remedy
         )
@@ -232,9 +234,10 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
         return
     text = f"{counted(quorum.expected_votes, 'vote')} expected; any {counted(any_of_them, 'node')} may fail"
     if quorum.two_node:
-        text = "two_node: if either node fails, the other continues; both continue if they only lose contact with each "
-        text += "other, so configure fencing. The shared files and locks still need both nodes, unless you add "
-        text += witness
+        text = (
+            "two_node: if either node fails, the other continues; both continue if they only lose contact with each "
+            f"other, so configure fencing. The shared files and locks still need both nodes, unless you add {witness}"
+        )
     yield ok("quorum", text)
     if quorum.device_model is not None:
         text = (
@@ -242,7 +245,7 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
             "down, the files are read-only and lock holders are stopped, even with quorum"
         )
         remedy = f"replace the device with {witness}" if len(votes) == 2 else "keep a majority of the nodes running"
-        yield advice("quorum", text, f"if you use files or locks, {remedy}")
+        yield advice("quorum", text, f"if you use the shared files or cluster locks, {remedy}")
 
 
 def may_fail(votes: Iterable[int], spare: int) -> int:
@@ -305,8 +308,12 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     rules = [f"udp dport {{ {ports.replace(' and ', ', ')} }}"] if not whole else []
     rules += [f"tcp dport {configuration.join_port}"] if join else []
     remedy = "; ".join(f"nft insert rule {filters[0]} {rule} accept" for rule in rules)
-    found = f"{filters[0]} drops some incoming traffic, and {needed}"
-    return advice("firewall", "; ".join(filter(None, (text, found))), f"unless a rule already allows it: {remedy}")
+    found = f"the firewall chain {filters[0]} drops some incoming traffic, and {needed}"
+    return advice(
+        "firewall",
+        "; ".join(filter(None, (text, found))),
+        f"unless a firewall rule already allows the cluster's ports, run: {remedy}",
+    )
 
 
 def check_key(configuration: Configuration) -> Iterator[Finding]:

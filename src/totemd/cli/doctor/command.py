@@ -195,7 +195,7 @@ def check_network(
         yield unknown(
             "network",
             f"cannot send probes: {error}",
-            "if another totemctl cluster doctor uses the test port here, pick a free one with --port P on all nodes",
+            "if another `totemctl cluster doctor` uses the test port here, pick a free one with --port P on all nodes",
         )
         return
     for packets_and_error in refused:
@@ -220,14 +220,18 @@ def check_network(
                 "network",
                 f"{names[peer.nodeid]}: not in the ring and no probes received; doctor is not running there, or the "
                 f"probe port UDP {where} is blocked",
-                "run `totemctl cluster doctor` there at the same time",
+                "run `totemctl cluster doctor` on that node at the same time",
             )
     for source, count in exchange.strangers.items():
         text = (
             f"{count} probes from {source}, whose node id and address do not match the nodelist: "
             "it is in another cluster, or has a different nodelist"
         )
-        yield advice("network", text, "compare the configurations; give the clusters other names or ports")
+        yield advice(
+            "network",
+            text,
+            "compare the two nodes' configurations; if they are different clusters, give them different names or ports",
+        )
     if multicast and not configuration.transport.broadcast and not is_loopback(configuration.local.address):
         heard = any(peer.here for peer in exchange.peers.values())
         yield _check_snooping(status, in_ring & others.keys(), heard, lasted_s, ipv6=configuration.transport.ipv6)
@@ -317,7 +321,10 @@ def _check_snooping(
                 f"the ring has been stable for {duration(age_s)}, longer than a switch's multicast snooping timeout",
             )
         if lasted_s <= IGMP_TIMEOUT_S:
-            text = f"the ring is {duration(age_s)} old, too young to tell: {snooping_warning(ipv6=ipv6)}"
+            text = (
+                f"the ring is {duration(age_s)} old, too young to tell whether multicast keeps working: "
+                f"{snooping_warning(ipv6=ipv6)}"
+            )
             return unknown("igmp", text, f"check again after {duration(IGMP_TIMEOUT_S)}")
     if heard and lasted_s > IGMP_TIMEOUT_S:
         return ok(
@@ -325,5 +332,12 @@ def _check_snooping(
             f"multicast keeps working: test packets arrived for {duration(lasted_s)}, "
             "longer than a switch's multicast snooping timeout",
         )
-    text = f"not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: {snooping_warning(ipv6=ipv6)}"
-    return unknown("igmp", text, "run doctor --seconds 300 on two nodes at once, or check again when the ring is older")
+    text = (
+        f"long-term multicast delivery was not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: "
+        f"{snooping_warning(ipv6=ipv6)}"
+    )
+    return unknown(
+        "igmp",
+        text,
+        "run `totemctl cluster doctor --seconds 300` on two nodes at once, or check again when the ring is older",
+    )

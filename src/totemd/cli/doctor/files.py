@@ -29,7 +29,7 @@ def check_files() -> Iterator[Finding]:
         with connect_store() as store:
             status = store.status()
     except TotemdClientError as error:
-        remedy = "systemctl restart totemd-files, and check its log: journalctl -u totemd-files"
+        remedy = "run `systemctl restart totemd-files`, then check its log: journalctl -u totemd-files"
         yield problem("files", f"the shared files store is not responding: {error}", remedy)
         return
     try:
@@ -81,7 +81,7 @@ def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> F
     if absent:
         remedy = start_hint
     elif store.witness:
-        remedy = "the witness cannot replace a replica now: see totemctl cluster witness status"
+        remedy = "the witness cannot vote in place of a failed replica now: see totemctl cluster witness status"
     else:
         remedy = "run replicas on three nodes: systemctl enable --now totemd-files"
         remedy += "; or give a two-node cluster a witness: totemctl cluster invite --witness" * (count == 2)

@@ -211,8 +211,10 @@ def _forget_lost(arguments: Namespace) -> int:
             f"Writes missing from these damaged replicas {verb} given up as lost: {printable(', '.join(damaged))}."
         )
     if status["reason"] == "stale":
-        verb = "are" if arguments.yes else "would be"
-        sentences.append(f"Writes that are newer than those of the present replicas {verb} given up.")
+        sentences.append(
+            f"Writes that are newer than those of the present replicas {'are' if arguments.yes else 'would be'} "
+            "given up."
+        )
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")
     print_result(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes, changed=arguments.yes)

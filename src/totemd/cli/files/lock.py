@@ -224,5 +224,5 @@ class _SupervisorHandle:
             return CommandError(
                 f"cannot create a PID namespace: {error.strerror}; run as root, or omit --pid-namespace"
             )
-        lease.lost = lease.lost or f"it could not be renewed for {lease.lease_s * (1 - TERM_SHARE):g} s"
+        lease.lost = lease.lost or f"its lease could not be renewed for {lease.lease_s * (1 - TERM_SHARE):g} s"
         return LockLost(f"lock {lease.name!r} is lost: {lease.lost}")

@@ -159,7 +159,7 @@ class _TreeUpload:
         elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
             obstacle = "the paths are too long for a staging directory"
         elif PRIVATE_PATH in self._top_level or (len(staged) > RECURSIVE_ENTRIES_MAX and not self._uploader.is_root):
-            obstacle = "the tree cannot be renamed into place"
+            obstacle = "the uploaded directory cannot be moved to its destination in one rename"
         else:
             return self._stage(staging_paths, staged)
         self._warn_not_atomic(obstacle)

@@ -67,7 +67,7 @@ def _results(arguments: Namespace) -> tuple[Result, ...]:
     except TotemdClientError as error:
         down = isinstance(error, CannotConnect | ConnectionLost) and not isinstance(error.__context__, PermissionError)
         outcome = Outcome.FAILED if down else Outcome.UNKNOWN
-        return without_daemon(Observation(outcome, str(error), "run totemctl why as root"))
+        return without_daemon(Observation(outcome, str(error), "run `totemctl why` as root"))
 
 
 def health_report(results: Sequence[Result]) -> HealthReport:

@@ -56,7 +56,7 @@ def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[in
             raise
         if isinstance(error.__context__, TimeoutError):
             text = "the daemon is running but does not answer: it is suspended or hung"
-            remedy = "check its log with journalctl -u totemd; restart it with systemctl restart totemd"
+            remedy = "check the daemon's log with `journalctl -u totemd`; to restart it, run: systemctl restart totemd"
             return (with_daemon_unit(Explanation("hang", text, remedy)),), {}
         return (with_daemon_unit(_without_daemon(arguments, str(error))),), {}
 
@@ -118,7 +118,7 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
         return Explanation("file", text, "fix the error (check with totemd -t), then: systemctl start totemd")
     state_dir = Path(arguments.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)
     last = _last_event(state_dir, configuration.local.nodeid)
-    remedy = "check its log with journalctl -u totemd; start it with systemctl start totemd"
+    remedy = "check the daemon's log with `journalctl -u totemd`; to start it, run: systemctl start totemd"
     if last is None:
         # Drop the rest of the error, which is advice for users who chose another socket.
         return Explanation("no_daemon", f"the daemon is not running: {problem.partition('. ')[0]}", remedy)

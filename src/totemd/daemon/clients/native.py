@@ -123,7 +123,7 @@ class Clients:
                     continue
                 sock.setblocking(False)
                 if len(self._connections) >= self._connections_max:
-                    refuse(sock, f"{self._connections_max} connections are open, which is the limit")
+                    refuse(sock, f"too many clients: {self._connections_max} connections are open, which is the limit")
                 else:
                     nursery.start_soon(self._serve_one, sock)
 

@@ -117,4 +117,4 @@ class AddressQuery:
         return self.version
 
     def log(self, level: str, text: str) -> None:
-        """Discard a log line. The query is repeated for as long as the daemon waits, and rejections are expected."""
+        """Discard a log line, because repeated queries for this node's address would log many expected rejections."""

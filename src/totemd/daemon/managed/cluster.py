@@ -397,7 +397,10 @@ class ClusterFront:
         return self._may_change
 
     def plan_replacement(self, node: NodeEntry) -> ReplacedHost:
-        """Return the current host of `node`, or raise OperatorError if it cannot be replaced now."""
+        """Return the identity of the dead host that a new host would replace as `node`.
+
+        Raise OperatorError if the node cannot be replaced now.
+        """
         sealing, cases = self._node.sealing, self._node.ring.core.detector.quarantine.cases
         quarantined = [nodeid for nodeid, case in cases.items() if case.is_present(trio.current_time())]
         outdated = [] if sealing is None else sealing.members_without(REPLACES_NODES)

@@ -1,4 +1,7 @@
-"""Carries out `totemctl cluster node set`, and commits provisional addresses (protocol/, chapter "Changing a node")."""
+"""Carries out `totemctl cluster node set` (protocol/, chapter "Changing a node").
+
+Once there is quorum, it also commits the addresses that were set locally with --without-quorum.
+"""
 
 import os
 from collections.abc import Callable
@@ -69,7 +72,10 @@ class NodeEditor:
         self._check_accepted = check_accepted
 
     async def change(self, wanted: NodeChange, who: str) -> dict[str, object]:
-        """Validate all parts of a request, apply them, and return the reply. Raises OperatorError or ServiceError."""
+        """Validate and apply a request to change a node's address, name or votes, and return the reply.
+
+        Raises OperatorError or ServiceError.
+        """
         self._check_releases()
         nodeid = find_changeable(self._node.configuration, wanted.node).nodeid
         votes = self._entry(nodeid).quorum_votes
@@ -167,7 +173,7 @@ class NodeEditor:
                 await trio.sleep(POLL_INTERVAL_S)
 
     async def _confirm_address(self, nodeid: NodeId, wanted: NodeChange) -> None:
-        """Wait until the new address can no longer be rolled back. Raise OperatorError if it did not last."""
+        """Wait until an address change is safe from automatic rollback. Raise OperatorError if it was undone."""
         await self._wait_confirmed()
         if not self._changes.confirmed or self._new_settings(nodeid, wanted):
             raise OperatorError(
@@ -214,9 +220,10 @@ class NodeEditor:
     # Provisional addresses
 
     async def commit_provisional(self, next_event: Callable[[], trio.Event]) -> None:
-        """Commit this host's provisional addresses once there is quorum, and delete obsolete ones. Runs forever.
+        """Commit the addresses set with --without-quorum once there is quorum, and delete obsolete ones.
 
-        `next_event()` returns an event that is set at the next change of membership, quorum or configuration.
+        Runs forever. `next_event()` returns an event that is set at the next change of membership, quorum or
+        configuration.
         """
         propose_at = 0.0
         while True:
@@ -233,7 +240,7 @@ class NodeEditor:
                 await changed.wait()
 
     async def _drop_provisional(self, nodeid: NodeId, link: int) -> None:
-        """Go back to a node's committed address, if this host uses a provisional one."""
+        """Discard a node address set only on this host (--without-quorum), and use the one in corosync.conf."""
         for each in await trio.to_thread.run_sync(load_provisional, self._state_dir):
             if (each.nodeid, each.link) == (nodeid, link):
                 await trio.to_thread.run_sync(delete_provisional, self._state_dir, each)
@@ -248,7 +255,7 @@ class NodeEditor:
     async def _commit_addresses(self, pending: list[ProvisionalAddress]) -> None:
         def compose(base: Change) -> str:
             if not applicable(base.text, pending):
-                raise AlreadyCompleted("another node has committed the addresses")
+                raise AlreadyCompleted("another node has already committed the new node addresses")
             return with_addresses(base.text, pending)
 
         self._check_releases()
@@ -258,7 +265,7 @@ class NodeEditor:
 
 
 def _prune(state_dir: Path, text: str) -> list[ProvisionalAddress]:
-    """Delete the stored provisional addresses that do not apply to the corosync.conf `text`, and return the others."""
+    """Delete the locally stored address changes that the corosync.conf `text` makes obsolete; return the others."""
     stored = load_provisional(state_dir)
     pending = applicable(text, stored) if stored else []
     for each in stored:

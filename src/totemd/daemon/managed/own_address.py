@@ -55,7 +55,10 @@ class AddressSearch:
         self.advice = address_advice(configuration.local)
 
     def poll(self) -> None:
-        """Continue the search without blocking. Raises MachineError if an answer cannot be stored."""
+        """Continue asking the other nodes for this node's new address, without blocking.
+
+        Raises MachineError if their answer cannot be stored.
+        """
         if time.monotonic() >= self._next_query_at:
             self._ask_again()
         if self._query is None:
@@ -86,7 +89,9 @@ class AddressSearch:
             self._query = AddressQuery(self._configuration, load_identity(self._state_dir))
 
     def close(self) -> None:
-        """Release the ring's port."""
+        """Close the sockets used to ask other nodes for this node's address, so that the daemon can bind the ring's
+        port.
+        """
         if self._query is not None:
             self._query.close()
             self._query = None

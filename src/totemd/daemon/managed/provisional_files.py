@@ -19,7 +19,7 @@ _CONTENT: Final = re.compile(rb"([!-z]+)\n([!-z]+)\n")
 
 
 def load_provisional(state_dir: Path) -> list[ProvisionalAddress]:
-    """Return all stored provisional addresses."""
+    """Return the node addresses that this host has stored locally, and that are not yet committed to corosync.conf."""
     found = []
     for file in sorted(state_dir.glob("address-*")):
         name = _NAME.fullmatch(file.name)
@@ -33,13 +33,13 @@ def load_provisional(state_dir: Path) -> list[ProvisionalAddress]:
 
 
 def store_provisional(state_dir: Path, address: ProvisionalAddress) -> None:
-    """Store a provisional address, replacing any earlier one for that node and link."""
+    """Store a node's uncommitted new address on this host, replacing any earlier one for that node and link."""
     # Root may write the file, and the daemon's user must be able to read it.
     write_file(_path(state_dir, address), f"{address.old}\n{address.new}\n".encode(), PUBLIC)
 
 
 def delete_provisional(state_dir: Path, address: ProvisionalAddress) -> None:
-    """Delete the stored provisional address for the node and link of `address`, if there is one."""
+    """Delete the locally stored, uncommitted address change for the node and link of `address`, if there is one."""
     remove(_path(state_dir, address))
 
 

@@ -16,7 +16,10 @@ Endpoint: TypeAlias = tuple[str, int]
 
 
 class StandbySockets:
-    """The receive-only unicast sockets of a node. `watch` and `unwatch` start and stop reading from one."""
+    """Extra unicast sockets that let this node receive at both its old and its new address during an address change.
+
+    The callbacks `watch` and `unwatch` start and stop reading from a socket.
+    """
 
     def __init__(self, watch: Callable[[socket.socket], None], unwatch: Callable[[socket.socket], None]) -> None:
         self._watch = watch
@@ -36,13 +39,15 @@ class StandbySockets:
                     self._keep(endpoint, open_socket(*endpoint, dscp))
 
     def open_link(self, settings: TransportSettings, *, may_be_away: bool = False) -> RingSockets:
-        """Open a link's sockets, reusing the standby socket at its address so that no queued datagram is lost."""
+        """Open a link's sockets. If a socket already listens at its address, reuse it so that no queued datagram is
+        lost.
+        """
         endpoint = settings.local_address, settings.port
         receiver = self._release(endpoint) if endpoint in self._sockets else None
         return RingSockets(settings, may_be_away=may_be_away, receiver=receiver)
 
     def close_link(self, sockets: RingSockets) -> None:
-        """Close a link's sockets, but keep the unicast receiver as a standby socket if its address is still wanted."""
+        """Close a link's sockets, but keep receiving unicasts at its address if an address change still needs that."""
         endpoint = sockets.settings.local_address, sockets.settings.port
         if endpoint in self._wanted and sockets.is_open:
             self._keep(endpoint, sockets.detach_receiver())

@@ -47,7 +47,10 @@ class _Connection:
         self._scope.cancel()
 
     async def run(self, answered: Callable[[Reply], None]) -> str:
-        """Connect and pass replies to `answered`. Return why the connection failed, or "" if it ended while unused."""
+        """Connect to the witness, and pass its replies to the callback `answered` until the connection ends.
+
+        Return the reason for the failure, or "" if the connection ended while idle.
+        """
         failure = f"no answer within {CONNECT_TIMEOUT_S:g} s"
         self._set_timeout(CONNECT_TIMEOUT_S)
         connected = False
@@ -108,7 +111,7 @@ def _reason(error: BaseException) -> str:
     if isinstance(error, trio.BrokenResourceError):
         return "the connection was closed"
     if isinstance(error, BadPacket):
-        return "it sent an invalid message"
+        return "the witness sent an invalid message"
     if isinstance(error, OSError):
         if error.errno is None and error.__cause__ is not None:
             return _reason(error.__cause__)
@@ -121,7 +124,7 @@ class WitnessClient:
     """Sends a node's requests to its witness over a persistent connection, which it opens on demand."""
 
     def __init__(self, identity: Identity, answered: Callable[[Reply], None], failed: Callable[[str], None]) -> None:
-        """Pass replies to `answered`, and the reason for each failed connection to `failed`."""
+        """Create the client, with callbacks for the witness's replies (`answered`) and connection errors (`failed`)."""
         self._identity = identity
         self._answered = answered
         self._failed = failed
@@ -143,7 +146,7 @@ class WitnessClient:
             self._connection = None
 
     async def run(self) -> None:
-        """Run one connection after another, until cancelled."""
+        """Serve the connection to the witness, and each later one that replaces it, until cancelled."""
         while True:
             await self._wanted.wait()
             self._wanted = trio.Event()
@@ -157,7 +160,9 @@ class WitnessClient:
                     self._failed(failure)
 
     async def probe(self, settings: WitnessSettings, node_name: str) -> Reply | str:
-        """Read a witness's record over a separate connection. Return the reply, or why there is none."""
+        """Test a witness by reading this cluster's voting state over a new connection. Return the reply or an error
+        text.
+        """
         connection = _Connection(settings, self._identity, node_name)
         replies: list[Reply] = []
 

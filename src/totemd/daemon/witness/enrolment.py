@@ -125,7 +125,10 @@ class WitnessEnroller:
         return Welcome()
 
     async def _record_use(self, hello: WitnessHello, ticket: IssuedTicket, reply: Message) -> None:
-        """Add the result to the ticket's usage log. Nothing is added after success, so that entry is never dropped."""
+        """Log the result of a witness's join attempt in its ticket's usage history.
+
+        The history is bounded, so attempts after a successful one are not logged: they could push that entry out.
+        """
         if isinstance(reply, WitnessOffer) or any(use.what == _ENROLLED for use in ticket.uses):
             return
         what = f"was refused ({reply.code})" if isinstance(reply, Refused) else _ENROLLED

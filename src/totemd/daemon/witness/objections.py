@@ -27,7 +27,10 @@ async def witness_objection(node: Node, client: WitnessClient, proposed: Configu
 
 
 def _retirement_objection(node: Node, proposed: Configuration) -> str:
-    """Delay a third node's vote while this node depends on the witness, or the shared files would become read-only."""
+    """Return why a third node must not replace the witness yet, or "" if it may.
+
+    While this node depends on the witness's vote, removing the witness would make the shared files read-only.
+    """
     if len(proposed.voter_keys) > 2 and node.witness is not None and node.witness.exchange.holds:
         return "a third node cannot replace the witness until both nodes are up to date; start totemd-files on both"
     return ""

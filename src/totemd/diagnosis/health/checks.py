@@ -26,7 +26,7 @@ def ring_progress(state: Measured) -> Observation:
     if state.delivery.outcome is not Outcome.FAILED:
         return state.delivery
     text = f"the ring is stalled: {state.delivery.evidence}; {forming_text(state.status) or 'the cause is unknown'}"
-    advice = "test the network: run totemctl cluster doctor on two nodes at once"
+    advice = "test the network: run `totemctl cluster doctor` on two nodes at once"
     return Observation(Outcome.FAILED, text, advice, state.status.sync_waits_for)
 
 
@@ -45,7 +45,7 @@ def quorum_margin(state: Measured) -> Observation:
         return Observation(Outcome.PASSED, f"any one node may fail: {count}")
     if status.witness is not None and (holder := status.witness.holder) is not None:
         text = f"the cluster depends on node {holder}, which holds the witness's vote: new data may be on its disk only"
-        advice = "keep that node running, start totemd and totemd-files on the other, and let it catch up"
+        advice = "keep the surviving node running, start totemd and totemd-files on the other node, and let it catch up"
         return Observation(Outcome.FAILED, text, advice)
     if votes.total >= votes.expected:
         return Observation(
@@ -71,7 +71,7 @@ def quorum_device(state: Measured) -> Observation | list[Observation]:
         "unresponsive": "corosync-qdevice has stopped polling the daemon, or has no connection to qnetd",
         "not_voting": "qnetd is unreachable or votes for another partition, or the heuristics fail",
     }
-    advice = "check systemctl status corosync-qdevice and corosync-qdevice-tool -s there"
+    advice = "on that node, check `systemctl status corosync-qdevice` and `corosync-qdevice-tool -s`"
     found = []
     for fault in sorted(set(devices.values()) - {"none", "voting"}):
         nodes = tuple(sorted(nodeid for nodeid, device in devices.items() if device == fault))
@@ -81,7 +81,7 @@ def quorum_device(state: Measured) -> Observation | list[Observation]:
 
 
 def witness(state: Measured) -> Observation:
-    """Check that this node can use the cluster's witness, and that the witness covers the shared files."""
+    """Check that this node can use the cluster's witness, and that the witness also votes for file writes."""
     seen, me = state.status.witness, (state.status.nodeid,)
     if seen is None:
         return Observation(Outcome.NOT_APPLICABLE, "no witness is configured")

@@ -117,7 +117,7 @@ def _disk_fault(report: StoreReport) -> Observation | None:
         advice = "free disk space there: df -h"
     elif (report.disk_write_s or 0.0) >= SLOW_WRITE_S:
         text = f"has a slow disk: the replica's latest disk write took {report.disk_write_s:.3f} s"
-        advice = "check iostat -x 1 and dmesg there"
+        advice = "check the disk's latency and errors on that node: iostat -x 1; dmesg"
     else:
         return None
     return Observation(Outcome.FAILED, f"node {report.nodeid} {text}", advice, (report.nodeid,))

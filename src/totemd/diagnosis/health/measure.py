@@ -114,7 +114,7 @@ def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
 def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Observation:
     if first.vitals is None:
         text = "the daemon is too old to report message delivery"
-        return Observation(Outcome.UNKNOWN, text, "run totemctl health as root, or upgrade and restart the daemon")
+        return Observation(Outcome.UNKNOWN, text, "run `totemctl health` as root, or upgrade and restart the daemon")
     passed = Observation(Outcome.PASSED, "the token circulates and no message is stuck (no test message was sent)")
     if _has_progressed(first, first):
         return passed
@@ -154,11 +154,11 @@ def _measure_store(
     except TotemdClientError as error:
         if isinstance(error, Refused) or isinstance(error.__context__, PermissionError):
             text = f"cannot query totemd-files: {error}"
-            return Observation(Outcome.UNKNOWN, text, "run totemctl health as root"), None, None
+            return Observation(Outcome.UNKNOWN, text, "run `totemctl health` as root"), None, None
         if timeout_s < CONCLUSIVE_S and time.monotonic() >= began + timeout_s:
             return _timed_out("totemd-files did not answer", timeout_s), None, None
         text = f"the shared files are unavailable on this node: {str(error).partition('. ')[0]}"
-        advice = "check journalctl -u totemd-files, then: systemctl restart totemd-files"
+        advice = "check the log with `journalctl -u totemd-files`, then run: systemctl restart totemd-files"
         return Observation(Outcome.FAILED, text, advice), None, None
     return Observation(Outcome.PASSED, "totemd-files answers"), status, commit
 

@@ -112,12 +112,18 @@ GAUGES: Final = (
         lambda vitals: None if vitals.quorum_device == "none" else vitals.quorum_device == "voting",
     ),
     _of_witness("totemd_witness_reachable", "1 if the witness answers this node", lambda seen: seen.reachable),
-    _of_witness("totemd_witness_ready", "1 if either node could continue alone", lambda seen: seen.state == "ready"),
+    _of_witness(
+        "totemd_witness_ready",
+        "1 if the witness would let either of the two nodes continue alone",
+        lambda seen: seen.state == "ready",
+    ),
     _of_witness(
         "totemd_witness_holding", "1 if this node has the witness's vote", lambda seen: seen.state == "holding"
     ),
     _of_witness(
-        "totemd_witness_stale", "1 if this node may lack the latest writes", lambda seen: seen.state == "stale"
+        "totemd_witness_stale",
+        "1 if this node may lack the latest writes to the shared files",
+        lambda seen: seen.state == "stale",
     ),
     _of_witness("totemd_witness_latency_seconds", "round-trip time to the witness", lambda seen: seen.round_trip_s),
     _of_store("totemd_files_writable", "1 if the shared files are writable here", lambda store: store.writable),
@@ -125,10 +131,18 @@ GAUGES: Final = (
     _of_store(
         "totemd_files_committed_version", "version of the last committed file change", lambda store: store.committed
     ),
-    _of_store("totemd_files_entries", "number of files, directories and links", lambda store: store.entries),
-    _of_store("totemd_files_limit_entries", "limit on the number of entries", lambda store: store.limits.entries),
+    _of_store("totemd_files_entries", "number of shared files, directories and links", lambda store: store.entries),
+    _of_store(
+        "totemd_files_limit_entries",
+        "limit on the number of shared files, directories and links",
+        lambda store: store.limits.entries,
+    ),
     _of_store("totemd_files_bytes", "total size of the shared files", lambda store: store.bytes),
-    _of_store("totemd_files_limit_bytes", "limit on the total size", lambda store: store.limits.total_bytes),
+    _of_store(
+        "totemd_files_limit_bytes",
+        "limit on the total size of the shared files",
+        lambda store: store.limits.total_bytes,
+    ),
     _of_store("totemd_files_replicas", "number of replicas", lambda store: len(store.copies)),
     _of_store("totemd_files_replicas_offline", "number of offline replicas", lambda store: len(store.offline)),
     _of_replicas(

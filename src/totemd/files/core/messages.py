@@ -54,7 +54,7 @@ class Begin:
 
 @record
 class WitnessView:
-    """A replica's knowledge of the cluster's witness."""
+    """A file replica's view of the witness, the third voter of a two-node cluster, as sent to the other replica."""
 
     ident: bytes = b""
     """The id of the witness; empty if the cluster has none."""

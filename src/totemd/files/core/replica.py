@@ -738,7 +738,9 @@ class Replica:
         if decision.founded is not None:
             self._emit(LogMessage("notice", f"initialized the shared files with {len(decision.founded)} replicas"))
         if decision.left is not None:
-            text = f"an operator declared the other replicas lost: continuing with {len(decision.left)} remaining"
+            text = (
+                f"an operator declared the other replicas lost: continuing with {len(decision.left)} remaining replicas"
+            )
             self._emit(LogMessage("warning", text))
         if self._me in decision.synced:
             self._partial_transfer = {}

@@ -171,9 +171,10 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
 def _with_witness(
     hellos: Mapping[Member, Hello], replicas: frozenset[bytes], floor: int, obstacle: str
 ) -> tuple[str, frozenset[bytes]]:
-    """Return (reason why writes are blocked, replicas that must accept the new epoch) in a cluster with a witness.
+    """Decide whether file writes can resume in a cluster with a witness.
 
-    `obstacle` is the reason that would apply without a witness. An empty reason means that writes can resume.
+    Return (why writes stay blocked or "", the replicas that must agree to resume). `obstacle` is the reason that would
+    block writes without a witness.
     """
     newest, is_pair = max(hello.version for hello in hellos.values()), len(replicas) == WITNESSED_REPLICAS
     if newest < floor and not (is_pair and is_takeover(floor)):

@@ -155,9 +155,10 @@ class Receiver:
                 self.buckets[bucket] = digest, entries
 
     def finish(self, whole: TransferEnd) -> TransferResult | None:
-        """Install the received state atomically. Return None if parts are still missing.
+        """Atomically replace this replica's files and metadata with the copy received from another replica.
 
-        Raise BadPacket, and change nothing, if the state is inconsistent or does not match its digest.
+        `whole` is the transfer's final message, with the expected version and digest. Return None if parts are still
+        missing. Raise BadPacket, and change nothing, if the copy is inconsistent or does not match the digest.
         """
         if not self._digests or self._missing:
             return None

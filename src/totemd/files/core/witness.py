@@ -58,7 +58,7 @@ class WitnessVote:
         return "ready" if self.view.covers and self._reported is StoreState.SETTLED else "pending"
 
     def round_ended(self) -> None:
-        """Stop timing the other replica, because the replicas are about to compare their states again."""
+        """Stop measuring how long the other file replica has lagged, because the replicas will resynchronize."""
         self.blocked_since = self._peer_late_at = inf
         self._goal = 0
 
@@ -68,14 +68,17 @@ class WitnessVote:
         self.report_soon(now)
 
     def report_soon(self, now: float) -> None:
-        """Make the next report to the daemon due now, unless the last one is still unanswered."""
+        """Schedule an immediate report of this replica's state to totemd, unless the last report is unanswered."""
         if not self._awaits_reply:
             self.deadline = min(self.deadline, now)
 
     def report(
         self, me: Member, peers: Mapping[Member, Peer], store: bytes, state: State, committed: int, now: float
     ) -> StoreReport:
-        """Return the next report for the daemon. Stop using the vote if the other replica has caught up."""
+        """Return the replica state to report to totemd, which claims or releases the witness's vote accordingly.
+
+        If the other replica has caught up, stop using the witness's vote for writes.
+        """
         # With one report in flight, a reply always answers `_reported`.
         assert not self._awaits_reply
         self._awaits_reply, self.deadline = True, inf
@@ -88,7 +91,10 @@ class WitnessVote:
         return StoreReport(view.ident, 1, self._reported, store, committed, has_locks)
 
     def _assess(self, me: Member, peers: Mapping[Member, Peer], state: State, committed: int, now: float) -> StoreState:
-        """Return the state to report to the daemon, judging by how much the other replica has saved."""
+        """Return the replication state that tells totemd whether this replica needs the witness's vote.
+
+        It depends on whether the other replica keeps up with saving writes.
+        """
         needs_vote = self.view.has_vote or self.blocked_since <= now
         own = peers.get(me)
         if own is not None and own.promised and own.hello.copy in state.copies:
@@ -108,7 +114,10 @@ class WitnessVote:
         return StoreState.ALONE if needs_vote and self.view.covers else StoreState.SYNCING
 
     def replied(self, reply: StoreView, store: bytes, now: float) -> None:
-        """Handle the daemon's reply to the last report. `store` is the id of this replica's file system."""
+        """Handle totemd's reply, which says whether this replica may write alone with the witness's vote.
+
+        `store` is the id of this replica's file system.
+        """
         covers = store != b"" and reply.store == store
         # After any other report, the daemon may release the vote at any time.
         is_reserved = self._reported is StoreState.ALONE and reply.witness == self.view.ident

@@ -114,7 +114,7 @@ class Interface(LockRequests, HistoryRequests):
         """Log this connection in with an API token. Permissions then follow the token's role, not the Unix user."""
         store, tasks, self.tasks = self._store, self.tasks, None
         if tasks is None or self._watched:
-            raise BadRequest("a connection can authenticate only once, and before it watches anything")
+            raise BadRequest("a connection can authenticate only once, and before it watches any path")
         token = await tasks.start(
             follow_token, store.socket, store.readiness, given["secret"], tasks.cancel_scope.cancel
         )

@@ -69,11 +69,15 @@ class AccessPolicy:
         settings = self.settings
         if not self.reads_only(peer) or peer.uid in settings.reader_uids or peer.gid in settings.reader_gids:
             return None
-        how = "using totemctl cluster config edit" if self._managed else "to corosync.conf, and reload"
+        how_to_edit = (
+            "To edit the configuration, run: totemctl cluster config edit"
+            if self._managed
+            else "Make that change to corosync.conf, and reload"
+        )
         return (
-            f"uid {peer.uid} (gid {peer.gid}) may not use this socket; only root, uid {self.own_uid} and users listed "
-            "in the configuration may. For read-only access, list it in section readers; for full access, add a "
-            f"section uidgid with the line uid: {peer.uid} {how}"
+            f"uid {peer.uid} (gid {peer.gid}) may not use this socket; only root, uid {self.own_uid} and users "
+            "listed in the configuration may. For read-only access, list it in section readers; for full access, "
+            f"add a section uidgid with the line `uid: {peer.uid}`. {how_to_edit}"
         )
 
     def reads_only(self, peer: Credentials) -> bool:

@@ -87,7 +87,7 @@ class ContendersPort(Protocol):
 
 
 class WitnessPort(Protocol):
-    """The node's client of the witness, as request handlers use it. Implemented in `node.witness.service`."""
+    """The interface through which request handlers reach the witness. Implemented in `node.witness.service`."""
 
     def report(self, store_report: StoreReport) -> StoreView: ...
 

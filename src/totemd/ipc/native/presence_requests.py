@@ -1,4 +1,4 @@
-"""Handlers for the requests with which the file store and the owners of services learn whether they may go on."""
+"""Handlers for the requests with which totemd-files and service runners check that this node still has quorum."""
 
 from dataclasses import asdict
 from functools import partial
@@ -57,7 +57,10 @@ def _confirm(services: Services, client: Client, ident: int, given: Arguments) -
 def _poll(services: Services, client: Client, ident: int, given: Arguments) -> object:
     endpoint = client.groups.get(given["prefix"] + given["instance"])
     if endpoint is None:
-        raise ServiceError(Code.NOT_EXIST, "lease_poll: first join the process group named prefix + instance")
+        raise ServiceError(
+            Code.NOT_EXIST,
+            "lease_poll: first join the process group whose name is the argument 'prefix' followed by 'instance'",
+        )
     if services.contenders is None:
         raise ServiceError(Code.NOT_SUPPORTED, "cannot confirm the quorum lease: this node has no failure detector")
     evict = partial(client.close, "the client sent no lease_poll request in time")

@@ -182,7 +182,10 @@ def replace_host(text: str, node: ListedNode, version: int) -> str:
 
 
 def withhold_votes(text: str, nodeid: NodeId, votes: int, full_votes: int) -> str:
-    """Return `text` in which an absent node has only `votes`, and gets `full_votes` back if it returns."""
+    """Return the corosync.conf `text` with an absent node's votes temporarily lowered to `votes`.
+
+    The node's entry also records `full_votes`, which it gets back if it rejoins.
+    """
     file = EditedText(set_votes(text, nodeid, votes))
     file.set(file.node(nodeid), JOINING_VOTES, str(full_votes))
     return file.checked()
@@ -239,7 +242,8 @@ def drop_two_node(text: str) -> str:
 def mark_leaving(text: str, nodeid: NodeId) -> str:
     """Return the corosync.conf `text` with the node marked as leaving and its votes set to 0.
 
-    If the node had a vote, the witness is retired too. Raise OperatorError if the node is not in the nodelist.
+    If the node had a vote, any `quorum.witness` section is removed too. Raise OperatorError if the node is not in the
+    nodelist.
     """
     if setting(text, nodeid, "quorum_votes") != "0":
         text = drop_witness(text)

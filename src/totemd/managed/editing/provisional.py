@@ -14,7 +14,10 @@ from totemd.record import record
 
 @record
 class ProvisionalAddress:
-    """A replacement for one node's address on one link. It applies only while the configuration has `old` there."""
+    """A node's new address on one link, which this host uses before it is committed to corosync.conf.
+
+    It applies only while corosync.conf still has the address `old` for that node and link.
+    """
 
     nodeid: NodeId
     link: int
@@ -33,13 +36,13 @@ def written_addresses(text: str) -> dict[tuple[NodeId, int], str]:
 
 
 def applicable(text: str, addresses: Collection[ProvisionalAddress]) -> list[ProvisionalAddress]:
-    """Return the provisional addresses whose old address is still in the corosync.conf `text`."""
+    """Return the local address overrides that still apply, because the corosync.conf `text` has their old address."""
     written = written_addresses(text)
     return [each for each in addresses if written.get((each.nodeid, each.link)) == each.old]
 
 
 def with_addresses(text: str, addresses: Collection[ProvisionalAddress]) -> str:
-    """Return the corosync.conf `text` with the applicable provisional addresses filled in."""
+    """Return the corosync.conf `text` with node addresses replaced by the local overrides in `addresses` that apply."""
     if not addresses:
         return text
     file = EditedText(text)
@@ -49,7 +52,7 @@ def with_addresses(text: str, addresses: Collection[ProvisionalAddress]) -> str:
 
 
 def address_changes(outdated: str, current: str) -> list[ProvisionalAddress]:
-    """Return the provisional addresses that give the nodes of an `outdated` corosync.conf their `current` addresses."""
+    """Return the node addresses that differ between the `outdated` and `current` corosync.conf, as local overrides."""
     before, after = written_addresses(outdated), written_addresses(current)
     changes = [ProvisionalAddress(*key, old, after[key]) for key, old in before.items() if after.get(key, old) != old]
     # A node may have taken over the address of a removed node. A nodelist must not have duplicates, so the removed

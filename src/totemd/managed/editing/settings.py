@@ -20,7 +20,7 @@ _LISTS: Final = ("nodelist.node", "removed.node")
 
 _READ_ONLY: Final = {
     "nodelist": "use totemctl cluster node set, link, join or remove",
-    "removed": "it keeps removed nodes out of the cluster",
+    "removed": "the section 'removed' keeps removed nodes out of the cluster",
     "quorum.witness": "use totemctl cluster invite --witness or totemctl cluster witness remove",
     "totem.config_version": "it is incremented automatically",
     "totem.cluster_id": "it identifies the cluster",
@@ -32,7 +32,10 @@ _READ_ONLY: Final = {
 
 @record
 class SettingKey:
-    """The location of a setting. `instance` selects one of several sections with the same path, or is empty."""
+    """The section and name of a corosync.conf setting.
+
+    `instance` selects one of several repeated sections, like the 0 in totem.interface.0.ttl. Otherwise it is empty.
+    """
 
     section: str
     instance: str
@@ -117,7 +120,9 @@ def _check_writable(key: SettingKey) -> None:
         if f"{key}.".startswith(f"{prefix}."):
             raise OperatorError(f"this command cannot change {key}: {advice}")
     if key.name == _SELECTORS.get(key.section):
-        raise OperatorError(f"this command cannot change {key}: it identifies its section")
+        raise OperatorError(
+            f"this command cannot change {key}: that key is the name or number of the section that contains it"
+        )
 
 
 def _check_value(key: SettingKey, value: str) -> None:
@@ -148,7 +153,10 @@ def _sections(edited: EditedText, key: SettingKey) -> list[Block]:
 
 
 def _instance(block: Block, index: int) -> str:
-    """Return the part of a cmap key that selects `block` among the sections with its path, or "" if there is none."""
+    """Return the index or name that a cmap key uses for the section `block`, like the 0 in totem.interface.0.ttl.
+
+    Return "" for a section that needs none.
+    """
     if block.path not in _SELECTORS:
         return str(index) if block.path in _LISTS else ""
     value = block.value(_SELECTORS[block.path]) or ""

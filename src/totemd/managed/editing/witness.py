@@ -12,7 +12,10 @@ _REPLACED_OPTIONS: Final = ("two_node", "wait_for_all", "expected_votes")
 
 
 def add_witness(text: str, witness: WitnessSettings) -> str:
-    """Return `text` with the witness, and without the quorum options that it replaces. Raises OperatorError."""
+    """Return the corosync.conf `text` with a `quorum.witness` section added. Raises OperatorError.
+
+    Quorum options that cannot be combined with a witness, such as two_node, are removed.
+    """
     file = EditedText(drop_witness(text))
     quorum = file.one("quorum")
     if quorum is None:
@@ -34,7 +37,7 @@ def add_witness(text: str, witness: WitnessSettings) -> str:
 
 
 def drop_witness(text: str) -> str:
-    """Return `text` without a witness."""
+    """Return the corosync.conf `text` without its section `quorum.witness`."""
     file = EditedText(text)
     for block in file.all(SECTION):
         file.drop(block.start, block.end)

@@ -55,10 +55,14 @@ def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
         label = _label(node)
         if node.uuid == uuid:
             found.append(
-                f"{label} has this node's uuid: was its disk copied? Join with a new identity (join --replace)"
+                f"the joining host has the same uuid as {label}: was its disk copied? To give it a new identity, "
+                "run: totemctl cluster join --replace"
             )
         elif node.public_key == candidate.public_key:
-            found.append(f"{label} has this node's public key: join with a new identity (join --replace)")
+            found.append(
+                f"the joining host has the same public key as {label}; to give it a new identity, run: totemctl "
+                "cluster join --replace"
+            )
         if node.nodeid == candidate.nodeid != candidate.replaces:
             found.append(f"node id {node.nodeid} is already used by {label}; choose another, or omit it")
     return found

@@ -89,7 +89,7 @@ class IssuedTicket:
         return self.earlier_users if self.used_by is None else (*self.earlier_users, self.used_by)
 
     def with_users(self, users: tuple[bytes, ...]) -> "IssuedTicket":
-        """Return a copy of the ticket that exactly the nodes `users` have used."""
+        """Return a copy of the join ticket's record, with `users` as the uuids of the nodes that have used it."""
         last = users[-1] if len(users) >= self.max_uses else None
         return replace(self, earlier_users=users[: self.max_uses - 1], used_by=last)
 

@@ -155,7 +155,7 @@ class Welcome:
 class WitnessHello:
     """A host's request to become the cluster's witness, which the nodes will reach at `address` and `port`.
 
-    It is sent twice: to get the initial record, and with `stored` once that record is on the witness's disk.
+    It is sent twice: first to get the cluster's initial voting state, then with `stored` set once that is on disk.
     """
 
     secret: bytes

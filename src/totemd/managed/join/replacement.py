@@ -11,14 +11,17 @@ from totemd.record import record
 
 @record
 class ReplacedHost:
-    """The host that a ticket replaces. The uuid keeps the ticket from also replacing a successor of that host."""
+    """The dead host whose place a new host may take with a join ticket.
+
+    It is identified by uuid, so the ticket cannot replace a later host that has the same node id.
+    """
 
     nodeid: NodeId
     uuid: bytes
 
 
 def full_votes(configuration: Configuration, node: NodeEntry) -> int:
-    """Return a node's votes, including those that an unfinished join or replacement still withholds."""
+    """Return the number of quorum votes that a node will have once its join or host replacement is complete."""
     return max(node.quorum_votes, joining_votes(configuration, node) or 0)
 
 
@@ -50,7 +53,7 @@ def plan_replacement(
 
 
 def quorum_advice(configuration: Configuration, members: Collection[NodeId]) -> str:
-    """Return how the ring of `members` can get the quorum that a replacement needs."""
+    """Advise how to regain quorum, which is needed to replace a dead node. `members` are the present nodes."""
     if configuration.quorum.witness is not None:
         return "This node needs the witness's vote; for the cause and the fix, run: totemctl cluster witness status"
     present = sum(node.quorum_votes for node in configuration.nodes if node.nodeid in members)

@@ -57,7 +57,10 @@ class ClusterView(Protocol):
     def quorate(self) -> bool: ...
 
     def plan_replacement(self, node: NodeEntry) -> ReplacedHost:
-        """Return the current host of `node`, or raise OperatorError if it cannot be replaced now."""
+        """Return the identity of the dead host that a new host would replace as `node`.
+
+        Raise OperatorError if the node cannot be replaced now.
+        """
 
     def record(self) -> bytes:
         """Return the cluster's latest committed revision of corosync.conf, serialized for a joining node to save."""
@@ -354,8 +357,11 @@ class Sponsor:
         if ticket.node_name is not None and ticket.node_name.lower() != hello.name.lower():
             return self._refuse("name", f'this ticket is for the node "{ticket.node_name}", not for "{hello.name}"')
         if hello.votes > ticket.votes:
-            text = f"this ticket allows at most {ticket.votes} vote{'' if ticket.votes == 1 else 's'}"
-            return self._refuse("votes", f"{text}, not {hello.votes}; get another with invite --votes {hello.votes}")
+            text = (
+                f"this ticket allows at most {ticket.votes} vote{'' if ticket.votes == 1 else 's'}, not "
+                f"{hello.votes}; get another ticket with: totemctl cluster invite --votes {hello.votes}"
+            )
+            return self._refuse("votes", text)
         name = self._cluster.configuration.cluster_name
         if hello.cluster != name:
             return self._refuse("cluster", f'the ticket is for another cluster: this is the cluster "{name}"')

@@ -102,9 +102,10 @@ def ticket_ident(digest: bytes) -> str:
 
 
 def parse_ticket(text: str, *, witness: bool = False) -> Ticket:
-    """Parse the ticket in `text`, which may be line-wrapped or surrounded by other text.
+    """Parse the join ticket in `text`, which may be line-wrapped or surrounded by other text.
 
-    Raise BadTicket if it is invalid, or is not of the kind that `witness` selects.
+    It must be a witness's ticket if `witness` is true, and a node's otherwise. Raise BadTicket if not, or if it is
+    invalid.
     """
     ticket = parse_any_ticket(text, WITNESS_PREFIX if witness else PREFIX)
     if ticket.witness and not witness:
@@ -121,13 +122,13 @@ def parse_any_ticket(text: str, expected_prefix: str = PREFIX) -> Ticket:
     prefix = next((known for known in (expected_prefix, PREFIX, WITNESS_PREFIX) if known in text), None)
     if prefix is None:
         raise BadTicket(
-            f'invalid ticket: it does not begin with "{expected_prefix}"; '
-            "copy the whole line that totemctl cluster invite printed"
+            f'invalid ticket: it does not begin with "{expected_prefix}"; copy the whole line that `totemctl cluster '
+            "invite` printed"
         )
     for body in candidates(text, prefix):
         with suppress(ValueError, TypeError, OperatorError, binascii.Error):
             return replace(_read(_decoded(body)), witness=prefix == WITNESS_PREFIX)
-    raise BadTicket("this ticket is damaged or incomplete; copy the whole line that totemctl cluster invite printed")
+    raise BadTicket("this ticket is damaged or incomplete; copy the whole line that `totemctl cluster invite` printed")
 
 
 def _decoded(body: str) -> dict[Any, Any]:

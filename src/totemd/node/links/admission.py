@@ -93,7 +93,9 @@ class Admission:
             return self._other_host(entry, shown)
         if shown.features & FEATURES != FEATURES:
             return refused(
-                Reason.FEATURES, "lacks features that this version of totemd needs", "install the same version there"
+                Reason.FEATURES,
+                "lacks features that this version of totemd needs",
+                "install the same totemd version on that node",
             )
         return ADMITTED if mine.cluster_id is None else self._version(shown)
 
@@ -128,9 +130,9 @@ class Admission:
             # The newer configuration may list the node, so this node must catch up first.
             return self._version(shown)
         remedy = (
-            "add it to the nodelist on all nodes and reload"
+            "add that node to the nodelist on all nodes and reload"
             if mine.cluster_id is None
-            else "let it join: totemctl cluster join"
+            else "to add that host to the cluster, run on it: totemctl cluster join"
         )
         return refused(Reason.UNLISTED, f"node {shown.nodeid} is not in the nodelist", remedy)
 
@@ -146,7 +148,7 @@ class Admission:
             return refused(
                 Reason.STALE,
                 f"has version {theirs} of the configuration, and the cluster has version {mine}",
-                "it fetches the newer configuration automatically",
+                "the outdated node fetches the newer configuration automatically",
             )
         if theirs > mine:
             return refused(
@@ -158,6 +160,7 @@ class Admission:
             return refused(
                 Reason.CONFLICT,
                 f"has a different configuration with the same version {mine}",
-                "compare them with totemctl cluster config diff, then apply the correct one on the node that differs",
+                "compare the two configurations with `totemctl cluster config diff`, then apply the correct one on "
+                "the node that differs",
             )
         return ADMITTED

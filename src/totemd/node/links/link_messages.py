@@ -35,7 +35,7 @@ def report_link_change(
         context.log("notice", subsystem, f"{who} is up")
         return
     others = [other.number for other in links if other.up]
-    goes_on = f"link {', '.join(map(str, others))} is still up" if others else "no link to it remains"
+    goes_on = f"link {', '.join(map(str, others))} is still up" if others else "no link to that node remains"
     context.log("warning", subsystem, f"{who} is down: {link.reason}; {goes_on}")
 
 

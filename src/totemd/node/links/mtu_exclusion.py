@@ -49,8 +49,8 @@ class MtuExclusion:
         self._interface, self._mtu_bytes = name, mtu_bytes
         self._ring.set_parameters(self._envelope.ring_parameters(self.parameters(self._context.configuration.totem)))
         if self._too_small:
-            text = f"{self._problem}; this works only if all nodes have the same MTU"
-            self._context.log("warning", "TOTEM", f"{text}: {self._remedy}")
+            text = f"{self._problem}; the ring works only if all nodes have the same MTU: {self._remedy}"
+            self._context.log("warning", "TOTEM", text)
         self._wait_s = RETRY_S
         self._end(Cause(CauseKind.MTU_CHANGED, (), (name, mtu_bytes)))
 
@@ -123,10 +123,13 @@ class MtuExclusion:
 
     @property
     def _problem(self) -> str:
-        return f"{self._interface} carries {self._mtu_bytes} bytes, full packets have {self._full_packet_bytes}"
+        return (
+            f"{self._interface} has an MTU of {self._mtu_bytes} bytes, but full packets have {self._full_packet_bytes}"
+        )
 
     @property
     def _remedy(self) -> str:
         return (
-            f"ip link set {self._interface} mtu {self._full_packet_bytes} or more, or lower totem.netmtu on all nodes"
+            f"raise the MTU with `ip link set {self._interface} mtu {self._full_packet_bytes}`, or lower "
+            "totem.netmtu on all nodes"
         )

@@ -143,7 +143,10 @@ class UnlistedPeers:
         configuration = self._context.configuration
         name = configuration.cluster_name
         if configuration.transport.mcast_address is None:
-            return "; that host lists this node but is not listed here: add it, or remove this node from its file"
+            return (
+                "; that host has this node in its nodelist, but is not in this node's: add it here, or remove this "
+                "node from its file"
+            )
         if configuration.cluster_id is None:
             return (
                 "; the sender is missing from the nodelist, or its cluster uses the same multicast address and port: "

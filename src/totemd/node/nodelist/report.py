@@ -29,7 +29,11 @@ class Difference:
 
     def __str__(self) -> str:
         """Describe which members' nodelists lack the node, whether it may still be in the ring, and the remedy."""
-        state = "it stays in the ring until all agree" if self.in_force else "it is excluded until all nodes list it"
+        state = (
+            "it stays in the ring until all nodelists agree"
+            if self.in_force
+            else "it is excluded until all nodes list it"
+        )
         files = ", ".join(map(str, self.without))
         return (
             f"node {self.nodeid} is not in the nodelist of node {files}: {state}; make the nodelists match and reload"
@@ -62,14 +66,20 @@ def differences(
 def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
     """Return the warning that this node cannot join the quorate ring, because some members' nodelists lack it."""
     nodes = ", ".join(map(str, listed))
-    text = f"the ring of node {nodes} continues without this node ({nodeid}), which some members do not list"
-    return RingWarning("nodelist", (nodeid,), f"{text}; add it to the nodelist on all nodes, and reload")
+    text = (
+        f"the ring of node {nodes} continues without this node ({nodeid}), which is missing from some members' "
+        "nodelists; add this node to the nodelist on all nodes, and reload"
+    )
+    return RingWarning("nodelist", (nodeid,), text)
 
 
 def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
     """Return the warning about a node that uses a different transport from this ring."""
-    text = f"node {nodeid} uses {theirs}, but this ring uses {own}: the two cannot form a ring"
-    return RingWarning("transport", (nodeid,), f"{text}; stop all nodes, configure the same transport, then start them")
+    text = (
+        f"node {nodeid} uses {theirs}, but this ring uses {own}: the two cannot form a ring; stop all nodes, "
+        "configure the same transport, then start them"
+    )
+    return RingWarning("transport", (nodeid,), text)
 
 
 def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:

@@ -73,7 +73,10 @@ class Sightings:
         return self._seen.get((nodeid, anomaly))
 
     def current(self, nodeid: NodeId, anomaly: Anomaly) -> Sighting | None:
-        """Return the record of a node's packets with the mismatch `anomaly`; None if none arrived within EXPIRES_S."""
+        """Return when node `nodeid` sent packets with the fault `anomaly`, such as a wrong source address.
+
+        Return None if no such packet has arrived in the last EXPIRES_S seconds.
+        """
         found = self.latest(nodeid, anomaly)
         return found if found and self._context.now - found.last_at <= EXPIRES_S else None
 

@@ -171,5 +171,8 @@ def warnings(core: Core, now: float) -> Iterator[RingWarning]:
     yield from link_warnings(core.me, members, cuts_of(core, present), here=here or admission.is_strict(core))
     for nodeid, case in _reported_cases(core, now):
         if case.reason not in (Reason.CUT, Reason.SILENT):
-            text = f"node {nodeid} is quarantined: {_evidence_text(nodeid, case)}"
-            yield RingWarning(QUARANTINE, (nodeid,), f"{text}; it rejoins automatically when its links are healthy")
+            text = (
+                f"node {nodeid} is quarantined: {_evidence_text(nodeid, case)}; it rejoins automatically when its "
+                "links are healthy"
+            )
+            yield RingWarning(QUARANTINE, (nodeid,), text)

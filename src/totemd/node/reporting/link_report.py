@@ -51,7 +51,7 @@ def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
     for nodeid in sorted({receiver for _, receiver in cuts}):
         unheard = sorted(sender for sender, receiver in cuts if receiver == nodeid)
         text = f"node {nodeid} does not hear node {_listed(unheard)}"
-        later = "the ring works, but one of them may be excluded at the next membership change"
+        later = "the ring works, but one of the nodes on the broken link may be excluded at the next membership change"
         yield RingWarning(LATENT, (nodeid, *unheard), f"{text}: {later}; {LOOK_AT}")
 
 

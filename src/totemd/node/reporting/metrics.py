@@ -170,8 +170,10 @@ METRICS: Final = (
     _ring("implausible_tokens", "tokens dropped because their contents were implausible", mapped=False),
     _ring("token_ask_tx", "requests sent to borrow the token of an idle ring", mapped=False),
     _ring("token_ask_rx", "requests received to borrow the token of an idle ring", mapped=False),
-    _ring("token_loan_tx", "tokens sent out of ring order, to or from a node that asked to send", mapped=False),
-    _ring("token_loan_rx", "tokens received out of ring order, for sending or as a return", mapped=False),
+    _ring("token_loan_tx", "token packets sent directly to lend or return an idle ring's token", mapped=False),
+    _ring("token_loan_rx", (
+"token packets received directly, as a loan or return of an idle ring's token"
+), mapped=False),
     _ring("token_return_rx", "tokens returned to this node by a node that borrowed them to send", mapped=False),
     _ring("direct_mcast_tx", "message packets multicast without waiting for the rotating token", mapped=False),
     _ring("alive_tx", "heartbeats sent while the ring stalled, or to test an excluded node", mapped=False),
@@ -238,7 +240,7 @@ METRICS: Final = (
     Metric(
         "stalls.longest_ms", _GAUGE, "longest event loop stall", lambda node: _stalls(node, "longest_ms"), unit="ms",
     ),
-    Metric("clients.connected", _GAUGE, "clients of the native socket", attrgetter("client_count")),
+    Metric("clients.connected", _GAUGE, "clients of totemd's own (non-libqb) socket", attrgetter("client_count")),
     Metric("uptime_s", _GAUGE, "time since the daemon started", _uptime_s, unit="s"),
 )  # fmt: skip
 

@@ -23,5 +23,8 @@ def failure_timeout_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingW
         return
     nodes = tuple(sorted(nodeid for nodeid, silence in silences.items() if silence == wanted[-1]))
     others = " or ".join(f"{silence:g} s" for silence in wanted[:-1])
-    text = f"the ring uses the failure timeout of node {', '.join(map(str, nodes))}, {wanted[-1]:g} s"
-    yield RingWarning(SILENCE, nodes, f"{text}, while others have {others}; set the same totem.silence on all nodes")
+    text = (
+        f"the ring uses the failure timeout of node {', '.join(map(str, nodes))}, {wanted[-1]:g} s, while other "
+        f"nodes are configured with {others}; set the same totem.silence on all nodes"
+    )
+    yield RingWarning(SILENCE, nodes, text)

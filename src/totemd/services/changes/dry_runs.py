@@ -64,7 +64,7 @@ class DryRuns:
         self._ring, self._members = ring, members
         asked, self._dry_runs = self._dry_runs, {}
         for _, _, done in asked.values():
-            done(Outcome(False, why="the membership changed meanwhile; try again", again=True))
+            done(Outcome(False, why="the membership changed during the configuration check; try again", again=True))
 
     def asked(self, message: Check) -> None:
         """Handle a request to validate a proposed corosync.conf, and multicast whether this node would accept it."""

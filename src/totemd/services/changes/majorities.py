@@ -67,13 +67,19 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
 
 
 def with_votes(rights: VotingRights, nodeid: NodeId, votes: int) -> VotingRights:
-    """Return `rights` after one node's votes have been set to `votes`. Quorum must be a plain majority."""
+    """Return a copy of the cluster's vote assignment (`rights`) in which node `nodeid` has `votes` votes.
+
+    This is valid only if quorum is a plain majority, without options such as two_node.
+    """
     changed = {**rights.votes, nodeid: votes}
     return VotingRights(changed, sum(changed.values()) // 2 + 1, rights.options)
 
 
 def next_votes(rights: VotingRights, nodeid: NodeId, target: int) -> int:
-    """Return the votes that a node can get in one change, on the way to `target`, without a risk of split brain."""
+    """Return a node's next vote count when its votes are changed to `target` in steps.
+
+    Each step is small enough that the old and the new configuration cannot give two partitions quorum.
+    """
     current = rights.votes[nodeid]
     direction, step = (1 if target > current else -1), abs(target - current)
     while step > 1 and not overlap(rights, with_votes(rights, nodeid, current + direction * step)):

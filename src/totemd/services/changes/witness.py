@@ -11,7 +11,10 @@ from totemd.services.changes.ledger import Accepted
 
 
 def witness_problem(old: Configuration, new: Configuration, members: Collection[NodeId]) -> str | None:
-    """Return why the ring of `members` must not switch from `old` to `new` because of a witness; None if it may."""
+    """Return why the configuration change from `old` to `new` is unsafe for a cluster with a witness, or None.
+
+    `members` are the nodes in the current ring.
+    """
     before, after = old.quorum.witness, new.quorum.witness
     voters = old.voter_keys
     present = {nodeid: key for nodeid, key in voters.items() if nodeid in members}
@@ -42,7 +45,10 @@ def witness_terms(configuration: Configuration) -> tuple[bytes, dict[NodeId, byt
 
 
 def suspends_witness(accepted: Accepted | None, peer: NodeId) -> bool:
-    """Return whether this node has accepted a removal of the witness that node `peer` may already have committed."""
+    """Return whether this node must stop using the witness, because a change that removes it may be in effect.
+
+    That is so if this node has voted for such a change (`accepted`), and node `peer` may already have committed it.
+    """
     if accepted is None or accepted.change is None or peer not in accepted.members:
         return False
     return not _has_witness(accepted.change.text)

@@ -162,7 +162,7 @@ class ForcedExpectation:
                     seconds if self._announced_left_s is None else min(seconds, self._announced_left_s)
                 )
         elif electorate.own.expected_votes == electorate.settings.expected_votes:
-            self._end("they were set to the configured value")
+            self._end("the expected votes were set to the configured value")
         else:
             self._echoes[sender] = votes
             self._begin(seconds, electorate)
@@ -199,7 +199,7 @@ class ForcedExpectation:
         whenever expected votes may have changed, at run time or in corosync.conf.
         """
         if self._until is not None and _is_redundant(self._owner.electorate, lowered=self._lowered):
-            self._end("the configured value makes the override unnecessary")
+            self._end("the configured number of expected votes makes the override unnecessary")
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:

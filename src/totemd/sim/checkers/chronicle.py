@@ -164,6 +164,11 @@ class IncarnationLog:
     accepted: list[Accepted] = field(default_factory=list)
 
     def __str__(self) -> str:
+        return self.node_label
+
+    @property
+    def node_label(self) -> str:
+        """The name of this run of a daemon in violation messages, such as "node 2 (incarnation 5)"."""
         return f"node {self.node} (incarnation {self.life})"
 
     @property

@@ -28,7 +28,7 @@ def _check_alternation(story: IncarnationLog) -> Iterator[Finding]:
     for event in story.events:
         if not isinstance(event, Configured):
             continue
-        where = f"{story}, ring {event.ring}"
+        where = f"{story.node_label}, ring {event.ring}"
         if event.kind is TRANSITIONAL:
             if transitional is not None:
                 yield f"{where}: two transitional configurations in a row", event.time
@@ -47,16 +47,16 @@ def _wrong_transition(event: Configured, regular: Configured | None) -> Iterator
         yield f"nodes {event.joined} are reported as joined, but none may join a transitional configuration"
     if regular is not None:
         if not set(event.members) <= set(regular.members):
-            yield f"members {event.members} are not a subset of the previous members {regular.members}"
+            yield f"the transitional members {event.members} are not a subset of the previous members {regular.members}"
         if set(event.left) != set(regular.members) - set(event.members):
             yield f"wrong left list {event.left}: the members changed from {regular.members} to {event.members}"
         if event.node not in event.members:
-            yield f"the node itself is missing from the members {event.members}"
+            yield f"the node itself is missing from the members {event.members} that it reported"
 
 
 def _wrong_regular(event: Configured, transitional: Configured | None) -> Iterator[str]:
     if event.node not in event.members:
-        yield f"the node itself is missing from the members {event.members}"
+        yield f"the node itself is missing from the members {event.members} that it reported"
     if event.members and event.ring.rep != min(event.members):
         yield f"the representative is not the lowest node id among the members {event.members}"
     if transitional is None:
@@ -66,8 +66,10 @@ def _wrong_regular(event: Configured, transitional: Configured | None) -> Iterat
     if not set(transitional.members) <= set(event.members):
         yield f"the transitional members {transitional.members} are not all among the new members {event.members}"
     if event.left or set(event.joined) != set(event.members) - set(transitional.members):
-        change = f"the members changed from {transitional.members} to {event.members}"
-        yield f"wrong joined list {event.joined} or left list {event.left}: {change}"
+        yield (
+            f"wrong joined list {event.joined} or left list {event.left}: the members changed from "
+            f"{transitional.members} to {event.members}"
+        )
 
 
 def transitional_members(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -81,17 +83,22 @@ def transitional_members(chronicle: IndexedHistory, limits: Limits) -> Iterator[
             if transition is not None and following is not None and transition.ring == following.ring:
                 other = transitions.setdefault(following.ring, transition)
                 if other.members != transition.members:
-                    text = f"the transitional members from ring {span.ring} to {following.ring} differ: "
-                    text += f"{other.members} on node {other.node}, "
-                    yield f"{text}{transition.members} on node {transition.node}", transition.time
+                    text = (
+                        f"the transitional members from ring {span.ring} to {following.ring} differ: {other.members} "
+                        f"on node {other.node}, {transition.members} on node {transition.node}"
+                    )
+                    yield text, transition.time
         for ring, transition in transitions.items():
             if ring not in came:
                 came[ring] = _origins(chronicle, ring)
             for nodeid in transition.members:
                 origin = came[ring].get(nodeid, spans[0].ring)
                 if origin != spans[0].ring:
-                    text = f"node {nodeid} is a transitional member from ring {spans[0].ring} to {ring}"
-                    yield f"{text}, but its previous ring was {origin}", transition.time
+                    text = (
+                        f"node {nodeid} is a transitional member from ring {spans[0].ring} to {ring}, but its "
+                        f"previous ring was {origin}"
+                    )
+                    yield text, transition.time
 
 
 def _origins(chronicle: IndexedHistory, ring: RingId) -> dict[NodeId, RingId | None]:
@@ -122,7 +129,10 @@ def ring_ids_grow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
                 if span.configured is None:
                     continue
                 if last is not None and span.configured.ring.seq <= last.seq:
-                    text = f"{story}: the ring number did not increase from ring {last} to {span.configured.ring}"
+                    text = (
+                        f"{story.node_label}: the ring number did not increase from ring {last} to "
+                        f"{span.configured.ring}"
+                    )
                     yield text, span.configured.time
                 last = span.configured.ring
 
@@ -137,8 +147,14 @@ def one_membership(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findin
             event = span.configured
             assert event is not None
             if event.members != first.members:
-                text = f"ring {ring} has members {first.members} on node {first.node}"
-                yield f"{text}, but {event.members} on node {event.node}", event.time
+                text = (
+                    f"the nodes disagree on the membership: ring {ring} has members {first.members} on node "
+                    f"{first.node}, but {event.members} on node {event.node}"
+                )
+                yield text, event.time
             if lives.setdefault(event.node, event.life) != event.life:
-                text = f"node {event.node} installed ring {ring} in incarnations {lives[event.node]} and {event.life}"
+                text = (
+                    f"node {event.node} installed ring {ring} twice, in incarnations {lives[event.node]} and "
+                    f"{event.life}"
+                )
                 yield text, event.time

@@ -39,8 +39,11 @@ def _follow(story: IncarnationLog) -> Iterator[Finding]:
             joined = {(nodeid, pid) for nodeid, pid, _ in event.joined}
             left = {(nodeid, pid) for nodeid, pid, _ in event.left}
             if view is not None and (now != view - left | joined or joined & view or not left <= view):
-                text = f"{where}: the group changed from {sorted(view)} to {sorted(now)}"
-                yield f"{text}, which contradicts joined={event.joined} left={event.left}", event.time
+                text = (
+                    f"{where}: inconsistent CPG membership event: the group changed from {sorted(view)} to "
+                    f"{sorted(now)}, which contradicts joined={event.joined} left={event.left}"
+                )
+                yield text, event.time
             elif not joined <= now or left & now:
                 text = f"{where}: the group members {sorted(now)} contradict joined={event.joined} left={event.left}"
                 yield text, event.time
@@ -53,8 +56,11 @@ def _follow(story: IncarnationLog) -> Iterator[Finding]:
         elif isinstance(event, Synchronized):
             synchronized = True
         elif isinstance(event, Delivered) and synchronized and view is not None and event.sender not in view:
-            text = f"{where} delivered message {event.message} from process {event.sender}"
-            yield f"{text}, which is not among the group members {sorted(view)}", event.time
+            text = (
+                f"{where} delivered message {event.message} from process {event.sender}, which is not among the "
+                f"group members {sorted(view)}"
+            )
+            yield text, event.time
 
 
 def reasons(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -176,23 +182,32 @@ class _SameViews:
     def _compare_view(self, here: _Point, view: View, story: IncarnationLog, time: float) -> Iterator[Finding]:
         known, other = self.at.setdefault(here, (view, story))
         if known != view:
-            text = f"the group members differ in ring {self.ring} at {here}"
-            yield f"{text}: {sorted(view)} on {story}, {sorted(known)} on {other}", time
+            text = (
+                f"the group members differ in ring {self.ring} at {here}: {sorted(view)} on {story.node_label}, "
+                f"{sorted(known)} on {other}"
+            )
+            yield text, time
 
     def _compare_changes(
         self, place: tuple[_Point, _Point], changes: list[GroupChanged], story: IncarnationLog, time: float
     ) -> Iterator[Finding]:
         known, other = self.between.setdefault(place, (changes, story))
         if [_content(change) for change in known] != [_content(change) for change in changes]:
-            text = f"the group's membership changes differ in ring {self.ring} between {place[0]} and {place[1]}"
-            yield f"{text}: {story} saw {len(changes)}, {other} saw {len(known)}", time
+            text = (
+                f"the group's membership changes differ in ring {self.ring} between {place[0]} and {place[1]}: "
+                f"{story.node_label} saw {len(changes)}, {other} saw {len(known)}"
+            )
+            yield text, time
 
     def _only_members(self, span: Span, view: View | None, event: Synchronized) -> Iterator[Finding]:
         assert span.configured is not None
         strangers = sorted(process for process in view or () if process[0] not in span.configured.members)
         if strangers:
-            text = f"{span.story} has synchronized ring {self.ring}"
-            yield f"{text}, but its group still has the processes {strangers} of nodes outside the ring", event.time
+            text = (
+                f"{span.story.node_label} has synchronized ring {self.ring}, but its group still has the processes "
+                f"{strangers} of nodes outside the ring"
+            )
+            yield text, event.time
 
 
 def _content(change: GroupChanged) -> object:

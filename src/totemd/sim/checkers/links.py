@@ -58,8 +58,11 @@ def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
             and len(_members_at(story, stay.until)) >= size
         ]
         if len(inside) < size:
-            text = f"a ring of {size} nodes is possible with the links {_text(stay)} cut"
-            yield f"{text}, but only {len(inside)} nodes are in a ring of that size", stay.until
+            text = (
+                f"a ring of {size} nodes is possible with the links {_text(stay)} cut, but only {len(inside)} nodes "
+                "are in a ring of that size"
+            )
+            yield text, stay.until
             continue
         for story in inside:
             rings = sum(
@@ -74,8 +77,11 @@ def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
                 )
             share = _share(story, stay.time + stay.within_s, stay.until)
             if share < SHARE_MIN:
-                text = f"node {story.node} was in a working ring for only {share:.0%} of the time"
-                yield f"{text} that the links {_text(stay)} were cut", stay.until
+                text = (
+                    f"node {story.node} was in a working ring for only {share:.0%} of the time that the links "
+                    f"{_text(stay)} were cut"
+                )
+                yield text, stay.until
 
 
 def largest_ring(nodes: Collection[NodeId], cuts: Collection[tuple[NodeId, NodeId]]) -> int:
@@ -135,8 +141,11 @@ def links_carry(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that link faults cause no ring change as long as every pair of nodes has a working link."""
     for event, _, connectivity in _rings(chronicle):
         if connectivity.connect(connectivity.running, event.time):
-            text = f"node {event.node} installed a new ring {event.ring} with members {event.members}"
-            yield f"{text}, although every pair of nodes had a working link", event.time
+            text = (
+                f"needless membership change: node {event.node} installed a new ring {event.ring} with members "
+                f"{event.members}, although every pair of nodes had a working link"
+            )
+            yield text, event.time
 
 
 def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -148,8 +157,11 @@ def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
             if all(connectivity.connect({nodeid, other}, event.time) for other in connectivity.running - {nodeid})
         }
         for nodeid in whole & {*before} - {*event.members} if event.node in whole else ():
-            text = f"node {event.node} installed ring {event.ring} with members {event.members}, without node {nodeid}"
-            yield f"{text}, although both have a working link to every node", event.time
+            text = (
+                f"node {event.node} installed ring {event.ring} with members {event.members}, without node {nodeid}, "
+                "although both have a working link to every node"
+            )
+            yield text, event.time
 
 
 def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:

@@ -27,19 +27,26 @@ def one_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
             yield f"node {nodeid} is no longer running at the end of the run", deadline
     for story in stories:
         span = story.last
-        where = f"{story} at the end of the run"
+        where = f"{story.node_label} at the end of the run"
         together = () if span.configured is None else span.configured.members
         if span.configured is None or tuple(node for node in together if node not in limits.apart) != members:
             found = "no ring" if span.configured is None else f"ring {span.ring} with {span.configured.members}"
-            yield f"{where}: in {found}, expected a ring with members {members}", deadline
+            yield f"{where} is in {found}, expected a ring with members {members}", deadline
             continue
         done = [event.time for event in span.events if isinstance(event, Synchronized)]
         if not done or span.transition is not None:
             yield f"{where}: ring {span.ring} is not synchronized", deadline
         elif done[0] > deadline:
-            yield f"{where}: ring {span.ring} synchronized late, {done[0] - calm.time:.1f} s after all faults", done[0]
+            yield (
+                f"{where}: ring {span.ring} synchronized late, {done[0] - calm.time:.1f} s after the last fault ended",
+                done[0],
+            )
         elif span.ring != stories[0].last.ring:
-            yield f"{where}: in ring {span.ring}, but {stories[0]} is in ring {stories[0].last.ring}", deadline
+            text = (
+                f"the nodes did not merge into one ring: {where} is in ring {span.ring}, but {stories[0]} is in "
+                f"ring {stories[0].last.ring}"
+            )
+            yield text, deadline
 
 
 def leaves_at_once(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -62,13 +69,19 @@ def leaves_at_once(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findin
             at = min((time for time in done if time is not None and time > stop.time), default=None)
             if at is None or at > due:
                 took = "failed" if at is None else f"took {at - stop.time:.3f} s"
-                text = f"after nodes {stop.nodes} were stopped, node {story.node} {took} to form a ring of {members}"
-                yield f"{text}; the limit is {stop.within_s:.3f} s", due
+                text = (
+                    f"after nodes {stop.nodes} were stopped, node {story.node} {took} to form a ring of {members}; "
+                    f"the limit is {stop.within_s:.3f} s"
+                )
+                yield text, due
             # Only the members matter: a node that enters a ring slightly late may appear as new in the next one.
             for event in (span.configured for span in story.spans if span.configured is not None):
                 if stop.time < event.time <= due and not set(members) <= set(event.members):
-                    text = f"after nodes {stop.nodes} were stopped, node {story.node} installed ring {event.ring}"
-                    yield f"{text} with members {event.members}, expected all of {members}", event.time
+                    text = (
+                        f"after nodes {stop.nodes} were stopped, node {story.node} installed ring {event.ring} with "
+                        f"members {event.members}, expected all of {members}"
+                    )
+                    yield text, event.time
 
 
 def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
@@ -104,11 +117,17 @@ def all_delivered(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
         messages, due = messages[skip:], reference[begin:]
         if messages != due:
             lacking = sorted(set(due) - set(messages))[:5]
-            text = f"{story} delivered other messages than {model} in the last ring"
-            yield f"{text}: missing {lacking}", calm.time + limits.settle_s
+            text = (
+                f"{story.node_label} delivered other messages than {model.node_label} in the last ring: missing "
+                f"{lacking}"
+            )
+            yield text, calm.time + limits.settle_s
         if story.view != model.view:
-            text = f"the final group members differ: {sorted(story.view or ())} on {story}, {sorted(model.view or ())}"
-            yield f"{text} on {model}", calm.time + limits.settle_s
+            text = (
+                f"the final group members differ: {sorted(story.view or ())} on {story.node_label}, "
+                f"{sorted(model.view or ())} on {model.node_label}"
+            )
+            yield text, calm.time + limits.settle_s
 
 
 def _own_delivered(story: IncarnationLog, calm: Calm, limits: Limits) -> Iterator[Finding]:
@@ -116,11 +135,14 @@ def _own_delivered(story: IncarnationLog, calm: Calm, limits: Limits) -> Iterato
     for accepted in story.accepted:
         due = max(accepted.time, calm.time) + limits.settle_s
         if accepted.message not in came:
-            yield f"{story} never delivered its own message {accepted.message}", due
+            yield f"{story.node_label} never delivered its own message {accepted.message}", due
             return
         if came[accepted.message] > due:
-            text = f"{story} delivered its own message {accepted.message} too late, at "
-            yield f"{text}{came[accepted.message]:.1f} s", came[accepted.message]
+            text = (
+                f"{story.node_label} delivered its own message {accepted.message} too late, at "
+                f"{came[accepted.message]:.1f} s"
+            )
+            yield text, came[accepted.message]
             return
 
 

@@ -89,8 +89,11 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
         ]
         late, total = sum(counted), len(counted)
         if late > ceil(LATE_SHARE_MAX * total):
-            text = f"{late} of {total} messages of the healthy majority {tuple(sorted(majority))} between {begin:.1f} "
-            yield f"{text}and {last:.1f} s were refused or took longer than {limits.delivery_s:g} s", end
+            text = (
+                f"{late} of {total} messages of the healthy majority {tuple(sorted(majority))} between {begin:.1f} "
+                f"and {last:.1f} s were refused or took longer than {limits.delivery_s:g} s"
+            )
+            yield text, end
 
 
 def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:

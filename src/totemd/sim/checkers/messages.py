@@ -16,7 +16,7 @@ def integrity(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     for story in chronicle.stories.values():
         seen: set[MessageId] = set()
         for event in story.delivered():
-            where = f"{story}: message {event.message}"
+            where = f"{story.node_label}: message {event.message}"
             if event.message in seen:
                 yield f"{where} is delivered twice", event.time
                 continue
@@ -26,7 +26,13 @@ def integrity(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
                 yield f"{where} was delivered, but never sent", event.time
                 continue
             if source.safe != event.safe:
-                yield f"{where} was sent {_word(source.safe)} and is delivered {_word(event.safe)}", event.time
+                yield (
+                    (
+                        f"the delivery guarantee changed: {where} was sent {_word(source.safe)} and is delivered "
+                        f"{_word(event.safe)}"
+                    ),
+                    event.time,
+                )
             if source.node != event.sender[0]:
                 yield f"{where} names node {event.sender[0]} as its sender, expected node {source.node}", event.time
             if source.digest is not None and source.digest != event.digest:

@@ -64,8 +64,11 @@ def one_configuration(chronicle: IndexedHistory, limits: Limits) -> Iterator[Fin
             for event in span.delivered():
                 known, life = home.setdefault(event.message, (ring, event.life))
                 if known != ring:
-                    text = f"message {event.message} was delivered in two rings: in {known} by incarnation {life}"
-                    yield f"{text}, and in {ring} by {span.story}", event.time
+                    text = (
+                        f"message {event.message} was delivered in two rings: in {known} by incarnation {life}, and "
+                        f"in {ring} by {span.story.node_label}"
+                    )
+                    yield text, event.time
 
 
 def no_gaps(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -105,8 +108,8 @@ def _same_prefix(ring: RingId, spans: list[Span]) -> Iterator[Finding]:
             for index, message in enumerate(messages[skip:], begin):
                 if index >= len(reference) or message != reference[index]:
                     due = reference[index] if index < len(reference) else "nothing"
-                    text = f"{span.story} delivered message {message} in ring {ring}"
-                    yield f"{text}, expected {due}", piece.regular[index - begin + skip].time
+                    text = f"{span.story.node_label} delivered message {message} in ring {ring}, expected {due}"
+                    yield text, piece.regular[index - begin + skip].time
                     break
 
 
@@ -115,6 +118,9 @@ def _sender_order(span: Span, piece: Piece) -> Iterator[Finding]:
     for event in piece.all():
         life, number = event.message
         if last.get(life, number - 1) != number - 1:
-            text = f"{span.story} in ring {span.ring}"
-            yield f"{text}: gap in a sender's messages, {event.message} follows {(life, last[life])}", event.time
+            text = (
+                f"{span.story.node_label} in ring {span.ring}: gap in a sender's messages, {event.message} follows "
+                f"{(life, last[life])}"
+            )
+            yield text, event.time
         last[life] = number

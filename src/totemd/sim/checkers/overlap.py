@@ -25,8 +25,11 @@ def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
         time = _first_unexcused(stale, current, exemptions)
         if time < until:
             duration = "until the end" if until == inf else f"for {until - time:.3f} s"
-            text = f"node {stale.node} claims quorum for {stale.members} while node {current.node} claims it for "
-            yield f"{text}{current.members}, {duration}", time
+            text = (
+                f"split brain: node {stale.node} claims quorum for {stale.members} while node {current.node} claims "
+                f"it for {current.members}, {duration}"
+            )
+            yield text, time
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:

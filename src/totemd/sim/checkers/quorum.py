@@ -31,8 +31,11 @@ def one_quorate(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
                 continue
             for other in claims.values():
                 if not ancestry.related(other.ring, event.ring):
-                    text = f"split brain: node {event.node} is quorate in ring {event.ring} of {event.members}"
-                    yield f"{text}, and so is node {other.node} in ring {other.ring} of {other.members}", event.time
+                    text = (
+                        f"split brain: node {event.node} is quorate in ring {event.ring} of {event.members}, and so "
+                        f"is node {other.node} in ring {other.ring} of {other.members}"
+                    )
+                    yield text, event.time
                     break
             claims[event.life] = event
 
@@ -86,7 +89,7 @@ def verdict_in_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
             ring: RingId | None = None
             for event in span.events:
                 if isinstance(event, QuorumChanged):
-                    where = f"{story} reported a quorum state for ring {event.ring}"
+                    where = f"{story.node_label} reported a quorum state for ring {event.ring}"
                     ring = event.ring
                     if event.ring != span.ring:
                         yield f"{where} while it was in ring {span.ring}", event.time
@@ -94,7 +97,10 @@ def verdict_in_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
                         text = f"{where} with members {event.members}, expected {span.configured.members}"
                         yield text, event.time
                 elif isinstance(event, Synchronized) and ring is None:
-                    yield f"{story} synchronized ring {span.ring} without reporting a quorum state", event.time
+                    yield (
+                        f"{story.node_label} synchronized ring {span.ring} without reporting a quorum state",
+                        event.time,
+                    )
 
 
 def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:

@@ -37,8 +37,11 @@ def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterat
             assert span.following is not None
             lacking = sorted(set(due) - set(messages))[:5]
             foreign = sorted(set(messages) - set(due))[:5]
-            text = f"{span.story} moved from ring {ring} to {following} together with {model_span.story}"
-            yield f"{text}, but delivered other messages: missing {lacking}, extra {foreign}", span.following.time
+            text = (
+                f"{span.story.node_label} moved from ring {ring} to {following} together with "
+                f"{model_span.story.node_label}, but delivered other messages: missing {lacking}, extra {foreign}"
+            )
+            yield text, span.following.time
 
 
 def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -60,8 +63,11 @@ def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
             due = [event.message for event in model.regular[begins[1] :]]
             lacking = [message for message in due if message in safe and message not in has]
             if lacking:
-                text = f"{span.story} left ring {ring} without delivering the SAFE messages {lacking[:5]}"
-                yield f"{text}, unlike node {safe[lacking[0]].node}", span.following.time
+                text = (
+                    f"{span.story.node_label} left ring {ring} without delivering the SAFE messages {lacking[:5]}, "
+                    f"unlike node {safe[lacking[0]].node}"
+                )
+                yield text, span.following.time
         yield from _never_installed(chronicle, ring, spans, next(iter(safe.values())))
 
 
@@ -80,8 +86,11 @@ def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span],
         for story in chronicle.by_node.get(nodeid, ()):
             passed = _first_later_ring(story, configured)
             if passed is not None:
-                text = f"node {sure.node} delivered the SAFE message {sure.message} in ring {ring}"
-                yield f"{text}, but its member {story} never installed that ring", passed.time
+                text = (
+                    f"node {sure.node} delivered the SAFE message {sure.message} in ring {ring}, but its member "
+                    f"{story.node_label} never installed that ring"
+                )
+                yield text, passed.time
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
@@ -111,7 +120,7 @@ def synchronized_service(chronicle: IndexedHistory, limits: Limits) -> Iterator[
 
 def _served(span: Span) -> Iterator[Finding]:
     done = False
-    where = f"{span.story} in ring {span.ring}"
+    where = f"{span.story.node_label} in ring {span.ring}"
     for event in span.events:
         if isinstance(event, Synchronized):
             if event.ring != span.ring or done:

@@ -30,19 +30,30 @@ def one_history(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
             if not isinstance(event, VersionInForce):
                 continue
             if event.committed < highest:
-                text = f"{story}: the committed configuration version decreased from {highest} to {event.committed}"
+                text = (
+                    f"{story.node_label}: the committed configuration version decreased from {highest} to "
+                    f"{event.committed}"
+                )
                 yield text, event.time
             highest = max(highest, event.committed)
             known = contents.setdefault(event.committed, (event.committed_ident, event.committed_base))
             if known[0] != event.committed_ident and not limits.quorum_gives_up:
-                text = f"configuration version {event.committed} is change {event.committed_ident.hex()[:8]} on {story}"
-                yield f"{text}, but change {known[0].hex()[:8]} elsewhere", event.time
+                text = (
+                    "two different changes were committed under one version number: configuration version "
+                    f"{event.committed} is change {event.committed_ident.hex()[:8]} on {story.node_label}, but "
+                    f"change {known[0].hex()[:8]} elsewhere"
+                )
+                yield text, event.time
     if limits.quorum_gives_up:
         return
     before: int | None = None
     for version, (_, base) in sorted(contents.items()):
         if before is not None and base != before:
-            yield f"configuration version {version} is based on version {base}, expected {before}", _end(chronicle)
+            text = (
+                f"configuration version {version} is based on version {base}, expected {before}, the previous "
+                "committed version"
+            )
+            yield text, _end(chronicle)
         before = version
 
 
@@ -107,14 +118,16 @@ def _before(span: Span) -> tuple[int, bytes] | None:
 
 def _compare(ring: RingId, one: _VersionSequence, two: _VersionSequence) -> Iterator[Finding]:
     for index, (mine, other) in enumerate(zip(one.versions, two.versions, strict=False)):
-        where = f"in ring {ring}, {one.story} activated configuration version {mine[0]} ({mine[1].hex()[:8]})"
+        where = (
+            f"in ring {ring}, {one.story.node_label} activated configuration version {mine[0]} ({mine[1].hex()[:8]})"
+        )
         time = max(one.times[index], two.times[index])
         if mine != other:
-            yield f"{where}, but {two.story} activated {other[0]} ({other[1].hex()[:8]})", time
+            yield f"{where}, but {two.story.node_label} activated {other[0]} ({other[1].hex()[:8]})", time
             return
         places = one.places[index], two.places[index]
         if None not in places and places[0] != places[1]:
-            text = f"{where} after message {places[0]}, but {two.story} after {places[1]}"
+            text = f"{where} after message {places[0]}, but {two.story.node_label} after {places[1]}"
             yield text, time
 
 
@@ -154,7 +167,8 @@ def _kept(chronicle: IndexedHistory, answer: ChangeAnswered) -> Iterator[Finding
         known = [event.committed for event in story.events if isinstance(event, VersionInForce)]
         if known and known[-1] < answer.version:
             text = (
-                f"{story} ends with configuration version {known[-1]}, although version {answer.version} was accepted"
+                f"an accepted change was lost: {story.node_label} ends with configuration version {known[-1]}, "
+                f"although version {answer.version} was accepted"
             )
             yield text, _end(chronicle)
 

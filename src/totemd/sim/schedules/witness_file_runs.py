@@ -13,16 +13,22 @@ STUCK_FAILOVER_S: Final = PEER_STUCK_S + 4 * REPORT_S + 1.0
 
 
 class WitnessFileRun(WitnessRun):
-    """The generator for the fault sets `witness` and `files` together. It adds faults of the file stores."""
+    """Generates random fault schedules for two nodes with a witness and shared files, including totemd-files faults."""
 
     _is_timed = False
 
     def schedule(self) -> Schedule:
-        """Return the schedule. With single failures, stores do not stall at random, so that deadlines hold."""
+        """Return the generated fault schedule.
+
+        Runs that fail one node at a time check recovery deadlines, so they omit random stalls of totemd-files.
+        """
         return replace(super().schedule(), locks=int(self._is_timed))
 
     def _single_failures(self, at_s: float) -> float:
-        """Fail each node in turn. The other must keep its lock, and take writes in time."""
+        """Schedule a failure of each of the two nodes in turn.
+
+        The surviving node must keep its cluster lock, and accept file writes again within a deadline.
+        """
         random, self._is_timed = self.random, True
         for nodeid in random.sample((1, 2), 2):
             verb = random.choice(("off", "crash", "leave", "split", "respawn", "freeze", "fulldisk"))

@@ -21,10 +21,10 @@ def key_line(nodeid: NodeId) -> str:
 
 
 def witness_lines(number: int) -> str:
-    """Return the section `witness` with the id `number`, or nothing if that is 0."""
+    """Return the corosync.conf lines of a `witness` section with the id `number`; empty if `number` is 0."""
     return f" witness {{\n  id: {number:032x}\n  address: witness\n  fingerprint: {0:064x}\n }}\n" if number else ""
 
 
 def with_witness(text: str, number: int) -> str:
-    """Return the configuration `text` with the witness `number`, or without any if that is 0."""
+    """Return the corosync.conf `text` with a witness whose id is `number`. With 0, return it without a witness."""
     return re.sub(r" witness \{[^}]*\}\n", "", text).replace("quorum {\n", f"quorum {{\n{witness_lines(number)}")

@@ -38,7 +38,9 @@ class SimulatedWitness:
         self.enrol([nodeid for nodeid, votes in enumerate(sim.schedule.votes, 1) if votes])
 
     def enrol(self, nodes: list[NodeId]) -> int:
-        """Create an empty record for the first two of `nodes`, and return its id as a number."""
+        """Register the first two of `nodes` as a new cluster at the simulated witness, and return the numeric witness
+        id.
+        """
         self._enrolments += 1
         keys = tuple(identity_of(nodeid).public_key for nodeid in nodes[:2])
         self.records[self._enrolments.to_bytes(IDENT_SIZE)] = WitnessRecord(keys)
@@ -125,7 +127,7 @@ class SimulatedWitness:
                     self._sim.violated("release after catching up", "WIT-8", text)
 
     def expect_survivor(self, seconds: float) -> None:
-        """Require that after `seconds` exactly one node has a quorate ring of its own, and has never lost quorum."""
+        """Check after `seconds` that exactly one of the two nodes continues alone, and that it never lost quorum."""
         self._sim.at(self._sim.now + seconds, self._check_survivor, len(self._sim.history))
 
     def _check_survivor(self, first_event: int) -> None:
@@ -133,7 +135,10 @@ class SimulatedWitness:
         alone = {event.node for event in events if event.quorate and len(event.members) == 1}
         interrupted = alone & {event.node for event in events if not event.quorate}
         if len(alone) != 1 or interrupted:
-            text = f"nodes {sorted(alone)} continued alone in time, and {sorted(interrupted)} of them lost quorum"
+            text = (
+                f"expected exactly one node to continue alone without losing quorum, but nodes {sorted(alone)} "
+                f"continued, and nodes {sorted(interrupted)} lost quorum meanwhile"
+            )
             self._sim.violated("one node continues", "WIT-2", text)
 
     def check_released(self, settled: Callable[[], bool]) -> None:

@@ -172,10 +172,10 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 
 
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
-    """Record which of the nodes that were removed for network faults now have a good enough network to rejoin.
+    """Record which nodes that were excluded for network faults now have healthy links, and so may rejoin.
 
-    Heartbeats must have got through in both directions for long enough. The members also share the work of exchanging
-    test packets with these nodes. `probed` is this node's share, for which those packets must get through too.
+    Heartbeats to and from such a node must have got through for long enough. `probed` lists the excluded nodes to which
+    this node also sends test packets. For those nodes, the test packets must get through too.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)

@@ -76,7 +76,7 @@ class Lease:
         """The start time of the token's most recent complete rotation. Every member has handled it since then."""
 
     def check(self) -> None:
-        """Assert that the record of whose votes count names only members, and that its token times are in order."""
+        """Assert the quorum lease's invariants: only members' votes count, and the token timestamps are in order."""
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
         assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
@@ -111,10 +111,10 @@ class Lease:
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Extend the times until which this node and its peers may count each other's votes, using the last token
-        visit.
+        """Renew the quorum leases between this node and the other members, based on the last token visit.
 
-        Each token rotation renews these permissions (leases) in both directions.
+        A lease lets one node count another's vote for a limited time. A token rotation shows that all members were
+        still in the ring, so it renews both the leases that this node holds and those that it has granted.
         """
         # This is done on demand rather than at each visit, to keep token handling fast.
         self._record_promises()

@@ -77,5 +77,7 @@ def _report(arguments: Namespace, found: dict[str, Any]) -> list[str]:
     if found["problems"]:
         lines += ["The network test found these problems:", *(f"  {problem}" for problem in found["problems"])]
     elif arguments.address is not None and not found["member"]:
-        lines.append("It is not in the ring now. It rejoins when its daemon starts or restarts with that address.")
+        lines.append(
+            "The node is not in the ring now. It rejoins when its daemon starts or restarts with that address."
+        )
     return lines

@@ -57,7 +57,9 @@ def _check_cluster(document: Document, cluster: str, cluster_id: bytes | None) -
     """Return the cluster id in this host's configuration. Raise NotInCluster if it is not the requested cluster."""
     name, own_id = document.table("totem").text("cluster_name"), read_cluster_id(document)
     if own_id is None:
-        raise NotInCluster(f"{document.file} does not describe a managed cluster (totemctl cluster adopt converts it)")
+        raise NotInCluster(
+            f"{document.file} does not describe a managed cluster (to convert it, run: totemctl cluster adopt)"
+        )
     if name != cluster:
         raise NotInCluster(f'this host is a node of cluster "{name}", not of "{cluster}"')
     if cluster_id is not None and cluster_id != own_id:
@@ -108,5 +110,5 @@ def _ignored_options(arguments: Namespace, name: str, links: list[str]) -> list[
         if str(numeric(address) or address) not in links
     ]
     if arguments.node_name not in (None, name):
-        found.append(f"this node is named {name}, not {arguments.node_name}")
-    return [f"{difference}; to change that, use totemctl cluster node set" for difference in found]
+        found.append(f"this node is named {name}, not {arguments.node_name} as given with --node-name")
+    return [f"{difference}; to change that, run: totemctl cluster node set" for difference in found]

@@ -58,7 +58,10 @@ def change(arguments: Namespace) -> int:
     for _ in range(ATTEMPTS_MAX):
         with suppress(_Superseded):
             return _attempt(arguments, key, arguments.value)
-    raise CommandError(f"{key} was not changed, because {ATTEMPTS_MAX} other changes came first; try again")
+    raise CommandError(
+        f"{key} was not changed, because {ATTEMPTS_MAX} attempts in a row conflicted with other configuration "
+        "changes; try again"
+    )
 
 
 def _attempt(arguments: Namespace, key: SettingKey, value: str | None) -> int:
