@@ -712,6 +712,7 @@ Runs of seconds, mostly with short timeouts:
 
 Runs of minutes with production timeouts:
   witness              two nodes and a witness, with faults of all three
+  services             highly available services; nodes, runners and units fail
   disturbed            healthy nodes stall or are cut off briefly (runs alone)
   sick                 one node is lossy, slow, flapping or half reachable,
                        then healed
@@ -723,8 +724,8 @@ Runs of minutes with production timeouts:
   restarts, announced  restarts and announced pauses, with a change of sides in
                        a partition
   overlap              firewall, restarts and announced
-  everything           the sets from lossy to overlap, with all, wills, cuts
-                       and machines
+  everything           the sets from lossy to overlap, with all, wills, cuts,
+                       machines and services
   on-udp, on-udpu, on-knet, on-encrypted, on-managed
                        fix the kind of ring, which otherwise the seed picks
 

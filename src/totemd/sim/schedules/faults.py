@@ -115,10 +115,7 @@ class Faults:
     The simulation covers several minutes and uses the default timeouts.
     """
     sealed: bool = False
-    """Whether the simulated ring's traffic is encrypted, in a simulation of any length.
-
-    The similar field `encrypted` affects only simulations that cover minutes of cluster time (`long_run`).
-    """
+    """Whether the simulated ring's traffic is encrypted. Otherwise a long simulation may encrypt it at random."""
     knet: bool = False
     """Whether the ring runs on knet, with one to three links per node."""
     links: int = 0
@@ -164,8 +161,6 @@ class Faults:
     """How often a node announces a pause and then stalls, as a weight relative to the other kinds of fault."""
     transport: str = ""
     """The simulated ring's transport: udp, udpu or knet. If empty, one is chosen at random."""
-    encrypted: bool = False
-    """Whether a long simulation (`long_run`) always encrypts the ring. Otherwise it may do so at random."""
     replicated: bool = False
     """Whether simulations that cover minutes (`long_run`) always turn on totemd's replication of corosync.conf.
 
@@ -259,7 +254,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "on-udp": Faults(long_run=True, transport="udp"),
     "on-udpu": Faults(long_run=True, transport="udpu"),
     "on-knet": Faults(long_run=True, transport="knet"),
-    "on-encrypted": Faults(long_run=True, encrypted=True),
+    "on-encrypted": Faults(long_run=True, sealed=True),
     "on-managed": Faults(long_run=True, replicated=True),
 }
 """The named fault sets of `totemctl simulate --faults`."""

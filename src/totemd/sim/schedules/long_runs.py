@@ -55,7 +55,7 @@ class LongRunGenerator(Generator):
         managed = faults.managed or faults.replicated
         transports = ("udp", "udpu") if faults.attacks or managed else ("udp", "udpu", "knet")
         self._transport = "knet" if faults.knet else faults.transport or random.choice(transports)
-        self._encrypted = faults.sealed or faults.encrypted or random.random() < 0.15
+        self._encrypted = faults.sealed or random.random() < 0.15
         self._managed = managed or (self._transport != "knet" and random.random() < 0.35)
         super().__init__(seed, nodes, replace(faults, knet=self._transport == "knet"))
         if faults.sick or self.random.random() < 0.7:
