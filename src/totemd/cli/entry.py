@@ -1,4 +1,4 @@
-"""Entry points of `totemctl`, `totemd` and `totemd-files`.
+"""Entry points of `totemctl`, `totemd`, `totemd-files` and `totemd-services`.
 
 Ctrl-C stops them without a traceback at any moment, even while modules are still being imported.
 """
@@ -32,6 +32,13 @@ def totemd() -> int:
 def totemd_files() -> int:
     """Run `totemd-files` and return its exit status."""
     from totemd.cli.files_daemon import main
+
+    return _run(main)
+
+
+def totemd_services() -> int:
+    """Run `totemd-services` and return its exit status."""
+    from totemd.ha.runner.command import main
 
     return _run(main)
 

@@ -170,6 +170,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.files.store.disk import REPLACED_BYTES, Disk
     from totemd.files.store.server import Server
     from totemd.files.store.store import FileStore
+    from totemd.ha.flag import ServicesFlag
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
     from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
@@ -181,6 +182,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     disk.preallocate_journal()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__)
+    store.followers.append(ServicesFlag(store.state, arguments.run_dir).update)
     # With up to a million files in memory, a garbage collection that scans them all would stall clients.
     gc.freeze()
     # Overwritten contents are freed in batches after the database write, while new contents keep arriving.

@@ -1,7 +1,7 @@
 """The systemd units on this host.
 
 The daemon runs as totemd.service, or as corosync.service after `totemctl replace-corosync`. totemd-files.service
-maintains the replica of the shared files.
+maintains the replica of the shared files, and totemd-services.service runs the highly available services.
 """
 
 from pathlib import Path
@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 
 OWN_UNIT: Final = "totemd.service"
 FILES_UNIT: Final = "totemd-files.service"
+RUNNER_UNIT: Final = "totemd-services.service"
+RUNNER_TRIGGER: Final = "totemd-services.path"
 REPLACING_UNIT: Final = "corosync.service"
 # A regular file at this path overrides the corosync package's unit. Unlike a symbolic link, it survives `systemctl
 # disable`.
@@ -80,6 +82,25 @@ def has_systemd() -> bool:
 def is_enabled(unit: str) -> bool:
     """Return whether the unit is enabled."""
     return systemctl("--quiet", "is-enabled", unit).returncode == 0
+
+
+def is_active(unit: str) -> bool:
+    """Return whether this host runs systemd and the unit is active."""
+    return has_systemd() and systemctl("--quiet", "is-active", unit).returncode == 0
+
+
+def stop_runner() -> bool:
+    """Stop the service runner, which first hands its services over to other nodes. Return whether that worked."""
+    return has_systemd() and systemctl("--no-ask-password", "stop", RUNNER_TRIGGER, RUNNER_UNIT).returncode == 0
+
+
+def release_managed_units() -> None:
+    """Stop the service runner, and let the units of highly available services start locally again. Raises OSError."""
+    from totemd.ha.host_files import remove_drop_ins
+
+    stop_runner()
+    if remove_drop_ins() and has_systemd():
+        systemctl("daemon-reload")
 
 
 def systemctl(*words: str) -> "subprocess.CompletedProcess[str]":

@@ -1,10 +1,11 @@
-"""The host's own addresses, read from the kernel through rtnetlink(7).
+"""The host's own addresses, read and changed through rtnetlink(7).
 
 They are queried at startup and whenever the kernel reports a change. One query takes about 30 us.
 """
 
 import errno
 import fcntl
+import os
 import socket
 import struct
 from collections.abc import Iterator
@@ -19,17 +20,27 @@ from totemd.record import record
 NLMSG_ERROR: Final = 2
 NLMSG_DONE: Final = 3
 RTM_NEWADDR: Final = 20
+RTM_DELADDR: Final = 21
 RTM_GETADDR: Final = 22
 RTM_NEWNEIGH: Final = 28
 RTM_GETNEIGH: Final = 30
 NDA_DST: Final = 1
 NDA_LLADDR: Final = 2
 NLM_F_REQUEST: Final = 1
+NLM_F_ACK: Final = 4
+NLM_F_REPLACE: Final = 0x100
 NLM_F_DUMP: Final = 0x300
+NLM_F_CREATE: Final = 0x400
 IFA_ADDRESS: Final = 1
 # IFA_ADDRESS is not enough: on point-to-point links it holds the peer's address.
 IFA_LOCAL: Final = 2
 """The netlink attribute for an interface's local address."""
+IFA_CACHEINFO: Final = 6
+IFA_FLAGS: Final = 8
+IFA_F_NODAD: Final = 2
+IFA_F_NOPREFIXROUTE: Final = 0x200
+FOREVER: Final = 0xFFFFFFFF
+"""The lifetime of a permanent address."""
 
 _HEADER: Final = struct.Struct("=IHHII")
 _MESSAGE: Final = struct.Struct("=BBBBI")
@@ -114,7 +125,7 @@ def machine_subnets() -> list[tuple[str, int]]:
     try:
         return [
             (socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed), prefix)
-            for _, packed, prefix in _interface_addresses()
+            for _, packed, prefix in interface_addresses()
         ]
     except OSError as error:
         raise MachineError(f"cannot list the host's addresses: {error.strerror or error}") from error
@@ -161,7 +172,7 @@ def interfaces_with(address: str) -> list[int]:
     """
     wanted = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, without_zone(address))
     zone = _zone_index(address)
-    return sorted(index for index, packed, _ in _interface_addresses() if packed == wanted and zone in (0, index))
+    return sorted(index for index, packed, _ in interface_addresses() if packed == wanted and zone in (0, index))
 
 
 def interface_index(address: str) -> int:
@@ -205,7 +216,7 @@ def address_is_up(settings: TransportSettings) -> bool:
     return interface is not None and bool(interface.flags & IFF_UP)
 
 
-def _interface_addresses() -> Iterator[tuple[int, bytes, int]]:
+def interface_addresses() -> Iterator[tuple[int, bytes, int]]:
     """Yield (interface index, packed address, prefix length) for every IPv4 and IPv6 address. Raises OSError."""
     for body in _dump(RTM_GETADDR, _MESSAGE.size, RTM_NEWADDR):
         _, prefix, _, _, index = _MESSAGE.unpack_from(body)
@@ -225,21 +236,52 @@ def hardware_addresses() -> dict[str, str]:
     return found
 
 
+def add_address(index: int, packed: bytes, prefix: int, lifetime_s: int, *, route: bool) -> None:
+    """Add an address to an interface or renew its lifetime, with a route to its subnet if `route`. Raises OSError.
+
+    An IPv6 address is usable at once. It is marked as deprecated, so that it is not chosen as a source address.
+    """
+    is_ipv6 = len(packed) == 16
+    attributes = {
+        IFA_CACHEINFO: struct.pack("=II8x", 0 if is_ipv6 else lifetime_s, lifetime_s),
+        IFA_FLAGS: struct.pack("=I", (IFA_F_NODAD if is_ipv6 else 0) | (0 if route else IFA_F_NOPREFIXROUTE)),
+    }
+    _change(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, index, packed, prefix, attributes)
+
+
+def remove_address(index: int, packed: bytes, prefix: int) -> None:
+    """Remove an address from an interface. Raises OSError."""
+    _change(RTM_DELADDR, 0, index, packed, prefix, {})
+
+
+def _change(request: int, flags: int, index: int, packed: bytes, prefix: int, attributes: dict[int, bytes]) -> None:
+    body = _MESSAGE.pack(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, prefix, 0, 0, index)
+    for kind, value in {IFA_LOCAL: packed, IFA_ADDRESS: packed, **attributes}.items():
+        body += _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value
+    list(_exchange(request, flags | NLM_F_ACK, body))
+
+
 def _dump(request: int, request_size: int, wanted: int) -> Iterator[bytes]:
     """Request a kernel table for all address families, and yield the bodies of the replies of type `wanted`."""
+    return (body for kind, body in _exchange(request, NLM_F_DUMP, bytes(request_size)) if kind == wanted)
+
+
+def _exchange(request: int, flags: int, payload: bytes) -> Iterator[tuple[int, bytes]]:
+    """Send a request, and yield the type and body of each reply up to the end mark or the acknowledgement."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as netlink:
         netlink.settimeout(_TIMEOUT_S)
-        header = _HEADER.pack(_HEADER.size + request_size, request, NLM_F_REQUEST | NLM_F_DUMP, 1, 0)
-        netlink.sendto(header + bytes(request_size), (0, 0))
+        header = _HEADER.pack(_HEADER.size + len(payload), request, NLM_F_REQUEST | flags, 1, 0)
+        netlink.sendto(header + payload, (0, 0))
         while True:
             for kind, body in _messages(netlink.recv(_ANSWER_SIZE_MAX)):
                 if kind == NLMSG_DONE:
                     return
                 if kind == NLMSG_ERROR:
                     (code,) = _ERROR.unpack_from(body)
-                    raise OSError(-code, "the kernel rejected the netlink request for addresses")
-                if kind == wanted:
-                    yield body
+                    if not code:
+                        return
+                    raise OSError(-code, f"the kernel rejected the netlink request ({os.strerror(-code)})")
+                yield kind, body
 
 
 def _messages(answer: bytes) -> Iterator[tuple[int, bytes]]:

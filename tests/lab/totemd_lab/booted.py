@@ -89,7 +89,7 @@ if [ ! -e "$WORK/installed" ]; then
     rm -rf usr/local/lib/systemd
     mkdir -p usr/local/lib/systemd usr/local/sbin
     cp -r lab/source/packaging/systemd usr/local/lib/systemd/system
-    ln -sf /lab/bin/totemd /lab/bin/totemctl /lab/bin/totemd-files usr/local/sbin/
+    ln -sf /lab/bin/totemd /lab/bin/totemctl /lab/bin/totemd-files /lab/bin/totemd-services usr/local/sbin/
     echo "$NAME" >etc/hostname
     : >"$WORK/installed"
 fi
@@ -164,10 +164,10 @@ class BootedMachine:
             path = given / "units" / unit
             path.parent.mkdir(exist_ok=True)
             path.write_text(text)
-        modules = {"totemd": "daemon", "totemctl": "ctl", "totemd-files": "files_daemon"}
+        modules = {"totemd": "cli.daemon", "totemctl": "cli.ctl", "totemd-files": "cli.files_daemon", "totemd-services": "ha.runner.command",}
         for command, module in modules.items():
             path = given / "bin" / command
-            path.write_text(WRAPPER.format(module=f"totemd.cli.{module}"))
+            path.write_text(WRAPPER.format(module=f"totemd.{module}"))
             path.chmod(0o755)
 
     def add_fuse(self) -> None:

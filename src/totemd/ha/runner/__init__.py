@@ -1,0 +1,1 @@
+"""`totemd-services`: the process that runs highly available services on one host, through systemd and netlink."""

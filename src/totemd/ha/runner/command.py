@@ -1,0 +1,92 @@
+"""The command line of `totemd-services`."""
+
+import argparse
+import os
+import sys
+import threading
+import time
+from pathlib import Path
+from typing import Final
+
+from totemd.cli.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
+from totemd.cli.service_units import RUNNER_UNIT, release_managed_units, stop_runner, systemctl
+from totemd.errors import OperatorError
+from totemd.ha.runner.watchdog import DEVICE, Watchdog
+from totemd.host.service_manager import notify_service_manager
+
+EXAMPLES: Final = """\
+examples:
+  systemctl status totemd-services   show what runs on this node
+  totemd-services cleanup            before uninstalling totemd by hand
+
+systemd starts the runner as soon as a service exists. Manage services with `totemctl service`.
+
+Exit status: 0 success, 1 error, 64 usage error"""
+
+_COMMANDS: Final = {
+    "run": "run this node's services; only totemd-services.service can do this",
+    "stop": "move this node's services away, and stop the runner until totemd starts again",
+    "cleanup": "stop the runner, and return its units to local control",
+}
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """Return the parser of the command line."""
+    description = "Run the cluster's highly available services on this node."
+    parser = Parser(prog="totemd-services", description=description, epilog=EXAMPLES, formatter_class=Help)
+    commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
+    for name, text in _COMMANDS.items():
+        commands.add_parser(name, help=text, description=f"{text.capitalize()}.", formatter_class=Help)
+    commands.choices["run"].add_argument(
+        "--watchdog-device",
+        metavar="PATH",
+        type=Path,
+        default=DEVICE,
+        help=f"the device for services with watchdog fencing (default: {DEVICE})",
+    )
+    return parser
+
+
+def main() -> int:
+    """Run `totemd-services` and return its exit status."""
+    prepare_streams()
+    try:
+        arguments = build_parser().parse_args()
+        if os.geteuid():
+            raise OperatorError("this command needs root")
+        if arguments.command == "run":
+            _run(arguments.watchdog_device)
+        elif arguments.command == "stop":
+            threading.Thread(target=_extend_stop_timeout, daemon=True).start()
+            stop_runner()
+        else:
+            release_managed_units()
+    except WrongUsage as error:
+        print(f"{error.usage}totemd-services: {error}", file=sys.stderr)
+        return error.exit_status
+    except (OSError, OperatorError) as error:
+        print(f"totemd-services: {error}", file=sys.stderr)
+        return EXIT_ERROR
+    return 0
+
+
+def _run(device: Path) -> None:
+    # The unit ends the services if the runner dies, and ensures that a host has only one runner.
+    if systemctl("show", "--value", "--property=MainPID", RUNNER_UNIT).stdout.strip() != str(os.getpid()):
+        raise OperatorError(f"the runner works only under systemd's supervision: systemctl start {RUNNER_UNIT}")
+    import trio
+
+    from totemd.ha.runner.process import serve
+
+    trio.run(serve, Watchdog(device))
+
+
+def _extend_stop_timeout() -> None:
+    """As the daemon's ExecStop= command, keep systemd from ending the daemon while services are still stopping."""
+    while True:
+        notify_service_manager("EXTEND_TIMEOUT_USEC=15000000")
+        time.sleep(1)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,141 @@
+"""Queries and controls systemd units through systemctl."""
+
+import subprocess
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+import trio
+
+T = TypeVar("T")
+
+BATCH_S: Final = 0.002
+"""How long a request waits for others that can share its systemctl process."""
+
+_PROPERTIES: Final = (
+    "Id,LoadState,ActiveState,Job,Result,Type,RemainAfterExit,KillMode,ControlGroup,UnitFileState,DropInPaths,"
+    "Triggers,CanStart,CanStop,ActiveEnterTimestampMonotonic,InactiveExitTimestampMonotonic"
+)
+_CGROUP_ROOTS: Final = ("/sys/fs/cgroup", "/sys/fs/cgroup/systemd")
+
+
+class Unit:
+    """The state of a unit at one moment."""
+
+    def __init__(self, name: str, shown: str) -> None:
+        """`shown` is the unit's part of the output of `systemctl show`."""
+        self.name = name
+        self._properties = dict(line.partition("=")[::2] for line in shown.splitlines())
+        self.has_job = self["Job"] not in ("", "0")
+
+    def __getitem__(self, key: str) -> str:
+        return self._properties.get(key, "")
+
+    def problem(self) -> str:
+        """Return why the runner cannot start this unit, or ""."""
+        if self["LoadState"] != "loaded":
+            causes = {"not-found": "is not installed", "masked": "is masked"}
+            return f"{self.name} {causes.get(self['LoadState'], 'has an invalid unit file')}"
+        return f"{self.name} refuses manual starts or stops" if "no" in (self["CanStart"], self["CanStop"]) else ""
+
+    def warning(self, listed: Sequence[str]) -> str:
+        """Return a setting that the administrator should change, or "". `listed` are all units of the service."""
+        if self["Type"] == "oneshot" and self["RemainAfterExit"] == "no":
+            return f"{self.name} counts as failed when its command ends: set RemainAfterExit=yes"
+        if self["KillMode"] in ("none", "process"):
+            return f"{self.name} has KillMode={self['KillMode']}: processes that it leaves behind will be killed"
+        if unlisted := [name for name in self["Triggers"].split() if name not in listed]:
+            return f"{self.name} activates {unlisted[0]}, which is not part of the service and is not stopped with it"
+        if self["UnitFileState"] == "enabled":
+            return f"{self.name} is enabled, but only the cluster starts it now: systemctl disable {self.name}"
+        return ""
+
+    def failure(self) -> str:
+        """Return why the unit is not running, or "" if it is, or if a job such as a restart is in progress."""
+        if self.has_job or self["ActiveState"] in ("active", "reloading", "refreshing"):
+            return ""
+        cause = "is not active" if self["Result"] in ("", "success") else f"failed ({self['Result']})"
+        return f"{self.name} {cause}"
+
+    def remains(self) -> str:
+        """Return why the unit does not count as stopped, or "" if it does."""
+        if self["ActiveState"] not in ("inactive", "failed"):
+            return f"{self.name} is still {self['ActiveState']}"
+        if self.has_job:
+            return f"{self.name} has a pending job"
+        if self["ControlGroup"] and _has_processes(self["ControlGroup"]):
+            return f"{self.name} has left processes behind"
+        # A oneshot unit controls something outside its cgroup. Once it has started, only its stop can make it fail.
+        started = int(self["ActiveEnterTimestampMonotonic"] or 0) >= int(self["InactiveExitTimestampMonotonic"] or 0)
+        if (self["Type"], self["ActiveState"]) == ("oneshot", "failed") and started:
+            return f"the stop command of {self.name} failed; clean up, then run: systemctl reset-failed {self.name}"
+        return ""
+
+
+def _has_processes(cgroup: str) -> bool:
+    for root in _CGROUP_ROOTS:
+        for file in Path(root + cgroup).rglob("cgroup.procs"):
+            with suppress(FileNotFoundError):
+                if file.read_bytes():
+                    return True
+    return False
+
+
+async def systemctl(*words: str) -> str:
+    """Run systemctl and return its output. Raise OSError with its message if it fails."""
+    done = await trio.run_process(
+        ["systemctl", *words], stdin=subprocess.DEVNULL, capture_stdout=True, capture_stderr=True, check=False
+    )
+    if done.returncode:
+        lines = done.stderr.decode(errors="replace").splitlines()
+        lines = [line for line in lines if not line.startswith("Warning:")]
+        raise OSError(lines[0] if lines else f"systemctl {words[0]} exited with status {done.returncode}")
+    return done.stdout.decode(errors="replace")
+
+
+class Batched(Generic[T]):
+    """Merges concurrent calls of an operation on units. Each caller gets a result that was begun after its call."""
+
+    def __init__(self, nursery: trio.Nursery, operation: Callable[[list[str]], Awaitable[T]]) -> None:
+        self._nursery = nursery
+        self._operation = operation
+        self._running = trio.Lock()
+        self._waiting: list[tuple[Iterable[str], trio.MemorySendChannel[T | OSError]]] = []
+
+    async def __call__(self, units: Iterable[str] = ()) -> T:
+        """Return the result of the operation for at least `units`. Raises OSError."""
+        if not self._waiting:
+            self._nursery.start_soon(self._run)
+        sender, receiver = trio.open_memory_channel[T | OSError](1)
+        self._waiting.append((units, sender))
+        result = await receiver.receive()
+        if isinstance(result, OSError):
+            raise result
+        return result
+
+    async def _run(self) -> None:
+        await trio.sleep(BATCH_S)
+        async with self._running:
+            waiting, self._waiting = self._waiting, []
+            try:
+                result: T | OSError = await self._operation([unit for units, _ in waiting for unit in units])
+            except OSError as error:
+                result = error
+        for _, sender in waiting:
+            sender.send_nowait(result)
+
+
+class Systemd:
+    """The requests that all services share, so that their cost is one systemctl process."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.show = Batched(nursery, _show)
+        self.reload = Batched(nursery, lambda _: systemctl("daemon-reload"))
+
+
+async def _show(names: list[str]) -> Mapping[str, Unit]:
+    parts = (await systemctl("show", f"--property={_PROPERTIES}", *names)).split("\n\n") if names else []
+    if len(parts) != len(names):
+        raise OSError(f"systemctl show described {len(parts)} of {len(names)} units")
+    return {name: Unit(name, part) for name, part in zip(names, parts, strict=True)}

@@ -1,0 +1,96 @@
+"""The kernel's watchdog device, which resets the host if a service does not stop in time (OWN-4).
+
+Opening the device arms it, so it is examined through sysfs and opened only to be fed.
+"""
+
+import errno
+import fcntl
+import os
+import struct
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from totemd.ha.host_files import RUN
+
+DEVICE: Final = Path("/dev/watchdog0")
+
+# These two numbers are the same on all architectures.
+WDIOC_SETTIMEOUT: Final = 0xC0045706
+WDIOF_MAGICCLOSE: Final = 0x100
+WDIOC_GETSUPPORT: Final = 0x40285700 if os.uname().machine.startswith(("ppc", "mips", "sparc")) else 0x80285700
+_INFO: Final = struct.Struct("I36x")
+_SECONDS: Final = struct.Struct("i")
+
+
+class Watchdog:
+    """Arms, feeds and disarms one watchdog device."""
+
+    def __init__(self, device: Path = DEVICE, sysfs: Path = Path("/sys"), run: Path = RUN) -> None:
+        self._device = device
+        self._sysfs = sysfs
+        self._armed = run / "watchdog-armed"
+        """Tells the next runner that it must disarm the device, and that no other program has armed it."""
+        self._descriptor: int | None = None
+        self._timeout_s = 0
+
+    def problem(self) -> str:
+        """Return why the device cannot be used, or "". This does not open it."""
+        if not self._device.exists():
+            return f"there is no watchdog device {self._device}: load the driver for the host's watchdog"
+        name = self._device.resolve().name
+        attributes = self._sysfs / "class/watchdog" / ("watchdog0" if name == "watchdog" else name)
+        with suppress(OSError):
+            if (attributes / "nowayout").read_text().strip() == "1":
+                return f"{self._device} cannot be disarmed: load its driver with nowayout=0"
+            if (attributes / "state").read_text().strip() == "active" and not self._armed.exists():
+                return self._in_use()
+        return ""
+
+    def _in_use(self) -> str:
+        return f"{self._device} is used by another program, such as sbd or systemd (RuntimeWatchdogSec=)"
+
+    def feed(self, timeout_s: int) -> str:
+        """Arm the device with at most `timeout_s` and feed it, or disarm it for 0. Return an error message or ""."""
+        if self._descriptor is None:
+            if not (timeout_s or self._armed.exists()):
+                return ""
+            if problem := self.problem():
+                return problem
+        try:
+            if self._descriptor is None:
+                self._descriptor = os.open(self._device, os.O_WRONLY)
+                self._armed.touch()
+            if not timeout_s:
+                self.disarm()
+                return ""
+            if timeout_s != self._timeout_s:
+                self._set_timeout(self._descriptor, timeout_s)
+            os.write(self._descriptor, b"\0")
+        except OSError as error:
+            # A device that has worked stays armed, because running services rely on it.
+            if not self._timeout_s:
+                with suppress(OSError):
+                    self.disarm()
+            cause = f"cannot set {self._device} to {timeout_s} s: {error.strerror or error}"
+            return self._in_use() if error.errno == errno.EBUSY else cause
+        return ""
+
+    def _set_timeout(self, descriptor: int, timeout_s: int) -> None:
+        (options,) = _INFO.unpack(fcntl.ioctl(descriptor, WDIOC_GETSUPPORT, bytes(_INFO.size)))
+        if not options & WDIOF_MAGICCLOSE:
+            raise OSError("its driver lacks the magic close feature, so a crash of the runner would disarm it")
+        (granted_s,) = _SECONDS.unpack(fcntl.ioctl(descriptor, WDIOC_SETTIMEOUT, _SECONDS.pack(timeout_s)))
+        if granted_s > timeout_s:
+            if self._timeout_s:
+                fcntl.ioctl(descriptor, WDIOC_SETTIMEOUT, _SECONDS.pack(self._timeout_s))
+            raise OSError(f"the nearest timeout that it supports is {granted_s} s")
+        self._timeout_s = timeout_s
+
+    def disarm(self) -> None:
+        """Stop the device if this process has opened it. Raises OSError."""
+        if self._descriptor is not None:
+            os.write(self._descriptor, b"V")
+            os.close(self._descriptor)
+            self._descriptor, self._timeout_s = None, 0
+            self._armed.unlink(missing_ok=True)
