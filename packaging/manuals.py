@@ -1,4 +1,4 @@
-"""Generate man pages and shell completion for totemd, totemctl and totemd-files from their parsers: `make man`.
+"""Generate man pages and shell completion for all programs from their parsers: `make man`.
 
 shtab generates the completion. The man pages are formatted here because argparse-manpage omits the epilogs of
 subcommands, which hold their examples and exit statuses.
@@ -15,9 +15,10 @@ from typing import Final
 from totemd import __version__
 from totemd.cli import ctl, files_daemon
 from totemd.cli import daemon as totemd
+from totemd.ha.runner import command as runner
 
-PROGRAMS: Final = ("totemd", "totemctl", "totemd-files")
-PAGES: Final = ("totemd.8", "totemctl.8", "totemctl-cluster.8", "totemd-files.8")
+PROGRAMS: Final = ("totemd", "totemctl", "totemd-files", "totemd-services")
+PAGES: Final = ("totemd.8", "totemctl.8", "totemctl-cluster.8", "totemd-files.8", "totemd-services.8")
 COMPLETIONS: Final = tuple(file for name in PROGRAMS for file in (f"{name}.bash", f"_{name}", f"{name}.fish"))
 
 
@@ -58,11 +59,12 @@ def read(parser: argparse.ArgumentParser, words: tuple[str, ...], brief: str = "
 
 def programs() -> dict[str, Command]:
     """Return the command tree of each program, by name."""
-    parsers = (totemd._parser(), ctl.build_parser(), files_daemon._parser())
+    parsers = (totemd._parser(), ctl.build_parser(), files_daemon._parser(), runner.build_parser())
     briefs = (
         "run one node of a Totem ring",
         "query and control totemd on this host",
         "maintain a replica of the shared files",
+        "run highly available services on this node",
     )
     return {name: read(parser, (name,), brief) for name, parser, brief in zip(PROGRAMS, parsers, briefs, strict=True)}
 
@@ -183,13 +185,14 @@ def man_pages() -> dict[str, str]:
     ctl_ = found["totemctl"]
     cluster = next(child for child in ctl_.children if child.words[-1] == "cluster")
     others = [command for child in ctl_.children for command in child.walk() if child is not cluster]
-    store = found["totemd-files"]
+    store, services = found["totemd-files"], found["totemd-services"]
     inside = [command for child in cluster.children for command in child.walk()]
     return {
         "totemd.8": page("totemd", 8, found["totemd"].brief, found["totemd"], ()),
         "totemctl.8": page("totemctl", 8, ctl_.brief, ctl_, [*others, cluster]),
         "totemctl-cluster.8": page("totemctl-cluster", 8, cluster.brief, cluster, inside),
         "totemd-files.8": page("totemd-files", 8, store.brief, store, store.children),
+        "totemd-services.8": page("totemd-services", 8, services.brief, services, services.children),
     }
 
 

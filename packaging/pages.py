@@ -415,7 +415,8 @@ COMMANDS_HEAD: Final = """\
 # Commands
 
 This page has the same content as `--help` and the man pages. [`totemctl`](#totemctl) is the administration tool,
-[`totemd`](#totemd) the daemon, and [`totemd-files`](#totemd-files) the store and mount of the shared files.
+[`totemd`](#totemd) the daemon, [`totemd-files`](#totemd-files) the store and mount of the shared files, and
+[`totemd-services`](#totemd-services) the runner of highly available services.
 
 The options `--socket` and `--json` are listed once under `totemctl`, and also work after a subcommand. For
 `totemctl files` and `totemctl lock`, `--socket` names the store's socket (default: `$TOTEMD_FILES_SOCKET` or
@@ -472,7 +473,11 @@ def command_section(command: manuals.Command) -> Iterator[str]:
 def commands_page() -> str:
     """Return the text of docs/commands.md."""
     programs = manuals.programs()
-    commands = [command for name in ("totemctl", "totemd", "totemd-files") for command in programs[name].walk()]
+    commands = [
+        command
+        for name in ("totemctl", "totemd", "totemd-files", "totemd-services")
+        for command in programs[name].walk()
+    ]
     return COMMANDS_HEAD + "".join(f"\n{block}\n" for command in commands for block in command_section(command))
 
 

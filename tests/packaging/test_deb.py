@@ -125,7 +125,7 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     assert {owner for _, owner in listed.values()} == {"root/root"}
     assert not [path for path, (mode, _) in listed.items() if mode[0] != "l" and "w" in mode[4:]]
     assert {
-        *("/usr/sbin/totemd", "/usr/sbin/totemd-files", "/usr/bin/totemctl"),
+        *("/usr/sbin/totemd", "/usr/sbin/totemd-files", "/usr/sbin/totemd-services", "/usr/bin/totemctl"),
         *("/usr/share/man/man8/totemctl.8.gz", "/usr/share/man/man8/totemd-files.8.gz"),
         *("/usr/lib/sysusers.d/totemd.conf", "/usr/lib/tmpfiles.d/totemd.conf", "/usr/lib/sysctl.d/60-totemd.conf"),
         *("/usr/share/bash-completion/completions/totemctl", "/usr/share/zsh/vendor-completions/_totemctl"),

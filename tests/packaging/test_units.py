@@ -20,6 +20,7 @@ UNITS = (
     *("totemd-files-mount.service", "totemd-files-guard.service", "totemd-files-wait.service", "totemd-files.target"),
     *("totemd-metrics.service", "totemd-metrics.timer", "totemd-web.service", "totemd-witness.service"),
     *("totemd-alerts.service", "totemd-alerts-run.socket", "totemd-alerts-run@.service"),
+    *("totemd-services.service", "totemd-services.path"),
 )
 pytestmark = pytest.mark.systemd
 
@@ -32,7 +33,7 @@ def _needs(request: pytest.FixtureRequest) -> None:
 @pytest.fixture
 def units(tmp_path: Path) -> Path:
     """The units with commands that are there."""
-    for command in ("totemd", "totemctl", "totemd-files"):
+    for command in ("totemd", "totemctl", "totemd-files", "totemd-services"):
         (tmp_path / command).symlink_to("/bin/true")
     for name in UNITS:
         text = unit_file(name).read_text()

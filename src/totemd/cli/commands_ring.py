@@ -20,12 +20,14 @@ from totemd.cli.command import (
     names_of,
     print_json,
     print_result,
+    progress,
 )
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
 from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
 from totemd.cli.monitoring.history import with_names
+from totemd.cli.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
 from totemd.client import blocking
 from totemd.client.errors import Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Status, Synchronized
@@ -164,7 +166,16 @@ def _wait_until_gone(
 def shutdown(arguments: Namespace) -> int:
     with connect(arguments) as client:
         nodeid = client.welcome.nodeid
-        client.shutdown()
+        if runs_services := has_runner(arguments.socket):
+            progress(arguments, "moving this node's services to other nodes")
+            if not stop_runner():
+                raise CommandError("cannot move this node's services away first: run this command as root")
+        try:
+            client.shutdown()
+        except Refused:
+            if runs_services:
+                systemctl("start", RUNNER_TRIGGER)
+            raise
         reason = client.wait_closed(arguments.wait)
     if reason is None:
         raise CommandError(f"the daemon did not exit within {arguments.wait:g} s; check its log")

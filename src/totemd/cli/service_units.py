@@ -84,9 +84,12 @@ def is_enabled(unit: str) -> bool:
     return systemctl("--quiet", "is-enabled", unit).returncode == 0
 
 
-def is_active(unit: str) -> bool:
-    """Return whether this host runs systemd and the unit is active."""
-    return has_systemd() and systemctl("--quiet", "is-active", unit).returncode == 0
+def has_runner(socket: str | None) -> bool:
+    """Return whether a service runner is active on this host, and belongs to the daemon at `socket`."""
+    from totemd.client.protocol import TOTEMD, socket_path
+
+    is_system_daemon = socket_path(socket) == TOTEMD.socket and has_systemd()
+    return is_system_daemon and systemctl("--quiet", "is-active", RUNNER_UNIT).returncode == 0
 
 
 def stop_runner() -> bool:

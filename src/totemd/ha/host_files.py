@@ -68,7 +68,7 @@ def remove_drop_ins(keep_units: Collection[str] = (), keep_services: Collection[
 
 def kill_script(name: str, units: Sequence[str], ips: Sequence[str]) -> str:
     """Return shell commands that end a service at once. Starting Python would take too long for that."""
-    lines = [f"rm -f {RUN}/{name}.owner"]
+    lines = ["unset NOTIFY_SOCKET", f"rm -f {RUN}/{name}.owner"]
     lines += (f"[ ! -e {RUN}/{ip}.address ] || ip address flush to {ip} &" for ip in ips)
     if units:
         commands = (

@@ -164,7 +164,12 @@ class BootedMachine:
             path = given / "units" / unit
             path.parent.mkdir(exist_ok=True)
             path.write_text(text)
-        modules = {"totemd": "cli.daemon", "totemctl": "cli.ctl", "totemd-files": "cli.files_daemon", "totemd-services": "ha.runner.command",}
+        modules = {
+            "totemd": "cli.daemon",
+            "totemctl": "cli.ctl",
+            "totemd-files": "cli.files_daemon",
+            "totemd-services": "ha.runner.command",
+        }
         for command, module in modules.items():
             path = given / "bin" / command
             path.write_text(WRAPPER.format(module=f"totemd.{module}"))

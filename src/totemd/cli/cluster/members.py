@@ -9,6 +9,7 @@ from totemd.cli.command import CommandError, NoQuorumError, connect, counted, pr
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import report_pending_change
 from totemd.cli.secret_words import read_secret
+from totemd.cli.service_units import has_runner, release_managed_units, stop_runner
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
 from totemd.errors import printable
@@ -146,6 +147,8 @@ def leave(arguments: Namespace) -> int:
         found = _call(client, requests.cluster_leave(), arguments.timeout)
         progress(arguments, "waiting for the daemon to stop")
         ended = client.wait_closed(arguments.timeout) is not None
+    if has_runner(arguments.socket) and stop_runner():
+        release_managed_units()
     text = (
         f"This node, {found['nodeid']} ({found['name']}), has given up its votes, and its daemon "
         f"{'has stopped' if ended else 'is still running: stop it'}. The others will remove it permanently"

@@ -15,6 +15,7 @@ from totemd.cli.service_units import (
     is_enabled,
     is_installed,
     is_masked,
+    stop_runner,
     systemctl,
 )
 from totemd.client import Files, open_files
@@ -47,6 +48,8 @@ def begin(config: str | Path, state: Path = Path(STATE)) -> str:
     """
     if start_hint(config):
         return ""
+    # A service runner would mistake the new cluster's files for a later state of the old ones.
+    stop_runner()
     systemctl("stop", FILES_UNIT)
     try:
         put_aside(state)

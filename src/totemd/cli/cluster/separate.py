@@ -11,7 +11,7 @@ from shlex import quote
 from totemd.cli.cluster.files import NodeFiles
 from totemd.cli.command import CommandError, print_result
 from totemd.cli.command_line import DEFAULT_FILE
-from totemd.cli.service_units import daemon_unit
+from totemd.cli.service_units import daemon_unit, release_managed_units
 from totemd.client.protocol import socket_path
 from totemd.config.encoding import decode
 from totemd.config.parser import FILE_SIZE_MAX, Section, parse, value_of
@@ -53,6 +53,8 @@ def separate(arguments: Namespace) -> int:
         )
         return 0
     files.put_aside()
+    if str(configuration) == DEFAULT_FILE:
+        release_managed_units()
     moved = [str(files.aside / path.name) for path in (*kept, *found)]
     text = f"This node is no longer a member of {name}; its files are in {files.aside}.\n{_next_steps()}"
     print_result(arguments, text, done=True, aside=str(files.aside), files=moved, changed=True)

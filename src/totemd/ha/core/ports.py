@@ -35,9 +35,11 @@ class Workload(Protocol):
     condition: Condition
     detail: str
     """The cause of the condition FAILED or BLOCKED."""
-    problem: str
-    """Why this host cannot run the service, for example a missing unit; empty if it can."""
     warning: str
+
+    @property
+    def problem(self) -> str:
+        """Why this host cannot run the service, for example a missing unit; empty if it can."""
 
     def start(self, token: int) -> None:
         """Change to STARTING, and start all parts that are not active yet, with the fencing token `token`."""

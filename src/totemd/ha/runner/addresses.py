@@ -93,7 +93,7 @@ class FloatingAddress:
         self._announcements = [now + delay_s for delay_s in ANNOUNCE_AFTER_S]
 
     def maintain(self, deadline: float, now: float) -> None:
-        """If the address was added, renew it so that it expires by `deadline`, and send any announcement that is due."""
+        """If the address was added, renew it so that it expires by `deadline`, and send due announcements."""
         if not self._index:
             return
         wanted_s, age_s = lifetime_s(deadline - now), now - self._renewed_at

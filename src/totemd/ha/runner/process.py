@@ -49,7 +49,7 @@ LOG_REPEAT_S: Final = 60.0
 _EVENTS: Final = {
     "started": "started service {}",
     "stopped": "stopped service {}",
-    "failed": "found that service {} has failed",
+    "failed": "saw service {} fail",
     "blocked": "could not stop service {}",
 }
 
@@ -120,11 +120,9 @@ class RunnerProcess:
         while True:
             self._due = trio.Event()
             next_at = self._runner.step(clock())
-            if self._due.is_set():
-                # A write may have shortened a deadline, which must be in force before the write is sent (OWN-7).
-                next_at = self._runner.step(clock())
             self._workloads = {name: one for name, one in self._workloads.items() if not one.closed}
             deadline = min((one.deadline for one in self._workloads.values()), default=inf)
+            # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
             _die_in(HANG_S if deadline == inf else deadline - clock())
             self._remove_stale_drop_ins()
             self._show_status()
@@ -144,7 +142,7 @@ class RunnerProcess:
         if not self._leaving:
             # While the flag or a drop-in exists, totemd-services.path would start the runner again.
             return not (self._workloads or Path(DEFAULT_SOCKET).with_name(FLAG).exists() or host_files.drop_ins())
-        if any(one.deadline < inf or one.condition is Condition.STOPPING for one in self._workloads.values()):
+        if any(one.condition is Condition.STOPPING for one in self._workloads.values()):
             self._idle_since = inf
             return False
         self._idle_since = min(self._idle_since, now)
@@ -228,7 +226,10 @@ class RunnerProcess:
     # The interface `Host`
 
     def workload(self, name: str, resources: Resources) -> SystemdWorkload:
-        self._workloads[name] = SystemdWorkload(name, resources, self._systemd, self._wake)
+        def fencing_problem() -> str:
+            return self._watchdog.problem() if self._runner.services[name].definition.terms.watchdog_s else ""
+
+        self._workloads[name] = SystemdWorkload(name, resources, self._systemd, self._wake, fencing_problem)
         self._tasks.start_soon(self._workloads[name].run)
         return self._workloads[name]
 
@@ -238,13 +239,9 @@ class RunnerProcess:
             self._wake()
 
         self._files.write(path, data, if_version, finish)
-        self._wake()
 
     def feed_watchdog(self, timeout_s: int) -> str:
         return self._watchdog.feed(timeout_s)
-
-    def watchdog_problem(self) -> str:
-        return self._watchdog.problem()
 
     def withdraw(self) -> None:
         self._complain("cannot record that this node's services have stopped: disconnecting so that others take over")

@@ -1,5 +1,6 @@
 """Queries and controls systemd units through systemctl."""
 
+import os
 import subprocess
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -60,10 +61,9 @@ class Unit:
 
     def remains(self) -> str:
         """Return why the unit does not count as stopped, or "" if it does."""
+        # A pending job does not matter: the drop-in makes systemd skip a start.
         if self["ActiveState"] not in ("inactive", "failed"):
             return f"{self.name} is still {self['ActiveState']}"
-        if self.has_job:
-            return f"{self.name} has a pending job"
         if self["ControlGroup"] and _has_processes(self["ControlGroup"]):
             return f"{self.name} has left processes behind"
         # A oneshot unit controls something outside its cgroup. Once it has started, only its stop can make it fail.
@@ -84,8 +84,14 @@ def _has_processes(cgroup: str) -> bool:
 
 async def systemctl(*words: str) -> str:
     """Run systemctl and return its output. Raise OSError with its message if it fails."""
+    environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
     done = await trio.run_process(
-        ["systemctl", *words], stdin=subprocess.DEVNULL, capture_stdout=True, capture_stderr=True, check=False
+        ["systemctl", *words],
+        stdin=subprocess.DEVNULL,
+        capture_stdout=True,
+        capture_stderr=True,
+        check=False,
+        env=environment,
     )
     if done.returncode:
         lines = done.stderr.decode(errors="replace").splitlines()

@@ -15,7 +15,6 @@ from totemd.ha.host_files import RUN
 
 DEVICE: Final = Path("/dev/watchdog0")
 
-# These two numbers are the same on all architectures.
 WDIOC_SETTIMEOUT: Final = 0xC0045706
 WDIOF_MAGICCLOSE: Final = 0x100
 WDIOC_GETSUPPORT: Final = 0x40285700 if os.uname().machine.startswith(("ppc", "mips", "sparc")) else 0x80285700
@@ -64,9 +63,9 @@ class Watchdog:
             if not timeout_s:
                 self.disarm()
                 return ""
+            os.write(self._descriptor, b"\0")
             if timeout_s != self._timeout_s:
                 self._set_timeout(self._descriptor, timeout_s)
-            os.write(self._descriptor, b"\0")
         except OSError as error:
             # A device that has worked stays armed, because running services rely on it.
             if not self._timeout_s:

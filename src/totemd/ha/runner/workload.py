@@ -35,14 +35,22 @@ def _first(messages: Iterable[str]) -> str:
 class SystemdWorkload:
     """The implementation of `totemd.ha.core.ports.Workload`. Its task `run` does whatever the condition calls for."""
 
-    def __init__(self, name: str, resources: Resources, systemd: Systemd, changed: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        name: str,
+        resources: Resources,
+        systemd: Systemd,
+        changed: Callable[[], object],
+        fencing_problem: Callable[[], str],
+    ) -> None:
         self.resources = resources
         self.condition = Condition.UNKNOWN
-        self.detail = self.problem = self.warning = ""
+        self.detail = self._problem = self.warning = ""
         self.addresses = [FloatingAddress(address, resources.interface) for address in resources.addresses]
         self._name = name
         self._systemd = systemd
         self._changed = changed
+        self._fencing_problem = fencing_problem
         self._owner, self._environment, self._script, self._frozen = (
             RUN / f"{name}.{suffix}" for suffix in ("owner", "env", "kill", "kill.frozen")
         )
@@ -53,6 +61,10 @@ class SystemdWorkload:
         self._address_error = ""
         self._activity = trio.CancelScope()
         self.closed = False
+
+    @property
+    def problem(self) -> str:
+        return self._problem or self._fencing_problem()
 
     @property
     def deadline(self) -> float:
@@ -102,7 +114,7 @@ class SystemdWorkload:
                     await activities.get(self.condition, self._monitor)()
                 except OSError as error:
                     # For example, systemd is re-executing. That says nothing about the service, so try again.
-                    self.problem = _first([f"cannot examine the service: {error}"])
+                    self._problem = _first([f"cannot examine the service: {error}"])
                     self._changed()
                 # All services wake at the same moments, so that they share one query.
                 period_s = STANDBY_MONITOR_S if self.condition is Condition.STOPPED else MONITOR_S
@@ -145,7 +157,7 @@ class SystemdWorkload:
                 units = await self._units()
         except OSError as error:
             problem = f"cannot install the systemd drop-ins: {error}"
-        self.problem = _first([*map(Unit.problem, units), *map(FloatingAddress.problem, self.addresses), problem])
+        self._problem = _first([*map(Unit.problem, units), *map(FloatingAddress.problem, self.addresses), problem])
         self.warning = _first(unit.warning(self.resources.units) for unit in units)
         return units
 
@@ -200,6 +212,9 @@ class SystemdWorkload:
                 # At a host shutdown, the queued stop job of a mount or socket waits for the runner itself to exit.
                 shuts_down = unit.has_job and await systemctl("show", "--value", "-pSystemState") == "stopping\n"
                 await systemctl("stop", f"--job-mode={'ignore-dependencies' if shuts_down else 'replace'}", unit.name)
+                if unit["KillMode"] in ("none", "process"):
+                    # Leftover processes could keep an earlier unit, such as a mount, from stopping.
+                    await systemctl("kill", "--signal=KILL", unit.name)
         self._remove_addresses()
         give_up_at = inf
         while (remains := self._remains(await self._units())) and clock() < give_up_at:
