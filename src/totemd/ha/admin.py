@@ -262,9 +262,13 @@ class Admin:
             return {} if same else {POLICY: replace(policy, maintenance=on)}
 
         def pending(view: View) -> str:
+            if not view.ring.quorate:
+                return "waiting for quorum"
+            # A member's runner may be reconnecting, and its service is not safe until it is frozen.
+            awaited = view.members if on else set(view.present.values())
             for name in view.names:
                 found = view.held(name)
-                if found and found.owner.nodeid in view.members and (found.terms.mode == FROZEN) != on:
+                if found and found.owner.nodeid in awaited and (found.terms.mode == FROZEN) != on:
                     return f"waiting for {view.label(found.owner.nodeid)} to {'freeze' if on else 'resume'} {name}"
             return ""
 
