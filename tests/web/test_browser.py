@@ -10,7 +10,7 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
-from web_cluster import web_cluster, web_service
+from web_cluster import service_runners, web_cluster, web_service
 
 from fake_daemon import NODES, STATUS, FakeDaemon
 from totemd.cli import ctl
@@ -155,6 +155,30 @@ def test_a_file_is_edited_without_overwriting_others_and_restored(page, cluster)
     press(page, "Save")
     page.locator("#editor-result", has_text="has changed").wait_for()
     assert (editor.input_value(), cluster.api("GET", path).body) == ("mine", b"theirs")
+
+
+def test_a_service_is_moved_stopped_and_removed(page, cluster):
+    with service_runners(cluster) as (_, _, tope):
+        tope.faults.add("missing")
+        settings = {"units": ["nginx.service"], "addresses": ["192.0.2.10/24"], "check": "http://localhost/<b>"}
+        cluster.api("PUT", "/services/web", settings | {"prefer": [1], "grace_s": 60})
+        log_in(page, cluster, "/")
+        page.locator("#services", has_text="running").get_by_role("link", name="web").click()
+        page.locator("#service-web", has_text="localhost/<b>").wait_for()
+        check(page, "services")
+        for button, owner in (
+            ("Move to ling", "ling"),
+            ("Drain ling", "hake"),
+            ("Begin maintenance", "hake"),
+            ("End maintenance", "hake"),
+        ):
+            for name in (button, "Confirm", "Close"):
+                press(page, name)
+            assert cluster.api("GET", "/services/web").body["node"] == owner
+        for button in ("Stop", "Remove"):
+            press(page, button)
+            confirm(page, "web")
+        page.locator("main", has_text="No highly available service").wait_for()
 
 
 def test_a_crashed_node_is_shown_and_removed_by_keyboard(page, cluster):

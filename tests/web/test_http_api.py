@@ -14,13 +14,15 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from web_cluster import web_cluster
+from web_cluster import service_runners, web_cluster
 
 from totemd.cli import ctl
 from totemd.client import blocking, open_files
+from totemd.client.errors import Refused
 from totemd.limits import API_ROLES
 from totemd.web.api import limits
 from totemd.web.api.server import OPERATIONS
+from totemd.web.callers import Caller, blocking_store_as
 from totemd_lab.machines import wait_until
 
 BODIES = {"/pause": {"seconds": 1}, "/configuration": {"text": "x"}, "/configuration/validate": {"text": "x"}}
@@ -243,6 +245,55 @@ def test_open_streams_are_limited_and_do_not_block_requests(cluster, api):
         assert set(statuses) == {200, 429}
         api("GET", "/status")
     wait_until(lambda: api("HEAD", "/history/stream", status=None).status == 200, 30, "closed streams are released")
+
+
+def test_services_are_managed_and_monitored(cluster, api):
+    def change(method, path, body=None):
+        reply = api(method, path, body).body
+        return reply["changed"], *((each["state"], each["node"]) for each in reply["overview"]["services"])
+
+    def failed_checks():
+        return [
+            (each["id"], each["subject"]) for each in api("GET", "/health").body["checks"] if each["result"] == "failed"
+        ]
+
+    settings = {"units": ["nginx.service"], "prefer": [2], "grace_s": 60}
+    for invalid in ({"units": ["a b"]}, {"allow": [9]}, {"stop_s": -1}, {"addresses": ["x"]}):
+        api("PUT", "/services/web", settings | invalid, status=422)
+    api("POST", "/services/web/start", status=404)
+    api("POST", "/nodes/9/drain", status=404)
+    with service_runners(cluster) as (hake, ling):
+        assert change("PUT", "/services/web", settings) == (True, ("running", "ling"))
+        assert change("PUT", "/services/web", settings) == (False, ("running", "ling"))
+        assert change("POST", "/services/web/move", {"nodeid": 1}) == (True, ("running", "hake"))
+        assert change("POST", "/nodes/1/drain") == change("POST", "/nodes/1/undrain") == (True, ("running", "ling"))
+        assert api("PUT", "/maintenance").body["overview"]["maintenance"]
+        api("POST", "/services/web/stop", status=422)
+        api("DELETE", "/maintenance")
+        api("DELETE", "/services/web", status=422)
+
+        # The owner's runner dies while its node stays in the ring. Read-only users must see that too.
+        ling.halt()
+        wait_until(lambda: ("services", "service:web") in failed_checks(), 30, "the health check fails")
+        assert "has disconnected" in api("GET", "/services/web", role="viewer").body["reason"]
+        wait_until(lambda: cluster.web.ask("GET", "/readyz").status == 200, 30, "the node is still ready")
+        api("POST", "/services/web/stop?wait_s=0.1", status=504)
+        ling.boot()
+        assert change("POST", "/services/web/stop") == (False, ("stopped", None))
+
+        hake.faults.add("crashes")
+        ling.faults.add("crashes")
+        assert api("POST", "/services/web/start", status=409).body["code"] == "failed"
+        assert change("DELETE", "/services/web") == (True,)
+    assert "the-admin" in api("GET", "/history?kind=token_write&limit=1").body[0]["text"]
+
+
+def test_a_reconnected_store_client_keeps_the_tokens_rights(cluster, monkeypatch):
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
+    files = blocking_store_as(Caller("the-viewer", "viewer", cluster.tokens["viewer"]))
+    for _ in range(2):
+        with closing(files), pytest.raises(Refused, match="requires operator or admin"):
+            files.put("/by-viewer", b"")
 
 
 def test_tickets_and_the_report(cluster, api):

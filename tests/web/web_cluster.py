@@ -9,6 +9,9 @@ from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 from types import SimpleNamespace
 
+from anyio.from_thread import start_blocking_portal
+
+from service_site import FakeHost
 from store_process import stores
 from totemd.client import blocking
 from totemd_lab.machines import PYTHON, Machines, cluster_of, wait_until
@@ -78,3 +81,15 @@ def web_cluster(directory, *names):
             return response
 
         yield SimpleNamespace(nodes=nodes, stores=replicas, web=web, tokens=tokens, api=api)
+
+
+@contextmanager
+def service_runners(cluster):
+    """Run a service runner with in-memory units on each node, and yield their hosts."""
+    with start_blocking_portal() as portal, ExitStack() as running:
+        hosts = []
+        for nodeid, (node, store) in enumerate(zip(cluster.nodes, cluster.stores, strict=True), 1):
+            hosts.append(FakeHost(portal, SimpleNamespace(nodeid=nodeid, name=node.name, socket=node.socket), store))
+            hosts[-1].boot()
+            running.callback(hosts[-1].halt)
+        yield hosts

@@ -8,9 +8,9 @@ from datetime import datetime
 from pathlib import Path
 
 import pytest
-from service_site import running_site
 
 from managed_nodes import wait
+from service_site import running_site
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.ha import admin

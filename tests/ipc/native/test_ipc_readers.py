@@ -62,7 +62,7 @@ def fitting(argument: Argument) -> object:
     """A value that the request takes."""
     if not argument.required:
         return argument.default
-    for value in (1, "a", b"abc", bytes(32), "viewer", "settled", "file_rescued", {"hake": "192.0.2.1"}):
+    for value in (1, True, "a", b"abc", bytes(32), "viewer", "settled", "file_rescued", {"hake": "192.0.2.1"}):
         try:
             argument.kind.convert(value)
         except ValueError:

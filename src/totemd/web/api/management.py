@@ -86,7 +86,8 @@ async def revoke_ticket(call: Call, ticket: Name) -> None:
 async def remove_node(call: Call, nodeid: NodeNumber, force: bool = False) -> Removal:
     """Remove another node permanently.
 
-    A running node is removed only with `force`, which stops its daemon.
+    A running node is removed only with `force`, which stops its daemon. Drain it first, or its highly available
+    services are down until another node takes over.
     """
     daemon = await call.daemon()
     before = await daemon.config_show()
