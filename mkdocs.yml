@@ -56,11 +56,13 @@ nav:
       - tutorial-admin.md
       - tutorial-services.md
       - tutorial-python.md
+      - testing.md
   - Concepts:
       - concepts.md
       - guarantees.md
       - files.md
       - locks.md
+      - elections.md
       - architecture.md
       - performance.md
       - glossary.md

@@ -205,5 +205,8 @@ WITNESS_CONNECTIONS_PER_NODE_MAX: Final = 2
 SERVICES_MAX: Final = 100
 """The maximum number of highly available services in a cluster."""
 
+ELECTION_VALUE_MAX: Final = 4096
+"""The maximum number of characters in the value that the leader of an election publishes."""
+
 SERVICE_PARTS_MAX: Final = 64
 """The maximum number of systemd units and floating addresses in one highly available service."""

@@ -41,7 +41,8 @@ import totemd
 from totemd.knet.compression import load
 
 for module in pkgutil.walk_packages(totemd.__path__, "totemd."):
-    import_module(module.name)
+    if module.name != "totemd.testing.fixtures":  # It needs pytest.
+        import_module(module.name)
 compiled = {name for name, module in sys.modules.items() if str(getattr(module, "__file__", "")).endswith(".so")}
 for name in sorted({name for name in sys.modules if name.startswith("totemd")} - compiled):
     for one in vars(sys.modules[name]).values():

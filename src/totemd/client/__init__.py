@@ -1,7 +1,7 @@
 """The Python client library for totemd.
 
 Use `open_client` with asyncio or trio, and `totemd.client.blocking` in scripts. For the shared files, use
-`open_files_async` or `open_files` respectively.
+`open_files_async` or `open_files` respectively, and for leader election `AsyncElection` or `Election`.
 
     import asyncio
     from totemd.client import open_client
@@ -29,6 +29,9 @@ if TYPE_CHECKING:
         Tracker,
         open_client,
     )
+    from totemd.client._election.api import AsyncElection, Election, LeaderWatch
+    from totemd.client._election.candidate import Leadership
+    from totemd.client._election.observer import Leader
     from totemd.client._files import Files, Lock, open_files
     from totemd.client._files_async import AsyncFiles, open_files_async
     from totemd.client._plans import Lease
@@ -44,6 +47,7 @@ if TYPE_CHECKING:
         CannotConnect,
         ConnectionLost,
         CutOff,
+        LeadershipLost,
         LockLost,
         ProtocolError,
         Refused,
@@ -99,6 +103,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ApiToken",
+    "AsyncElection",
     "AsyncFiles",
     "CannotConnect",
     "Cause",
@@ -116,6 +121,7 @@ __all__ = [
     "CutOff",
     "DaemonRestarted",
     "Delivered",
+    "Election",
     "ExpectedVotes",
     "FailureTimeout",
     "FileChange",
@@ -132,6 +138,10 @@ __all__ = [
     "HistoryEvent",
     "KeptOut",
     "LastChange",
+    "Leader",
+    "LeaderWatch",
+    "Leadership",
+    "LeadershipLost",
     "Lease",
     "LinkMeasurement",
     "Lock",
@@ -186,6 +196,7 @@ _DEFINING_MODULES = (
     "_plans",
     "_async",
     "_files_async",
+    "_election.api",
 )
 """The submodules that are searched, in order, when one of this package's public names is first used."""
 

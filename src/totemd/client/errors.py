@@ -9,6 +9,7 @@ TotemdClientError
 |   +-- TryAgain        retry later: the send queue is full or the members are synchronizing
 |   +-- Undecided       the outcome of a write to the shared files is not known yet
 +-- LockLost            a lock was not renewed in time, and another client may hold it
++-- LeadershipLost      this process is no longer the leader of an election
 """
 
 from totemd.errors import TotemdError
@@ -69,6 +70,10 @@ class Undecided(Refused):
 
 class LockLost(TotemdClientError):
     """A lock's lease expired without renewal, so another client may hold the lock."""
+
+
+class LeadershipLost(TotemdClientError):
+    """This process is no longer the leader of an election, and must stop acting as the leader."""
 
 
 def refusal(code: str, message: str, change: object = None) -> Refused:

@@ -3,20 +3,15 @@
 import random
 import shutil
 import socket
-import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from totemd.testing.processes import Process, configuration_text, daemon_arguments
+
 NAMES: Final = ("alpha", "beta", "gamma")
-
-STOP_TIMEOUT_S: Final = 5.0
-"""How long cleanup waits for a daemon to exit before killing it."""
-
-LOG_TAIL_LINES: Final = 25
 
 # The range lies below Linux's ephemeral ports.
 _PORTS: Final = range(20_000, 32_000, 2)
@@ -27,77 +22,22 @@ class DemoFailed(Exception):
     """A failed step of the demo, with a message for the user."""
 
 
-class Daemon:
+class Daemon(Process):
     """One `totemd` process, which can be restarted after it exits."""
 
     def __init__(self, name: str, nodeid: int, directory: Path) -> None:
-        self.name = name
+        base = directory / name
+        super().__init__(name, daemon_arguments(name, directory / "corosync.conf", base), base / "log")
         self.nodeid = nodeid
         self.address = f"127.0.0.{nodeid}"
-        self.socket = directory / name / "run" / "totemd.sock"
-        self._directory = directory
-        self._log = directory / name / "log"
-        self._process: subprocess.Popen[bytes] | None = None
+        self.socket = base / "run" / "totemd.sock"
         for part in ("run", "state"):
-            (directory / name / part).mkdir(parents=True)
-
-    def start(self) -> None:
-        """Start the daemon process, detached with setsid(2) so that Ctrl-C on the terminal reaches only the demo."""
-        base = self._directory / self.name
-        command = [sys.executable, "-m", "totemd.cli.daemon", "-f", "-c", str(self._directory / "corosync.conf")]
-        command += ["--state-dir", str(base / "state"), "--run-dir", str(base / "run"), "--node", self.name]
-        with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
-
-    @property
-    def pid(self) -> int:
-        assert self._process is not None
-        return self._process.pid
-
-    @property
-    def running(self) -> bool:
-        return self._process is not None and self._process.poll() is None
-
-    @property
-    def exit_status(self) -> int | None:
-        return None if self._process is None else self._process.poll()
+            (base / part).mkdir(parents=True)
 
     def check_alive(self) -> None:
         """Raise DemoFailed if the process has exited."""
         if not self.running:
             raise DemoFailed(f"{self.name} exited with status {self.exit_status}")
-
-    def terminate(self) -> None:
-        """Send SIGTERM, which makes the daemon leave the ring and exit."""
-        if self._process is not None:
-            self._process.terminate()
-
-    def kill(self) -> None:
-        """Send SIGKILL and wait for the process to exit."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-
-    def stop(self) -> None:
-        """Stop the process with SIGTERM, or with SIGKILL if it does not exit in time."""
-        if self._process is None:
-            return
-        self.terminate()
-        try:
-            self._process.wait(STOP_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            self.kill()
-
-    def log_tail(self) -> str:
-        """Return the last lines of the daemon's log."""
-        try:
-            lines = self._log.read_text(errors="replace").splitlines()
-        except OSError:
-            lines = []
-        state = "running" if self.running else f"exited with status {self.exit_status}"
-        return "\n".join([f"--- {self.name} ({state}), end of its log:", *lines[-LOG_TAIL_LINES:]])
 
 
 class Cluster:
@@ -148,38 +88,9 @@ class Cluster:
 
 def configuration(daemons: list[Daemon], group: str, port: int) -> str:
     """Return the corosync.conf for the demo's nodes. Its token timeout is short, so failures are detected quickly."""
-    nodes = "".join(
-        f"    node {{\n        ring0_addr: {daemon.address}\n        name: {daemon.name}\n"
-        f"        nodeid: {daemon.nodeid}\n    }}\n"
-        for daemon in daemons
-    )
-    return f"""\
-totem {{
-    version: 2
-    cluster_name: demo
-    transport: udp
-    token: 1000
-    token_coefficient: 0
-    interface {{
-        linknumber: 0
-        mcastaddr: {group}
-        mcastport: {port}
-    }}
-}}
-nodelist {{
-{nodes}}}
-quorum {{
-    provider: corosync_votequorum
-}}
-logging {{
-    to_stderr: yes
-    to_syslog: no
-}}
-system {{
-    sched_rr: no
-    qb_ipc: no
-}}
-"""
+    totem = {"cluster_name": "demo", "transport": "udp", "token": 1000, "token_coefficient": 0}
+    addresses = {daemon.name: daemon.address for daemon in daemons}
+    return configuration_text(addresses, totem, {"mcastaddr": group, "mcastport": port})
 
 
 def _free_port(addresses: list[str]) -> int:

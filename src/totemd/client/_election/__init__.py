@@ -1,0 +1,1 @@
+"""Leader election for Python programs, by the rules of `totemd.ha.core.ownership`."""

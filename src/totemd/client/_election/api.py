@@ -1,0 +1,163 @@
+"""The classes through which programs take part in leader elections."""
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from typing import Final, Self, TypeVar
+
+import anyio
+from anyio.abc import TaskStatus
+from anyio.from_thread import BlockingPortal, start_blocking_portal
+
+from totemd.client._background import in_background
+from totemd.client._contending import Socket
+from totemd.client._election.candidate import Candidate, Leadership
+from totemd.client._election.observer import Leader, Observer
+from totemd.client._election.state import ElectionState
+from totemd.ha.core.documents import InvalidDocument
+from totemd.ha.core.ownership import Terms
+from totemd.ids import NodeId
+from totemd.limits import ELECTION_VALUE_MAX
+
+T = TypeVar("T")
+
+GRACE_S: Final = Terms().grace_s
+STOP_S: Final = Terms().stop_s
+
+
+class _BaseElection:
+    def __init__(
+        self,
+        path: str,
+        *,
+        grace_s: float = GRACE_S,
+        stop_s: float = STOP_S,
+        socket: Socket = None,
+        files_socket: Socket = None,
+    ) -> None:
+        """Refer to the election whose state is the shared file `path`. The first leader creates the file.
+
+        A leader whose quorum is no longer confirmed keeps its role for `grace_s`, and must then stop within `stop_s`.
+        Both range from 0.5 to 3600 s. The sockets default to those of `open_client` and `open_files`.
+        """
+        self._terms = Terms(float(grace_s), float(stop_s))
+        try:
+            self._terms.validate()
+        except InvalidDocument as error:
+            raise ValueError(str(error)) from None
+        self._state = ElectionState(path, socket, files_socket)
+        self._nodeid: NodeId | None = None
+
+    @asynccontextmanager
+    async def _campaign(self, value: str, timeout_s: float | None, *, cancels: bool) -> AsyncIterator[Leadership]:
+        if not isinstance(value, str):
+            raise TypeError(f"a leader's value must be a str, not {type(value).__name__}")
+        if len(value) > ELECTION_VALUE_MAX:
+            raise ValueError(f"a leader's value may have at most {ELECTION_VALUE_MAX} characters, not {len(value)}")
+        if self._nodeid is None:
+            self._nodeid, _, _ = await self._state.probe()
+        candidate = Candidate(self._state, self._nodeid, self._terms, value)
+        async with candidate.campaign(timeout_s, cancels=cancels) as leadership:
+            yield leadership
+
+    @asynccontextmanager
+    async def _watch(self) -> AsyncIterator[AsyncIterator[Leader | None]]:
+        _, found, version = await self._state.probe()
+        observer = Observer(self._state, found, version)
+        async with in_background(observer.run):
+            yield observer
+
+
+class AsyncElection(_BaseElection):
+    """A leader election for asyncio and trio. At most one process in the cluster is its leader at any time."""
+
+    def campaign(self, value: str = "", *, timeout_s: float | None = None) -> AbstractAsyncContextManager[Leadership]:
+        """Wait to become the leader, and resign when the block ends: `async with election.campaign() as leadership`.
+
+        Observers see `value`, such as this process's address. If the role is lost, the block is cancelled and
+        LeadershipLost is raised. The block's cleanup must take less than `stop_s`.
+
+        Raises TimeoutError if not elected within `timeout_s`, and Refused without the necessary permissions. The first
+        campaign raises CannotConnect if totemd or totemd-files is not running; later ones wait for them.
+        """
+        return self._campaign(value, timeout_s, cancels=True)
+
+    async def leader(self) -> Leader | None:
+        """Return the current leader, or None if none is connected or this node has no quorum. Raises CannotConnect."""
+        async with self.watch() as leaders:
+            return await anext(leaders)
+
+    def watch(self) -> AbstractAsyncContextManager[AsyncIterator[Leader | None]]:
+        """Follow the result of `leader()`, starting with the current one. The watch survives restarts of the node.
+
+        Use as `async with election.watch() as leaders`, then `async for leader in leaders`.
+        """
+        return self._watch()
+
+
+class LeaderWatch:
+    """An endless iterator over the leaders of an election, created by `Election.watch`."""
+
+    def __init__(self, portal: BlockingPortal, leaders: AsyncIterator[Leader | None]) -> None:
+        self._portal = portal
+        self._leaders = leaders
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Leader | None:
+        return self.next_leader()
+
+    def next_leader(self, timeout_s: float | None = None) -> Leader | None:
+        """Wait for a change, and return the new leader or None. Raises TimeoutError after `timeout_s`."""
+        return self._portal.call(self._next, timeout_s)
+
+    async def _next(self, timeout_s: float | None) -> Leader | None:
+        with anyio.move_on_after(timeout_s):
+            return await anext(self._leaders)
+        raise TimeoutError(f"the leader did not change within {timeout_s:g} s")
+
+
+class Election(_BaseElection):
+    """A leader election for blocking code. It works like `AsyncElection`, with the IO in a background thread."""
+
+    @contextmanager
+    def campaign(self, value: str = "", *, timeout_s: float | None = None) -> Iterator[Leadership]:
+        """Wait to become the leader, and resign when the block ends: `with election.campaign() as leadership`.
+
+        Nothing interrupts the block if the role is lost. Call `leadership.check()` before each action, and keep each
+        action shorter than `stop_s`. Arguments and exceptions are those of `AsyncElection.campaign`.
+        """
+        with _in_thread(self._campaign(value, timeout_s, cancels=False)) as (_, leadership):
+            yield leadership
+            leadership.check()
+
+    def leader(self) -> Leader | None:
+        """Return the current leader, or None if none is connected or this node has no quorum. Raises CannotConnect."""
+        with self.watch() as leaders:
+            return next(leaders)
+
+    @contextmanager
+    def watch(self) -> Iterator[LeaderWatch]:
+        """Follow the result of `leader()`, starting with the current one. The watch survives restarts of the node.
+
+        Use as `with election.watch() as leaders`, then `for leader in leaders`.
+        """
+        with _in_thread(self._watch()) as (portal, leaders):
+            yield LeaderWatch(portal, leaders)
+
+
+@contextmanager
+def _in_thread(manager: AbstractAsyncContextManager[T]) -> Iterator[tuple[BlockingPortal, T]]:
+    """Keep an async context manager entered in a new thread, and cancel it when the caller's block ends."""
+
+    # The caller's exceptions stay in its own thread: KeyboardInterrupt or SystemExit would abort the event loop.
+    async def hold(task_status: TaskStatus[T]) -> None:
+        async with manager as entered:
+            task_status.started(entered)
+            await anyio.sleep_forever()
+
+    with start_blocking_portal() as portal:
+        task, entered = portal.start_task(hold)
+        yield portal, entered
+        if not task.cancel():
+            task.result()

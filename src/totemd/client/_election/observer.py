@@ -1,0 +1,100 @@
+"""Following the leader of an election without being a candidate."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, Self
+
+import anyio
+
+from totemd.client import requests
+from totemd.client._async import Client, open_client
+from totemd.client._contending import Follower
+from totemd.client._election.state import CLIENT_NAME, ElectionState
+from totemd.client.errors import TotemdClientError
+from totemd.client.records import QuorumStatus
+from totemd.ha.core.ownership import POLL_MAX_S, RETRY_S, OwnerRecord
+from totemd.ids import NodeId
+from totemd.record import record
+
+SILENCE_S: Final = 3.0
+"""An observer reports no leader once its own daemon has not answered for this long."""
+
+
+@record
+class Leader:
+    """The leader of an election: the `value` that it passed to `campaign`, its node, and its fencing token."""
+
+    value: str
+    nodeid: NodeId
+    token: int
+
+
+class Observer:
+    """An async iterator over an election's leaders. It keeps only the latest, so a slow reader skips some."""
+
+    def __init__(self, state: ElectionState, found: OwnerRecord | None, version: int) -> None:
+        self._state = state
+        self._latest = found, version
+        self._quorate = False
+        self._leader: Leader | None = None
+        self._delivered: list[Leader | None] = []
+        """The latest result of the iterator; empty before the first."""
+        self._outdated, self._updated = anyio.Event(), anyio.Event()
+        self._closed = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Leader | None:
+        while True:
+            await self._updated.wait()
+            if self._closed:
+                raise StopAsyncIteration
+            self._updated = anyio.Event()
+            if self._delivered != [self._leader]:
+                self._delivered = [self._leader]
+                return self._leader
+
+    async def run(self) -> None:
+        """Follow the election until cancelled, reconnecting as needed."""
+        try:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(Follower(self._state.files_socket, self._state.path, self._observe).run)
+                while True:
+                    with suppress(TotemdClientError):
+                        await self._follow()
+                    self._publish(None)
+                    await anyio.sleep(RETRY_S)
+        finally:
+            self._closed = True
+            self._updated.set()
+
+    async def _follow(self) -> None:
+        async with open_client(self._state.socket, name=CLIENT_NAME) as client, client.track() as tracker:
+            tracker.listen(self._track)
+            while True:
+                self._outdated = anyio.Event()
+                self._publish(await self._connected_leader(client))
+                with anyio.move_on_after(POLL_MAX_S):
+                    await self._outdated.wait()
+
+    async def _connected_leader(self, client: Client) -> Leader | None:
+        found, version = self._latest
+        group = self._state.prefix + (found.owner.instance.encode(errors="replace") if found else b"")
+        with anyio.move_on_after(SILENCE_S):
+            if await client.persist(requests.cpg_members(group)) and found and self._quorate:
+                return Leader(found.value, found.owner.nodeid, found.token or version)
+        return None
+
+    def _observe(self, files: Mapping[str, tuple[int, bytes]], read_at: float, now: float) -> None:
+        self._latest = self._state.parse(files)
+        self._outdated.set()
+
+    def _track(self, event: object) -> None:
+        if isinstance(event, QuorumStatus):
+            self._quorate = event.quorate
+            self._outdated.set()
+
+    def _publish(self, leader: Leader | None) -> None:
+        self._leader = leader
+        self._updated.set()

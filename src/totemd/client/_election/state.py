@@ -1,0 +1,70 @@
+"""An election's shared file and process groups, as candidates and observers find them."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+from zlib import crc32
+
+import anyio
+
+from totemd.client import requests
+from totemd.client._async import open_client
+from totemd.client._contending import Socket
+from totemd.client._files_async import AsyncFiles, open_files_async
+from totemd.client._plans import ANSWER_S
+from totemd.client.errors import ConnectionLost, Refused
+from totemd.client.files import TOTEMD_FILES
+from totemd.client.protocol import socket_path
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.ownership import OwnerRecord
+from totemd.ids import NodeId
+
+CLIENT_NAME: Final = "election"
+
+
+class ElectionState:
+    """Locates and reads the state of the election whose owner record is the shared file `path`."""
+
+    def __init__(self, path: str, socket: Socket, files_socket: Socket) -> None:
+        # All spellings of a path must give the same prefix, or candidates would take a live leader for absent.
+        # The store follows no links, and rejects "..". Elections that share a checksum do not disturb each other.
+        self.path = "/" + "/".join(name for name in path.split("/") if name not in ("", "."))
+        self.prefix = b"totemd-election/%08x/" % crc32(self.path.encode())
+        """Each candidate joins the process group that is named by this prefix and its instance id."""
+        self.socket = socket_path(socket)
+        self.files_socket = socket_path(files_socket, TOTEMD_FILES)
+
+    async def probe(self) -> tuple[NodeId, OwnerRecord | None, int]:
+        """Check that this process may use the election. Return the local node id, the record and its version."""
+        with anyio.move_on_after(ANSWER_S):
+            async with (
+                open_client(self.socket, name=CLIENT_NAME) as client,
+                open_files_async(self.files_socket, name=CLIENT_NAME) as store,
+            ):
+                await client.persist(requests.cpg_members(self.prefix))
+                return client.welcome.nodeid, *await self.read(store)
+        raise ConnectionLost(f"totemd or totemd-files did not answer within {ANSWER_S:g} s")
+
+    async def read(self, store: AsyncFiles) -> tuple[OwnerRecord | None, int]:
+        """Return the record and its version. Raises Refused if the file has other content."""
+        try:
+            entry = await store.get(self.path)
+        except Refused as error:
+            if error.code == "not_found":
+                return None, 0
+            raise
+        found, version = self.parse({self.path: (entry.version, entry.data or b"")})
+        if found is None:
+            raise self.foreign_file()
+        return found, version
+
+    def parse(self, files: Mapping[str, tuple[int, bytes]]) -> tuple[OwnerRecord | None, int]:
+        """Return the record (None if missing or invalid) and its version, from the files that a Follower has read."""
+        version, data = files.get(self.path, (0, b""))
+        with suppress(InvalidDocument):
+            return decode(OwnerRecord, data), version
+        return None, version
+
+    def foreign_file(self) -> Refused:
+        """Return the error for a file that an election must not overwrite."""
+        return Refused("invalid", f"{self.path} is not an election's file: remove it, or choose another path")

@@ -1,0 +1,218 @@
+"""A cluster of real daemons and file stores in a temporary directory, with fault injection."""
+
+import json
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Final, Self
+
+from totemd.client import TotemdClientError, blocking, open_files
+from totemd.errors import TotemdError
+from totemd.testing.processes import Process, configuration_text, daemon_arguments
+
+NODES_MAX: Final = 16
+"""The relay needs two sockets per ordered pair of nodes, and a process may usually open 1024 files."""
+WAIT_S: Final = 60.0
+POLL_S: Final = 0.05
+TMPDIR_BYTES_MAX: Final = 55
+"""A longer TMPDIR is not used, because the path of a Unix socket is limited to 107 bytes."""
+
+
+class ClusterError(TotemdError):
+    """A test cluster did not start or settle. The message gives the reason and the end of each log."""
+
+
+class ClusterNode:
+    """One node of a test cluster. Its methods act on both of its processes, and do not wait for other nodes."""
+
+    def __init__(self, nodeid: int, directory: Path, configuration: str, group: int) -> None:
+        self.nodeid = nodeid
+        """The node id, counted from 1."""
+        self.name = directory.name
+        """The node's name: "node1", "node2" and so on."""
+        self.socket = directory / "run" / "totemd.sock"
+        """The daemon's socket, for `open_client` and `blocking.connect`."""
+        self.files_socket = directory / "run-files" / "files.sock"
+        """The file store's socket, for `open_files` and `open_files_async`."""
+        self.environment = {"TOTEMD_SOCKET": str(self.socket), "TOTEMD_FILES_SOCKET": str(self.files_socket)}
+        """The environment variables that make clients and `totemctl` use this node."""
+        self.files_socket.parent.mkdir(parents=True)
+        (directory / "corosync.conf").write_text(configuration)
+        arguments = daemon_arguments(self.name, directory / "corosync.conf", directory)
+        self.daemon = Process(f"totemd on {self.name}", arguments, directory / "totemd.log", group)
+        """The process `totemd`."""
+        arguments = ["totemd.cli.files_daemon", "serve", "--socket", self.socket]
+        arguments += ["--state-dir", directory / "state-files", "--run-dir", self.files_socket.parent]
+        self.store = Process(f"totemd-files on {self.name}", arguments, directory / "files.log", group)
+        """The process `totemd-files`."""
+
+    def __repr__(self) -> str:
+        return f"<ClusterNode {self.name}>"
+
+    def start(self) -> None:
+        """Start the node, with the state and files that it had before."""
+        self.daemon.start()
+        self.store.start()
+
+    def stop(self) -> None:
+        """Shut the node down cleanly."""
+        self.store.stop()
+        self.daemon.stop()
+
+    def restart(self) -> None:
+        """Shut the node down if it is running, and start it again."""
+        self.stop()
+        self.start()
+
+    def kill(self) -> None:
+        """Crash the node. The others notice at once; to simulate a power failure, partition the node first."""
+        self.daemon.kill()
+        self.store.kill()
+
+    def pause(self) -> None:
+        """Freeze the node, like a paused virtual machine whose clock keeps running."""
+        self.daemon.pause()
+        self.store.pause()
+
+    def resume(self) -> None:
+        """Let a paused node continue."""
+        self.daemon.resume()
+        self.store.resume()
+
+
+class Cluster:
+    """A context manager that starts `size` nodes, and waits until they have quorum and writable files.
+
+    `failure_timeout_s` is how long a node may be silent before the others exclude it; raise it on an overloaded host.
+    `configuration` has further sections for each node's corosync.conf. All processes and files are removed at the end
+    of the block, and also if the calling process is killed.
+    """
+
+    directory: Path
+    """The temporary directory, which has each node's configuration, state and logs. Only its owner has access."""
+
+    def __init__(self, size: int = 3, *, failure_timeout_s: float = 1.0, configuration: str = "") -> None:
+        if not 1 <= size <= NODES_MAX:
+            raise ValueError(f"invalid cluster size {size}: expected 1 to {NODES_MAX}")
+        self.nodes: tuple[ClusterNode, ...] = ()
+        """The nodes, in the order of their ids."""
+        self._size = size
+        self._totem = {"cluster_name": "testing", "transport": "udpu", "silence": round(failure_timeout_s * 1000)}
+        self._configuration = configuration
+        self._sides: list[int] = []
+        """The number of the partition that each node is in."""
+        self._relay: subprocess.Popen[bytes] | None = None
+        self._cleanup = ExitStack()
+
+    def __enter__(self) -> Self:
+        if self._relay is not None:
+            raise ClusterError("this cluster has already been started: create a new Cluster")
+        try:
+            self._start()
+            self.wait()
+        except BaseException:
+            self._cleanup.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._cleanup.close()
+
+    def _start(self) -> None:
+        parent = None if len(tempfile.gettempdirb()) <= TMPDIR_BYTES_MAX else "/tmp"
+        self.directory = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="totemd-", dir=parent)))
+        command = [sys.executable, "-I", Path(__file__).with_name("relay.py"), self._size, self.directory]
+        pipe = subprocess.PIPE
+        self._relay = self._cleanup.enter_context(
+            subprocess.Popen([*map(str, command)], bufsize=0, stdin=pipe, stdout=pipe, stderr=pipe, process_group=0)
+        )
+        self._cleanup.callback(self._relay.kill)
+        endpoints = {f"node{nodeid}": endpoint for nodeid, endpoint in enumerate(self._ask_relay(""), 1)}
+        addresses = {name: address for name, (address, _) in endpoints.items()}
+        self._sides = [0] * self._size
+        for nodeid, (name, (_, port)) in enumerate(endpoints.items(), 1):
+            text = configuration_text(addresses, self._totem, {"mcastport": port}) + self._configuration
+            node = ClusterNode(nodeid, self.directory / name, text, self._relay.pid)
+            self.nodes += (node,)
+            self._cleanup.callback(node.kill)
+            node.start()
+
+    def _ask_relay(self, line: str) -> Any:
+        relay = self._relay
+        if relay is None or not (relay.stdin and relay.stdout and relay.stderr) or relay.stdin.closed:
+            raise ClusterError("the cluster is not running: use it inside `with Cluster() as cluster:`")
+        with suppress(BrokenPipeError):
+            relay.stdin.write(line.encode())
+        if reply := relay.stdout.readline():
+            return json.loads(reply)
+        raise ClusterError(f"the cluster's network relay has exited: {relay.stderr.read().decode().strip()}")
+
+    def partition(self, *groups: Iterable[ClusterNode]) -> None:
+        """Split the network, so that nodes reach only their own group. The nodes not listed form one more group.
+
+        This replaces any earlier partition. Clients stay connected to their nodes.
+        """
+        sides = dict.fromkeys(self.nodes, 0)
+        for side, group in enumerate(groups, 1):
+            for node in group:
+                if sides.get(node) != 0:
+                    raise ValueError(f"{node!r} is listed twice, or is not one of this cluster's `nodes`")
+                sides[node] = side
+        self._sides = self._ask_relay(f"{json.dumps(list(sides.values()))}\n")
+
+    def heal(self) -> None:
+        """End the partition."""
+        self.partition()
+
+    def wait(self, timeout_s: float = WAIT_S) -> None:
+        """Wait until the running nodes of each partition form a ring, and only a majority has quorum and can write.
+
+        Quarantined nodes are readmitted. Raises ClusterError after `timeout_s`, or if a process has exited by itself.
+        This blocks, so async tests should call it in a thread: `await asyncio.to_thread(cluster.wait)`.
+        """
+        deadline = time.monotonic() + timeout_s
+        while True:
+            for process in self._processes():
+                if process.wanted and not process.running:
+                    raise ClusterError(f"{process.name} exited unexpectedly\n{process.log_tail()}")
+            try:
+                problem = "; ".join(filter(None, (self._unsettled(node) for node in self.nodes if node.daemon.wanted)))
+            except TotemdClientError as error:
+                problem = str(error)
+            if not problem:
+                return
+            if time.monotonic() >= deadline:
+                raise ClusterError(f"the cluster did not settle within {timeout_s:g} s: {problem}\n{self.log_tails()}")
+            time.sleep(POLL_S)
+
+    def _unsettled(self, node: ClusterNode) -> str:
+        """Readmit a node's reachable peers. Return how its state differs from the expected one, or ""."""
+        side = self._sides[node.nodeid - 1]
+        peers = [peer for peer in self.nodes if peer.daemon.wanted and self._sides[peer.nodeid - 1] == side]
+        with blocking.connect(node.socket, name="testing") as client:
+            status = client.status()
+            for excluded in status.quarantined:
+                if excluded.strikes and self.nodes[excluded.nodeid - 1] in peers:
+                    client.readmit(excluded.nodeid)
+        members = sorted(member.nodeid for member in status.members)
+        if status.syncing or members != [peer.nodeid for peer in peers]:
+            return f"{node.name} is still forming a ring (members: {members})"
+        if status.quorate != (2 * len(peers) > self._size):
+            return f"{node.name} {'still has' if status.quorate else 'has no'} quorum"
+        if node.store.wanted:
+            with open_files(node.files_socket, name="testing") as files:
+                state = files.status()
+            if not state["writable"] and 2 * sum(peer.store.wanted for peer in peers) > self._size:
+                return f"the files on {node.name} are read-only: {state['text']}"
+        return ""
+
+    def _processes(self) -> list[Process]:
+        return [process for node in self.nodes for process in (node.daemon, node.store)]
+
+    def log_tails(self) -> str:
+        """Return the last lines of every process's log."""
+        return "\n".join(process.log_tail() for process in self._processes())

@@ -1,0 +1,29 @@
+"""A pytest plugin with the fixture `totemd_cluster`. Enable it with `pytest_plugins = ["totemd.testing.fixtures"]`."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from totemd.testing.cluster import Cluster
+
+__all__ = ["totemd_cluster"]
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the marker that configures the fixture."""
+    config.addinivalue_line("markers", "totemd_cluster(size, **options): the arguments for totemd.testing.Cluster")
+
+
+@pytest.fixture
+def totemd_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    """A new running cluster of three nodes. Clients that are given no socket connect to its first node.
+
+    The marker `@pytest.mark.totemd_cluster(5)` passes its arguments to `Cluster`. The report of a failed test includes
+    the end of each log.
+    """
+    marker = request.node.get_closest_marker("totemd_cluster")
+    with Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster:
+        for name, value in cluster.nodes[0].environment.items():
+            monkeypatch.setenv(name, value)
+        yield cluster
+        request.node.add_report_section("teardown", "totemd logs", cluster.log_tails())

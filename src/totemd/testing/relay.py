@@ -1,0 +1,108 @@
+"""The network of a test cluster: a process that forwards the nodes' datagrams, and can partition them without root.
+
+    python -I relay.py NODES DIRECTORY
+
+A daemon sends to its own port number at its peers' addresses. Here each node is configured with a different port, so
+those destinations are free for the relay to bind. It forwards each datagram from the sender's address and the
+receiver's port, which is the source that the receiver expects.
+
+The relay prints each node's [address, port] as a line of JSON. Each line of input lists the partition number of every
+node, and is echoed once it is in effect. At the end of its input, as when the test was killed, the relay kills its Unix
+process group, which includes the nodes, and DIRECTORY is removed.
+"""
+
+import json
+import os
+import random
+import selectors
+import shutil
+import signal
+import socket
+import sys
+import time
+from contextlib import ExitStack, suppress
+from itertools import product
+from typing import Final, TypeAlias
+
+PORTS: Final = range(20_000, 32_000)
+PORT_STEP: Final = 10
+PROBE_PORT_OFFSET: Final = 7
+"""Daemons probe this far above their port to see whether a host is up. Binding it keeps the kernel from answering."""
+BUFFER_BYTES: Final = 4 << 20
+ATTEMPTS: Final = 20
+
+Endpoint: TypeAlias = tuple[str, int]
+
+
+def _choose_endpoints(count: int) -> list[Endpoint]:
+    network, port = f"127.{random.randrange(2, 20)}.{random.randrange(256)}", random.choice(PORTS)
+    return [(f"{network}.{index + 1}", port + PORT_STEP * index) for index in range(count)]
+
+
+def _bind(nodes: list[Endpoint]) -> dict[Endpoint, socket.socket]:
+    """Bind every combination of the nodes' addresses and ports, and leave each node's own endpoint free."""
+    sockets = {}
+    with ExitStack() as opened:
+        for (address, _), (_, port), offset in product(nodes, nodes, (0, PROBE_PORT_OFFSET)):
+            bound = sockets[address, port + offset] = opened.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0 if offset else BUFFER_BYTES)
+            bound.bind((address, port + offset))
+        opened.pop_all()
+    for node in nodes:
+        sockets.pop(node).close()
+    return sockets
+
+
+def _open(count: int) -> tuple[list[Endpoint], dict[Endpoint, socket.socket]]:
+    for _ in range(ATTEMPTS):
+        nodes = _choose_endpoints(count)
+        try:
+            return nodes, _bind(nodes)
+        except OSError as error:
+            problem = error.strerror
+    sys.exit(f"cannot bind UDP ports on the loopback interface: {problem}")
+
+
+def _forward(nodes: list[Endpoint], sockets: dict[Endpoint, socket.socket]) -> None:
+    sides = dict.fromkeys(nodes, 0)
+    selector = selectors.DefaultSelector()
+    selector.register(sys.stdin, selectors.EVENT_READ)
+    for sender, receiver in product(nodes, nodes):
+        if sender != receiver:
+            selector.register(sockets[receiver[0], sender[1]], selectors.EVENT_READ, (sender, receiver))
+    print(json.dumps(nodes), flush=True)
+    while True:
+        for key, _ in selector.select():
+            if key.data is not None:
+                sender, receiver = key.data
+                with suppress(OSError):
+                    data, source = sockets[receiver[0], sender[1]].recvfrom(1 << 16, socket.MSG_DONTWAIT)
+                    if source == sender and sides[sender] == sides[receiver]:
+                        sockets[sender[0], receiver[1]].sendto(data, receiver)
+            elif line := sys.stdin.readline():
+                sides = dict(zip(nodes, json.loads(line), strict=True))
+                print(line, end="", flush=True)
+            else:
+                return
+
+
+def main(count: str, directory: str) -> None:
+    """Forward datagrams until the input ends, then remove the cluster."""
+    # The kernel sends SIGHUP to the process group if the test dies while a node is paused.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    with suppress(BrokenPipeError):
+        _forward(*_open(int(count)))
+    group = os.getpid()
+    # The group's leader cannot leave the group, so a child does the cleanup.
+    if os.fork():
+        os.wait()
+        return
+    os.setsid()
+    os.killpg(group, signal.SIGKILL)
+    # A process that is being killed can still complete the creation of a file.
+    time.sleep(0.2)
+    shutil.rmtree(directory, ignore_errors=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,262 @@
+"""Leader election against real daemons, in asyncio, trio and blocking code."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import anyio
+import pytest
+
+from totemd.client import (
+    AsyncElection,
+    CannotConnect,
+    Election,
+    Leader,
+    LeadershipLost,
+    Refused,
+    blocking,
+    open_files,
+)
+from totemd.limits import ELECTION_VALUE_MAX
+from totemd.testing import Cluster
+from totemd_lab.ring import wait_until
+from totemd_lab.unprivileged import acting_as
+
+EXAMPLE = Path(__file__).parents[2] / "examples" / "elected_leader.py"
+NOBODY = 65534
+WAIT_S = 60
+FAST = {"grace_s": 1.5, "stop_s": 0.5}
+
+backends = pytest.mark.parametrize("backend", ["asyncio", "trio"])
+
+
+@pytest.fixture(scope="module")
+def single():
+    with Cluster(1, configuration=f"uidgid {{\n uid: {NOBODY}\n}}\n") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def node(single):
+    return single.nodes[0]
+
+
+@pytest.fixture
+def path(tmp_path):
+    return f"/{tmp_path.name}/leader"
+
+
+def election(node, path, kind=Election, grace_s=600, stop_s=600):
+    """By default a takeover outlasts any test, so only a resignation makes way for the next leader."""
+    return kind(path, grace_s=grace_s, stop_s=stop_s, socket=node.socket, files_socket=node.files_socket)
+
+
+def win(chosen, value="", timeout_s=WAIT_S):
+    with chosen.campaign(value, timeout_s=timeout_s) as leadership:
+        return leadership.token, time.monotonic()
+
+
+@backends
+def test_candidates_lead_one_at_a_time_with_rising_tokens(node, path, backend):
+    chosen, tokens = election(node, path, AsyncElection), []
+
+    async def lead(value):
+        async with chosen.campaign(value, timeout_s=WAIT_S) as leadership:
+            tokens.append(leadership.token)
+            assert await chosen.leader() == Leader(value, 1, leadership.token)
+            assert tokens[-1] == leadership.token
+        assert not leadership.is_held()
+
+    async def main():
+        async with anyio.create_task_group() as tasks:
+            for value in ("", "a", "\n\0é", "\U0001f41f" * ELECTION_VALUE_MAX):
+                tasks.start_soon(lead, value)
+        assert await chosen.leader() is None
+
+    anyio.run(main, backend=backend)
+    assert sorted(set(tokens)) == tokens
+    assert len(tokens) == 4
+
+
+@backends
+def test_a_campaign_that_is_cancelled_at_any_moment_resigns(node, path, backend):
+    chosen = election(node, path, AsyncElection)
+
+    async def main():
+        for step in range(16):
+            with anyio.move_on_after(0.001 * 1.4**step):
+                async with chosen.campaign():
+                    await anyio.sleep_forever()
+        with anyio.CancelScope() as scope:
+            async with chosen.campaign(timeout_s=WAIT_S):
+                scope.cancel()
+                await anyio.sleep_forever()
+
+    anyio.run(main, backend=backend)
+    assert win(election(node, path))
+
+
+@backends
+@pytest.mark.parametrize("fault", ["removed", pytest.param("not confirmed", marks=pytest.mark.slow)])
+def test_losing_the_role_cancels_the_block(node, path, backend, fault):
+    async def main():
+        async with election(node, path, AsyncElection, **({} if fault == "removed" else FAST)).campaign():
+            if fault == "removed":
+                with open_files(node.files_socket) as files:
+                    files.remove(path)
+            else:
+                node.daemon.pause()
+            try:
+                await anyio.sleep(WAIT_S)
+            finally:
+                node.daemon.resume()
+            raise AssertionError("not cancelled")
+
+    with pytest.raises(LeadershipLost, match=fault):
+        anyio.run(main, backend=backend)
+
+
+@pytest.mark.parametrize("error", [KeyError, KeyboardInterrupt, SystemExit])
+def test_an_exception_passes_unchanged_and_resigns(node, path, error):
+    with pytest.raises(error), election(node, path).campaign():
+        raise error
+    assert win(election(node, path))
+
+
+def test_a_watch_reports_each_change_once(node, path):
+    chosen = election(node, path)
+    with chosen.watch() as leaders:
+        assert next(leaders) is None
+        with chosen.campaign("a") as leadership:
+            assert leaders.next_leader(WAIT_S) == Leader("a", 1, leadership.token)
+            for spelling in (path[1:], f"{path}/", path.replace("/", "//")):
+                assert election(node, spelling).leader() == Leader("a", 1, leadership.token)
+            with pytest.raises(TimeoutError, match="not elected"):
+                win(chosen, timeout_s=0.3)
+            with pytest.raises(TimeoutError):
+                leaders.next_leader(0.1)
+        assert leaders.next_leader(WAIT_S) is None
+
+
+def test_mistakes_are_reported_and_overwrite_nothing(node, tmp_path):
+    with open_files(node.files_socket) as files:
+        files.put("/notes", b"precious")
+        files.make_link("/link", "notes")
+        for wrong in ("/notes", "/notes/leader", "/link", "/link/leader", "/", "/a/../b"):
+            with pytest.raises(Refused):
+                win(election(node, wrong), timeout_s=10)
+        assert files.get("/notes").data == b"precious"
+    with pytest.raises(CannotConnect):
+        win(Election("/leader", socket=tmp_path / "none", files_socket=node.files_socket))
+    for seconds in (0, 0.49, 3601, float("nan")):
+        with pytest.raises(ValueError, match="invalid grace period"):
+            election(node, "/leader", grace_s=seconds)
+    with pytest.raises(ValueError, match="at most"):
+        win(election(node, "/leader"), "x" * (ELECTION_VALUE_MAX + 1))
+    with pytest.raises(TypeError, match="not bytes"):
+        win(election(node, "/leader"), b"x")
+
+
+@pytest.mark.root
+def test_an_ordinary_user_can_campaign_only_in_its_own_directory(single, node):
+    single.directory.chmod(0o755)
+    with open_files(node.files_socket) as files:
+        files.make_directory("/theirs")
+        files.set_rights("/theirs", owner="nobody")
+    with acting_as(NOBODY):
+        chosen = election(node, "/theirs/job/leader")
+        with chosen.campaign("me", timeout_s=WAIT_S):
+            assert chosen.leader().value == "me"
+        with pytest.raises(Refused, match="access"):
+            win(election(node, "/forbidden"))
+
+
+@pytest.mark.slow
+def test_a_leader_survives_a_restart_of_its_node(single, node, path):
+    chosen = election(node, path)
+    with chosen.campaign("a") as leadership, chosen.watch() as leaders:
+        leader = next(leaders)
+        node.kill()
+        assert leaders.next_leader(WAIT_S) is None
+        node.start()
+        assert leaders.next_leader(WAIT_S) == leader
+        single.wait()
+    assert win(chosen)[0] > leadership.token
+
+
+@contextmanager
+def example(node, name):
+    command = [sys.executable, EXAMPLE, name]
+    with subprocess.Popen(command, env=os.environ | node.environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def prints(process, text):
+    return any(text in line for line in process.stdout)
+
+
+@pytest.mark.slow
+def test_the_example_replaces_a_frozen_leader(node):
+    with example(node, "alice") as alice:
+        assert prints(alice, "working")
+        with example(node, "bob") as bob:
+            assert prints(bob, "the leader is alice")
+            alice.send_signal(signal.SIGSTOP)
+            assert prints(bob, "working")
+            alice.send_signal(signal.SIGCONT)
+            assert prints(alice, "no longer the leader")
+            bob.send_signal(signal.SIGINT)
+            assert bob.wait(WAIT_S) == 0
+        assert prints(alice, "working")
+
+
+@pytest.mark.slow
+def test_only_a_fault_of_its_own_node_ends_a_leadership():
+    with Cluster(3) as cluster, ThreadPoolExecutor() as threads:
+        first, second, third = cluster.nodes
+        with suppress(LeadershipLost), election(first, "/leader", grace_s=3, stop_s=1).campaign() as leadership:
+            rival = threads.submit(win, election(second, "/leader", **FAST), timeout_s=2 * WAIT_S)
+            first.store.stop()
+            third.pause()
+            time.sleep(4)
+            third.resume()
+            first.store.start()
+            cluster.wait()
+            assert leadership.is_held()
+            cluster.partition([first])
+            held_at = time.monotonic()
+            while (now := time.monotonic()) and leadership.is_held() and not rival.done():
+                held_at = now
+                time.sleep(0.01)
+            assert election(first, "/leader").leader() is None
+        token, won_at = rival.result()
+        assert token > leadership.token
+        assert won_at > held_at + 1
+
+
+@pytest.mark.slow
+def test_no_takeover_where_quorum_can_overlap(caplog):
+    with Cluster(1, configuration="quorum {\n last_man_standing: 1\n}\n") as cluster, ThreadPoolExecutor() as threads:
+        node = cluster.nodes[0]
+        with blocking.connect(node.socket) as client:
+            assert client.status().quorum_overlap
+        chosen = election(node, "/leader", **FAST)
+        with suppress(LeadershipLost), chosen.campaign() as leadership:
+            node.kill()
+            assert wait_until(lambda: not leadership.is_held(), WAIT_S)
+        rival = threads.submit(win, chosen)
+        node.start()
+        assert wait_until(lambda: "no automatic takeover because last_man_standing" in caplog.text, WAIT_S)
+        with pytest.raises(TimeoutError):
+            rival.result(3)
+        with open_files(node.files_socket) as files:
+            files.remove("/leader")
+        assert rival.result()[0] > leadership.token

@@ -1,0 +1,121 @@
+"""`totemd.testing`, and the manual's programs that use it."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from totemd.client import blocking, open_files
+from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
+from totemd.testing import Cluster, ClusterError, relay
+from totemd_lab.ring import wait_until
+
+DOCS = Path(__file__).parents[2] / "docs"
+
+
+def processes_in(directory):
+    return [one for one in psutil.process_iter(["cmdline"]) if str(directory) in " ".join(one.info["cmdline"] or ())]
+
+
+def ring_sizes(cluster):
+    cluster.wait()
+    sizes = []
+    for node in cluster.nodes:
+        with blocking.connect(node.socket) as client:
+            sizes.append(len(client.status().members))
+    return sizes
+
+
+@pytest.mark.slow
+def test_partitions_heal_and_files_survive_a_crash():
+    with Cluster() as cluster:
+        first, second, third = cluster.nodes
+        with pytest.raises(ValueError, match="listed twice"):
+            cluster.partition([first], [first])
+        cluster.partition([first])
+        assert ring_sizes(cluster) == [1, 2, 2]
+        cluster.heal()
+        cluster.wait()
+        cluster.partition([first])
+        cluster.wait()
+        cluster.heal()
+        # Without readmission, the quarantine after a second cut lasts 22 s.
+        cluster.wait(20)
+        with open_files(third.files_socket) as files:
+            files.put("/a", b"kept")
+        cluster.partition([first], [second])
+        assert ring_sizes(cluster) == [1, 1, 1]
+        second.kill()
+        second.start()
+        third.restart()
+        cluster.heal()
+        assert ring_sizes(cluster) == [3, 3, 3]
+        with open_files(first.files_socket) as files:
+            assert files.get("/a").data == b"kept"
+        first.pause()
+    assert not cluster.directory.exists()
+    assert not processes_in(cluster.directory)
+    with pytest.raises(ClusterError, match="not running"):
+        cluster.heal()
+
+
+def test_a_failed_start_shows_the_log_and_leaves_nothing():
+    cluster = Cluster(1, configuration="nonsense {\n")
+    with pytest.raises(ClusterError, match=r"(?s)totemd on node1 exited.*corosync\.conf"), cluster:
+        pass
+    assert not cluster.directory.exists()
+    assert not processes_in(cluster.directory)
+
+
+def test_a_killed_test_leaves_nothing(tmp_path):
+    script = """
+import os, totemd.testing
+with totemd.testing.Cluster(1) as cluster:
+    cluster.nodes[0].store.pause()
+    print(cluster.directory, end="", flush=True)
+    os.kill(os.getpid(), 9)
+"""
+    too_long_for_sockets = tmp_path / ("x" * 100)
+    too_long_for_sockets.mkdir()
+    directory = Path(python("-c", script, TMPDIR=str(too_long_for_sockets)).stdout)
+    assert directory.name.startswith("totemd-")
+    assert wait_until(lambda: not directory.exists() and not processes_in(directory), 30)
+
+
+def test_the_relay_hides_the_port_that_daemons_probe():
+    assert relay.PROBE_PORT_OFFSET == UNUSED_PORT_OFFSET < relay.PORT_STEP
+
+
+def python(*arguments, **environment):
+    command = [sys.executable, *arguments]
+    return subprocess.run(command, env=os.environ | environment, capture_output=True, text=True, timeout=180)
+
+
+@pytest.mark.slow
+def test_the_tutorial_programs_print_what_it_shows():
+    programs = re.findall(r"```python\n([^`]*)```\n\n```text\n([^`]*)```", (DOCS / "tutorial-python.md").read_text())
+    assert len(programs) == 5
+    with Cluster(1) as cluster:
+        for program, output in programs:
+            result = python("-c", program, **cluster.nodes[0].environment)
+            assert (result.stdout, result.stderr) == (output.replace("hake", "node1"), "")
+
+
+FAILING_TEST = """
+@pytest.mark.totemd_cluster(1)
+def test_fails(totemd_cluster):
+    pytest.fail(f"size {len(totemd_cluster.nodes)}")
+"""
+
+
+@pytest.mark.slow
+def test_the_fixture_works_as_documented_and_reports_logs(tmp_path):
+    [program] = re.findall(r"```python\n([^`]*)```", (DOCS / "testing.md").read_text())
+    (tmp_path / "test_it.py").write_text(program + FAILING_TEST)
+    report = python("-m", "pytest", tmp_path, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1").stdout
+    for expected in ("1 failed, 1 passed", "Failed: size 1", "--- totemd on node1"):
+        assert expected in report
