@@ -25,6 +25,8 @@ STOP_S: Final = Terms().stop_s
 
 
 class _BaseElection:
+    """The settings and operations that the async and blocking elections share."""
+
     def __init__(
         self,
         path: str,
@@ -34,11 +36,6 @@ class _BaseElection:
         socket: Socket = None,
         files_socket: Socket = None,
     ) -> None:
-        """Refer to the election whose state is the shared file `path`. The first leader creates the file.
-
-        A leader whose quorum is no longer confirmed keeps its role for `grace_s`, and must then stop within `stop_s`.
-        Both range from 0.5 to 3600 s. The sockets default to those of `open_client` and `open_files`.
-        """
         self._terms = Terms(float(grace_s), float(stop_s))
         try:
             self._terms.validate()
@@ -68,7 +65,13 @@ class _BaseElection:
 
 
 class AsyncElection(_BaseElection):
-    """A leader election for asyncio and trio. At most one process in the cluster is its leader at any time."""
+    """A leader election for asyncio and trio. At most one process in the cluster is its leader at any time.
+
+    Create it as `AsyncElection(path, grace_s=3, stop_s=2, socket=None, files_socket=None)`. `path` names a shared file,
+    which the first leader creates. A leader whose quorum is no longer confirmed keeps its role for `grace_s`, and must
+    then stop within `stop_s`. Both range from 0.5 to 3600 s. The sockets default to those of `open_client` and
+    `open_files`.
+    """
 
     def campaign(self, value: str = "", *, timeout_s: float | None = None) -> AbstractAsyncContextManager[Leadership]:
         """Wait to become the leader, and resign when the block ends: `async with election.campaign() as leadership`.
