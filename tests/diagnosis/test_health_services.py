@@ -52,6 +52,7 @@ def test_only_a_running_or_stopped_service_is_healthy(state):
         (measured(service(no_takeover="two_node")), "no automatic takeover because two_node"),
         (measured(service(problem="no unit")), "cannot run on ling: no unit"),
         (measured(service(warning="enabled")), "on ling: enabled"),
+        (measured(replace(service(), nodes=(NodeFitness(1, "a", "", "x"), NodeFitness(2, "b", "", "x")))), "a, b: x"),
         (measured(service(failures=1, last_failure="exit 1")), "on ling: exit 1"),
         (measured(service(problem="drained"), drained=(2,)), ""),
         (measured(service(problem="drained", no_takeover="alone"), drained=(2,)), "because alone"),

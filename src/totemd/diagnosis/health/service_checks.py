@@ -7,6 +7,7 @@ from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured, Observation, Outcome
 from totemd.ha.admin import summary
 from totemd.ha.status import Overview, ServiceStatus, problems
+from totemd.record import replace
 
 NAMED_MAX: Final = 5
 """The number of services that the result of a passed check names."""
@@ -65,7 +66,7 @@ def failover(overview: Overview) -> list[Observation]:
         text = "maintenance is on, so no service is restarted or moved"
         return [*found, Observation(Outcome.FAILED, text, "when the work is done: totemctl service maintenance off")]
     for service in overview.services:
-        if risks := "; ".join(_risks(service, overview)):
+        if risks := "; it ".join(_risks(service, overview)):
             found.append(_failure(service, f"{service.name} {risks}"))
     return found or [Observation(Outcome.PASSED, "nothing prevents the failover of a running service")]
 
@@ -83,5 +84,5 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[str]:
     for node in usable:
         if node.failures and not node.problem:
             yield f"failed recently on {node.name}: {node.last_failure}"
-        if node.warning:
-            yield f"has a warning on {node.name}: {node.warning}"
+    if warnings := problems(replace(node, problem=node.warning) for node in usable):
+        yield f"has a warning on {warnings}"
