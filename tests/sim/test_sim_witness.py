@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
+from mutations import Mutation, planted
+from totemd.managed import witness as witness_rules
 from totemd.managed.change import Change
+from totemd.node.witness.service import WitnessService
 from totemd.services.changes import synchronization
+from totemd.services.changes import witness as change_rules
+from totemd.services.changes.confirmation import Confirmation
+from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
@@ -104,7 +112,7 @@ def test_a_wiped_witness_votes_for_nobody():
 
 def test_a_stale_node_is_refused_until_a_takeover():
     world = cluster("4 split 1|2", "4 off 2 0", "7 start 2", "12 off 1 0", "25 heal", "25 start 1", until=10)
-    assert "still in contact" in take_over(world, 2)
+    assert "still in contact" in (take_over(world, 2) or "")
     world.run_until(18)
     assert (quorate(world), status(world, 2)["holder"]) == ([], 1)
     assert "totemctl cluster witness takeover" in status(world, 2)["message"]
@@ -147,8 +155,9 @@ def test_the_old_holder_adopts_the_configuration_of_a_takeover(votes):
 
 
 def test_the_old_holder_learns_of_a_takeover_from_the_other_node():
-    alone = "4 leave 2", "6 witness_cut 1 90 0", "6 stall 1 10"
-    world = cluster(*alone, "7 start 2", "25 split 1|2", until=13)
+    # The holder must first notice that the witness is unreachable, or it would stop holding by sending a release.
+    alone = "4 leave 2", "6 witness_cut 1 90 0", "11 stall 1 7"
+    world = cluster(*alone, "11 start 2", "25 split 1|2", until=15)
     assert take_over(world, 2) is None
     world.run_until(24)
     # A takeover from a suspended holder gives up this guarantee until the nodes meet.
@@ -215,3 +224,62 @@ def test_a_superseded_removal_does_not_keep_the_witness_suspended():
     assert status(world, 2)["state"] == "retiring"
     world.run_until(16)
     assert quorate(world) == [2]
+
+
+@pytest.mark.parametrize("holder", [1, 2])
+@pytest.mark.parametrize("delay_s", [0.15, 0.3, 0.9])
+def test_a_change_that_separates_the_nodes_is_rolled_back(holder, delay_s):
+    # With slow disks, the early cuts precede the commit.
+    faults = f"4 witness_cut {3 - holder} 9 0", "4 slowdisk 1 0.3", "4 slowdisk 2 0.3", "4 edit 1 1500 5"
+    world = cluster(*faults, f"{4 + delay_s} split 1|2", "17 heal", until=16)
+    assert quorate(world) == [holder]
+    assert world.lives[holder].node.changes.current().kind == "rollback"
+    assert not any("token: 1500" in life.node.changes.active().text for life in world.living)
+    world.run_until(25)
+    assert (quorate(world), status(world, holder)["state"]) == ([1, 2], "ready")
+
+
+def test_the_holder_confirms_a_change_that_it_made_alone():
+    changes = cluster("4 off 2 0", "7 edit 1 1500 2", until=14).lives[1].node.changes
+    assert (changes.current().kind, changes.confirmed) == ("edit", True)
+
+
+# The simulator's checkers do not judge an operator's requests, so the tests above have to detect these faults.
+PLANTED = [
+    (
+        Mutation("WIT-10: removal by one node", change_rules, "witness_problem", "and absent and", "and False and", ()),
+        test_a_member_without_a_vote_coordinates_changes_for_the_holder,
+    ),
+    (
+        Mutation("WIT-10: a member loses its vote", change_rules, "witness_problem", "present.items()", "()", ()),
+        test_a_replaced_identity_is_unknown_to_the_witness,
+    ),
+    (
+        Mutation("WIT-10: no rollback", Confirmation, "look", " and not self._witness_hides_split(members)", "", ()),
+        partial(test_a_change_that_separates_the_nodes_is_rolled_back, 1, 0.9),
+    ),
+    (
+        Mutation("WIT-12: vote kept", ReplicatedConfiguration, "_discard_superseded_vote", "if complete", "if 0", ()),
+        test_a_superseded_removal_does_not_keep_the_witness_suspended,
+    ),
+    (
+        Mutation(
+            "WIT-13: takeover from a running holder", witness_rules, "_check", " and not holder_is_active", "", ()
+        ),
+        test_a_stale_node_is_refused_until_a_takeover,
+    ),
+    (
+        Mutation("WIT-13: no higher version", WitnessService, "_finish_takeover", " + TAKEOVER_VERSIONS", " - 1", ()),
+        partial(test_the_old_holder_adopts_the_configuration_of_a_takeover, "1 1"),
+    ),
+    (
+        Mutation("WIT-13: old holder keeps the vote", WitnessService, "review", "self._peer in self._states", "0", ()),
+        test_the_old_holder_learns_of_a_takeover_from_the_other_node,
+    ),
+]
+
+
+@pytest.mark.parametrize(("fault", "scenario"), PLANTED, ids=[fault.name for fault, _ in PLANTED])
+def test_a_planted_fault_fails_its_scenario(fault, scenario):
+    with planted(fault), pytest.raises(AssertionError):
+        scenario()

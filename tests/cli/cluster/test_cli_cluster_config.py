@@ -339,6 +339,20 @@ def test_a_version_that_loses_quorum_is_reported(
     assert "no quorum with this version of the configuration yet" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(("outcome", "status"), [("rolled-back", 2), ("committed", 0)])
+def test_an_automatic_rollback_is_not_taken_for_a_confirmation(
+    run: Run, daemon: FakeDaemon, file: str, outcome: str, status: int
+) -> None:
+    def superseded(connection: FakeConnection, ident: int, arguments: Frame) -> object:
+        daemon.on("config_show", {**SHOWN, "version": 9, "committed_version": 9, "kind": "rollback"})
+        return ACCEPTED
+
+    entry = {**SHOWN, "version": 8, "base_version": 7, "outcome": outcome, "reasons": [], "has_text": True}
+    daemon.on("config_history", {"entries": [entry]})
+    daemon.handlers["config_propose"] = superseded
+    assert run("config", "apply", file) == status
+
+
 def test_daemon_exit_is_reported_in_one_line(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -275,8 +275,9 @@ class _Change:
             print_restart_notice(outcome)
         else:
             print(
-                "totemctl: no quorum with this version of the configuration yet; nodes roll back to the previous "
-                "version automatically where that is safe. See totemctl cluster config history",
+                "totemctl: no quorum with this version of the configuration yet (a witness's vote does not count for "
+                "this); nodes roll back to the previous version automatically where that is safe. "
+                "See totemctl cluster config history",
                 file=sys.stderr,
             )
         return 0 if confirmed else NOT_QUORATE
@@ -308,13 +309,16 @@ class _Change:
     async def _confirmed(self, client: Client, version: int) -> bool:
         """Wait until the cluster has had quorum with the given `version` of corosync.conf, which shows that it works.
 
-        Return True once it has, or if a newer version is already active. Return False if this node reverts to an older
-        version, or if the wait times out.
+        Return False if the version is rolled back automatically, or if the wait times out.
         """
         with trio.move_on_after(getattr(self._arguments, "rollback_after", ROLLBACK_AFTER_S) + CONFIRM_EXTRA_S):
             while True:
                 found = await client.config_show()
-                if found.version > version or (found.version == version and found.confirmed):
+                if found.version > version:
+                    # An automatic rollback is committed as a newer version, possibly between two polls.
+                    history = await client.config_history() if found.kind == "rollback" else ()
+                    return not any(entry.version == version and entry.outcome == "rolled-back" for entry in history)
+                if found.version == version and found.confirmed:
                     return True
                 if found.version < version:
                     return False

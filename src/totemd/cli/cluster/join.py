@@ -44,9 +44,6 @@ from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
 
-TIMEOUT_PER_USE_S: Final = 15.0
-"""Extra time for each other host that shares the ticket, because the cluster adds nodes one at a time."""
-
 CONNECT_TIMEOUT_S: Final = 10.0
 # This host's clock may be wrong, so a brief attempt is still worthwhile.
 EXPIRED_TIMEOUT_S: Final = 2.0
@@ -88,7 +85,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
     begun = not arguments.replace and files.has_begun(ticket.cluster)
     if arguments.if_needed and not begun and report_existing_node(arguments, files, ticket.cluster, ticket.cluster_id):
         return 0
-    deadline = time.monotonic() + arguments.timeout + TIMEOUT_PER_USE_S * (ticket.uses - 1)
+    deadline = time.monotonic() + arguments.timeout + arguments.timeout_per_use_s * (ticket.uses - 1)
     if begun and (running := _running_node(arguments)) is not None:
         nodeid, cluster = running
         if cluster != ticket.cluster:

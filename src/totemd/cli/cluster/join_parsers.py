@@ -128,6 +128,19 @@ examples:
     )
 
 
+class _ExactTimeout(argparse.Action):
+    """The argparse action for `join --timeout`. Unlike the default, a given value is never extended."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        namespace: argparse.Namespace,
+        values: object,
+        option_string: object = None,
+    ) -> None:
+        namespace.timeout, namespace.timeout_per_use_s = values, 0.0
+
+
 def _add_join(commands: Commands) -> None:
     join = commands.add(
         "join",
@@ -194,10 +207,13 @@ examples:
         "--timeout",
         metavar="SECONDS",
         type=seconds,
+        action=_ExactTimeout,
         default=120.0,
-        help="seconds to wait for this node to become a voting member (default: 120); a ticket for several nodes adds "
-        "15 for each other node",
+        help="seconds to wait for this node to become a voting member (default: 120, plus 15 for each other node that "
+        "the ticket admits)",
     )
+    # The cluster adds the hosts that share a ticket one at a time.
+    join.set_defaults(timeout_per_use_s=15.0)
     _add_files(join)
 
 

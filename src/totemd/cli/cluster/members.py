@@ -42,13 +42,13 @@ def invite(arguments: Namespace) -> int:
     elif arguments.replace is not None:
         if arguments.node_name is not None or arguments.votes != 1:
             raise WrongUsage("--node-name and --votes cannot be combined with --replace: the node keeps both")
-        _check_feature(arguments, "node_replace", "--replace")
+        check_feature(arguments, "node_replace", "--replace")
         request = requests.cluster_invite_replacement(arguments.replace, int(arguments.ttl))
     else:
         if arguments.uses > 1:
             if arguments.node_name is not None:
                 raise WrongUsage(f"--node-name cannot be combined with --uses {arguments.uses}: node names are unique")
-            _check_feature(arguments, "ticket_uses", "--uses")
+            check_feature(arguments, "ticket_uses", "--uses")
         request = requests.cluster_invite(int(arguments.ttl), arguments.node_name, arguments.votes, arguments.uses)
     found = ask(arguments, request, INVITE_TIMEOUT_S)
     until = _local_time(found["expires"])
@@ -71,10 +71,11 @@ def invite(arguments: Namespace) -> int:
 
 def check_witness_support(arguments: Namespace) -> None:
     """Raise CommandError if the local daemon is too old to use a witness."""
-    _check_feature(arguments, "witness", "a witness")
+    check_feature(arguments, "witness", "a witness")
 
 
-def _check_feature(arguments: Namespace, feature: str, purpose: str) -> None:
+def check_feature(arguments: Namespace, feature: str, purpose: str) -> None:
+    """Raise CommandError if the local daemon lacks the socket protocol's `feature`, which `purpose` needs."""
     with connect(arguments) as client:
         if feature not in client.welcome.features:
             raise CommandError(f"the running daemon is too old for {purpose}: upgrade and restart it")

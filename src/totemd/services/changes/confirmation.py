@@ -5,6 +5,9 @@ A version is confirmed once a ring has kept quorum with it. A confirmed version 
 A node that stays without quorum for too long under an unconfirmed version returns to the previous version. This
 rollback is provisional: the node cancels it on learning that other nodes have confirmed the new version. Otherwise the
 next quorate ring makes the rollback permanent, by committing the old text under a new version number.
+
+With a witness, one node keeps quorum even if a version breaks all ring traffic. A version that both nodes voted on is
+therefore confirmed only by a ring that has both.
 """
 
 import hashlib
@@ -49,6 +52,24 @@ class Confirmation:
         self._decision_sent = False
         self._revert_deferred = False
         self._rolled_back_at = -inf
+        self._participants: tuple[bytes, frozenset[NodeId]] = b"", frozenset()
+        """The id of the latest proposed change, and the members of all rings in which this node saw it proposed."""
+
+    def proposed(self, change: Change, members: tuple[NodeId, ...]) -> None:
+        """Record that the ring of `members` has started to vote on `change`."""
+        self._participants = change.ident, self._participants_of(change).union(members)
+
+    def _participants_of(self, change: Change) -> frozenset[NodeId]:
+        ident, nodes = self._participants
+        return nodes if ident == change.ident else frozenset()
+
+    def _witness_hides_split(self, members: tuple[NodeId, ...]) -> bool:
+        """Return whether the new version may have separated the two nodes of a witness, and can be rolled back."""
+        configuration = self._environment.configuration()
+        if configuration.quorum.witness is None:
+            return False
+        lost = self._participants_of(self._store.ledger.current).difference(members)
+        return not lost.isdisjoint(configuration.voter_keys) and self._store.can_revert
 
     def ring_formed(self) -> None:
         """Restart the trial period in which the ring must keep quorum before a new corosync.conf is confirmed."""
@@ -74,7 +95,7 @@ class Confirmation:
             self._inquorate_since = None
             return []
         working = ring is not None and not self._host.sync_in_progress
-        if working and self._environment.quorate():
+        if working and self._environment.quorate() and not self._witness_hides_split(members):
             self._inquorate_since = None
             if (
                 self._is_coordinator(members)
@@ -160,10 +181,13 @@ class Confirmation:
             text=with_version(before.text, version),
             who="totemd",
             when=self._environment.unix_time(),
-            what=f"no quorum within {failed.rollback_after_s} s of activating version {failed.version}: "
+            what=f"{self._symptom()} within {failed.rollback_after_s} s of activating version {failed.version}: "
             f"rolled back to version {before.version}",
             proposer=self._host.nodeid,
         )
+
+    def _symptom(self) -> str:
+        return "no quorum" if self._environment.configuration().quorum.witness is None else "no ring with both nodes"
 
     def _is_coordinator(self, members: tuple[NodeId, ...]) -> bool:
         return bool(members) and members[0] == self._host.nodeid
@@ -178,7 +202,7 @@ class Confirmation:
             return
         self._host.log(
             "err",
-            f"no quorum within {ledger.current.rollback_after_s} s of activating configuration version "
+            f"{self._symptom()} within {ledger.current.rollback_after_s} s of activating configuration version "
             f"{ledger.current.version}: version {ledger.previous.version} is active again",
         )
         self._store.revert()

@@ -400,6 +400,7 @@ class ReplicatedConfiguration:
         in_doubt, self._synchronization.in_doubt = self._synchronization.in_doubt, None
         self._synchronization.highest = max(self._synchronization.highest, change.version)
         unwanted = mine is not None and mine.change.ident == change.ident and mine.abandoned
+        self._confirmation.proposed(change, self._members)
         self._attempts.open(
             change, firm=in_doubt is not None and in_doubt.firm, objection=CLIENT_DISCONNECTED if unwanted else ""
         )

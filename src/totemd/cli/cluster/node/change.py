@@ -3,8 +3,8 @@
 from argparse import Namespace
 from typing import Any
 
-from totemd.cli.cluster.members import ask
-from totemd.cli.command import CommandError, NoQuorumError, connect, counted, print_result, progress
+from totemd.cli.cluster.members import ask, check_feature
+from totemd.cli.command import CommandError, NoQuorumError, counted, print_result, progress
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import report_pending_change
 from totemd.client import requests
@@ -46,9 +46,7 @@ def _check_usage(arguments: Namespace) -> None:
 
 
 def _ask_cluster(arguments: Namespace) -> dict[str, Any]:
-    with connect(arguments) as client:
-        if "node_set" not in client.welcome.features:
-            raise CommandError("the running daemon is too old to change nodes: upgrade and restart it")
+    check_feature(arguments, "node_set", "`cluster node set`")
     request = requests.cluster_set_node(
         arguments.node,
         address=arguments.address,
