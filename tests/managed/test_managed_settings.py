@@ -90,7 +90,7 @@ def test_a_value_is_stored_exactly_or_refused(value):
         ("totem.interface.1.linknumber", "2", "name or number of the section"),
         ("totem.config_version", "9", "automatically"),
         ("nodelist.node.0.name", "ling", "cluster node set"),
-        ("quorum.witness.port", "1", "witness remove"),
+        ("quorum.witness.id", "1", "witness remove"),
         ("uidgid.uid", "1", "several values"),
         ("logging.logfile", "é" * 250, "500 bytes"),
     ],

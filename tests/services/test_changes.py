@@ -332,7 +332,8 @@ def test_a_node_missing_from_a_transferred_version_exits() -> None:
     assert "was taken out of the cluster" in cluster.node(3).host.shutdowns[0][0]
 
 
-def test_a_rolled_back_node_adopts_a_version_still_active_elsewhere() -> None:
+@pytest.mark.parametrize(("waited_s", "version"), [(0, 1), (29, 1), (31, 2)])
+def test_a_rolled_back_node_adopts_a_version_that_stays_active_elsewhere(waited_s: int, version: int) -> None:
     cluster = ChangesCluster({1: 1, 2: 1, 3: 1, 4: 1})
     cluster.ring.form({1, 2, 3, 4})
     cluster.settle()
@@ -340,9 +341,9 @@ def test_a_rolled_back_node_adopts_a_version_still_active_elsewhere() -> None:
     cluster.settle()
     cluster.ring.form({1, 2}, {3}, {4})
     cluster.settle()
-    for _ in range(2):
+    for seconds in (0, 31, waited_s):
         host = cluster.node(3).host
-        host.now += 31
+        host.now += seconds
         for name in list(host.timers):
             host.fire(name)
         cluster.settle()
@@ -351,7 +352,7 @@ def test_a_rolled_back_node_adopts_a_version_still_active_elsewhere() -> None:
     cluster.settle()
     cluster.ring.form({3})
     cluster.settle()
-    assert cluster.versions(2, 3) == [2, 2]
+    assert cluster.versions(2, 3) == [2, version]
 
 
 def test_validation_resumes_once_the_backlog_is_checked() -> None:

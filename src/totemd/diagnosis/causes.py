@@ -58,7 +58,7 @@ def _is_slow(path: PathEvidence) -> bool:
 
 _SAME_ENCRYPTION: Final = "set the same secauth, crypto_cipher and crypto_hash on all nodes; restart those you change"
 _OPEN_PORT: Final = "allow the ring's UDP port in both directions (nft list ruleset; firewall-cmd --list-all)"
-_STOP_CLONE: Final = "stop the daemon on the cloned host, then add that host as a new node"
+_STOP_CLONE: Final = "stop the daemon on the extra host (a clone, or a replaced host); it can join as a new node"
 
 RULES: Final = (
     Rule(

@@ -339,7 +339,7 @@ def test_a_version_that_loses_quorum_is_reported(
     assert "no quorum with this version of the configuration yet" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("outcome", "status"), [("rolled-back", 2), ("committed", 0)])
+@pytest.mark.parametrize(("outcome", "status"), [("rolled-back", 2), ("reverted", 2), ("committed", 0)])
 def test_an_automatic_rollback_is_not_taken_for_a_confirmation(
     run: Run, daemon: FakeDaemon, file: str, outcome: str, status: int
 ) -> None:

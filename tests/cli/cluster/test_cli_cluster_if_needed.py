@@ -2,10 +2,12 @@
 
 import json
 import re
+import time
 
 import pytest
 
 from totemd.cli import ctl
+from totemd.cli.cluster import join
 from totemd.managed.join.ticket import Ticket
 
 
@@ -61,3 +63,19 @@ def test_a_host_that_is_not_in_the_cluster_is_an_error(repeat, tmp_path, pattern
 def test_a_missing_file_is_an_error(repeat, tmp_path, lost):
     (tmp_path / lost).unlink()
     assert repeat("sea")[0] == 1
+
+
+@pytest.mark.parametrize(("options", "expected_s"), [([], 165), (["--timeout=120"], 120), (["--timeout=5"], 5)])
+def test_a_shared_ticket_extends_only_the_default_timeout(tmp_path, monkeypatch, options, expected_s):
+    deadlines = []
+
+    def give_up(attempt, deadline):
+        deadlines.append(deadline)
+        raise join.JoinFailed("no reply")
+
+    monkeypatch.setattr(join, "_join_in_time", give_up)
+    ticket = Ticket((("127.0.0.1", 1),), bytes(32), bytes(32), "sea", expires=1, uses=4)
+    paths = [f"--{name}={tmp_path / name}" for name in ("socket", "config", "state-dir", "keyfile")]
+    began = time.monotonic()
+    assert ctl.main(["cluster", "join", ticket.to_text(), "--no-start", "--node-name=ling", *paths, *options]) == 1
+    assert began <= deadlines[0] - expected_s <= time.monotonic()

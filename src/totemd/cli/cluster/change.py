@@ -317,7 +317,9 @@ class _Change:
                 if found.version > version:
                     # An automatic rollback is committed as a newer version, possibly between two polls.
                     history = await client.config_history() if found.kind == "rollback" else ()
-                    return not any(entry.version == version and entry.outcome == "rolled-back" for entry in history)
+                    return version not in [
+                        each.version for each in history if each.outcome in ("reverted", "rolled-back")
+                    ]
                 if found.version == version and found.confirmed:
                     return True
                 if found.version < version:

@@ -120,8 +120,8 @@ example:
         "set one key on all nodes",
         "Set KEY to VALUE on all nodes. If it already has that value, succeed without creating a new version.",
         f"""\
-Comments and other keys are preserved, including keys that someone else changes at the same time. Nodes, links and the
-witness have their own commands.
+Comments and other keys are preserved, including keys that someone else changes at the same time. Nodes and links have
+their own commands, as does adding or removing a witness.
 
 {_EXIT}
 

@@ -21,7 +21,10 @@ _LISTS: Final = ("nodelist.node", "removed.node")
 _READ_ONLY: Final = {
     "nodelist": "use totemctl cluster node set, link, join or remove",
     "removed": "the section 'removed' keeps removed nodes out of the cluster",
-    "quorum.witness": "use totemctl cluster invite --witness or totemctl cluster witness remove",
+    **dict.fromkeys(
+        ("quorum.witness.id", "quorum.witness.fingerprint"),
+        "use totemctl cluster invite --witness or totemctl cluster witness remove",
+    ),
     "totem.config_version": "it is incremented automatically",
     "totem.cluster_id": "it identifies the cluster",
     "totem.cluster_name": "it identifies the cluster",

@@ -32,6 +32,8 @@ automatically.
 """
 
 ROLLBACK_AGAIN_S: Final = 10.0
+ROLLBACK_WAIT_MAX_S: Final = 30.0
+"""The longest time for which a node that has rolled back waits for the other nodes to do the same."""
 
 
 class Confirmation:
@@ -52,23 +54,29 @@ class Confirmation:
         self._decision_sent = False
         self._revert_deferred = False
         self._rolled_back_at = -inf
-        self._participants: tuple[bytes, frozenset[NodeId]] = b"", frozenset()
-        """The id of the latest proposed change, and the members of all rings in which this node saw it proposed."""
+        self._reverted_at = -inf
+        self._participants: dict[bytes, set[NodeId]] = {}
+        """The nodes that were asked to vote on the committed change and on the latest proposal, by change id."""
 
     def proposed(self, change: Change, members: tuple[NodeId, ...]) -> None:
         """Record that the ring of `members` has started to vote on `change`."""
-        self._participants = change.ident, self._participants_of(change).union(members)
+        kept = self._store.ledger.current.ident, change.ident
+        self._participants = {ident: self._participants.get(ident, set()) for ident in kept}
+        self._participants[change.ident].update(members)
 
-    def _participants_of(self, change: Change) -> frozenset[NodeId]:
-        ident, nodes = self._participants
-        return nodes if ident == change.ident else frozenset()
+    @property
+    def awaits_other_rollbacks(self) -> bool:
+        """Whether this node rolled back so recently that the other nodes' rollback timers may still be running."""
+        return self._host.now < self._reverted_at + min(
+            self._store.ledger.current.rollback_after_s, ROLLBACK_WAIT_MAX_S
+        )
 
     def _witness_hides_split(self, members: tuple[NodeId, ...]) -> bool:
         """Return whether the new version may have separated the two nodes of a witness, and can be rolled back."""
         configuration = self._environment.configuration()
         if configuration.quorum.witness is None:
             return False
-        lost = self._participants_of(self._store.ledger.current).difference(members)
+        lost = self._participants.get(self._store.ledger.current.ident, set()).difference(members)
         return not lost.isdisjoint(configuration.voter_keys) and self._store.can_revert
 
     def ring_formed(self) -> None:
@@ -206,4 +214,4 @@ class Confirmation:
             f"{ledger.current.version}: version {ledger.previous.version} is active again",
         )
         self._store.revert()
-        self._stable_since = self._host.now
+        self._stable_since = self._reverted_at = self._host.now

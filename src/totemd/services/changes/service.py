@@ -236,7 +236,10 @@ class ReplicatedConfiguration:
             key_ring is not None and not self._environment.has_keys(key_ring)
         ):
             return True
-        return (record.confirmed and not own.confirmed) or (own.reverted and not record.reverted)
+        if record.confirmed:
+            return not own.confirmed
+        # Without the wait, two nodes that roll back a moment apart would undo each other's rollbacks forever.
+        return own.reverted and not record.reverted and not self._confirmation.awaits_other_rollbacks
 
     def _adopt_fetched(
         self, record: Ledger, entries: list[HistoryEntry], key_ring: bytes | None, done: OutcomeDone
