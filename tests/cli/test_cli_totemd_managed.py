@@ -6,6 +6,7 @@ from typing import cast
 
 import pytest
 
+from totemd.cli import ctl
 from totemd.cli.daemon import main
 from totemd.cli.host_configuration import read_configuration
 from totemd.config.model import Configuration
@@ -159,3 +160,15 @@ def test_unreadable_tickets_are_invalidated(tmp_path: Path, content: bytes | Non
     )
     assert invitations.tickets.open_until(0) == 0
     assert "all tickets are invalid" in logged[0]
+
+
+@pytest.mark.parametrize("command", [["why"], ["cluster", "doctor"]])
+def test_a_missing_address_is_explained_with_the_command_that_changes_it(
+    machine: Machine, capsys: pytest.CaptureFixture[str], command: list[str]
+) -> None:
+    text = machine.text.replace("127.9.8.1", "192.0.2.1")
+    machine.commit(text, 4)
+    machine.config.write_text(text)
+    ctl.main([f"--socket={machine.state}/none", *command, f"--config={machine.config}", f"--state-dir={machine.state}"])
+    assert "totemctl cluster node set hake --address" in capsys.readouterr().out
+    assert machine.run("-t") == 1

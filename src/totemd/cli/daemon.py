@@ -241,6 +241,20 @@ def read_committed(
         return read_configuration(path, node, (error.address,), keyfile, text)
 
 
+def missing_address(path: str, state_dir_option: Path | str | None) -> tuple[str, str] | None:
+    """Return the problem and its remedy if this host is a managed cluster's node, but has none of its addresses."""
+    from totemd.host.addresses import may_bind
+
+    with suppress(OperatorError, MachineError):
+        state_dir = state_dir_of(path, state_dir_option)
+        if (committed := _committed(state_dir)) is not None:
+            known = read_committed(path, committed.text, state_dir, address_needed=False)
+            if known.allows_address_changes and not any(map(may_bind, known.local.bind_addresses.values())):
+                problem = f"the daemon needs this node's address {known.local.address}, which no interface has"
+                return problem, f"restore the address or, {address_advice(known.local)}"
+    return None
+
+
 def _with_provisional(text: str, state_dir: Path) -> str:
     from totemd.daemon.managed.provisional_files import load_provisional
     from totemd.managed.editing.provisional import with_addresses

@@ -73,7 +73,8 @@ RULES: Final = (
         "nat",
         lambda path: path.other_address and not path.unicast,
         "packets of {who} come from {path.other_address}, which is not its address in the nodelist",
-        "remove the address translation (NAT) between the nodes, or correct the nodelist",
+        "remove the address translation (NAT) between the nodes, or correct the nodelist "
+        "(in a managed cluster: totemctl cluster node set NODE --address ADDRESS)",
         "whether NAT rewrites the node's address, or its daemon runs at another address",
     ),
     Rule(

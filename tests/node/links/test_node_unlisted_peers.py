@@ -90,3 +90,11 @@ def test_many_addresses_fill_neither_log_nor_memory(here):
     here.now += 3601
     here.unlisted_peers.dropped("10.0.0.9", "shorter than a header")
     assert here.lines[-1] == "datagram from 10.0.0.9 dropped: shorter than a header"
+
+
+def test_a_rejected_node_does_not_take_newer_members_for_another_cluster(here):
+    here.hear("10.0.0.9", seconds=1, reason=OTHER_KEY)
+    here.rejected_by.add(2)
+    assert here.unlisted_peers.warnings() == []
+    here.in_ring = lambda nodeid: True
+    assert len(here.unlisted_peers.warnings()) == 1

@@ -8,7 +8,7 @@ from pathlib import Path
 from totemd.cli import render
 from totemd.cli.command import connect, print_json, progress
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK, WrongUsage
-from totemd.cli.daemon import DEFAULT_STATE_DIR
+from totemd.cli.daemon import DEFAULT_STATE_DIR, missing_address
 from totemd.cli.doctor.checks import (
     IGMP_TIMEOUT_S,
     check_address,
@@ -91,11 +91,11 @@ def examine(
     except (OperatorError, MachineError) as error:
         in_force = _active_configuration(arguments)
         if in_force is None:
-            yield problem(
-                "configuration",
+            text, remedy = missing_address(arguments.config, arguments.state_dir) or (
                 str(error),
                 "fix corosync.conf and test it with totemd -t; the checks that need this file were skipped",
             )
+            yield problem("configuration", text, remedy)
             yield from check_clock()
             yield from check_links(networks)
             return

@@ -9,7 +9,7 @@ from typing import Final
 
 from totemd.cli.command import connect, names_of, print_json
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
-from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key
+from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key, missing_address
 from totemd.cli.host_configuration import read_configuration
 from totemd.cli.monitoring import health_state
 from totemd.cli.monitoring.health_state import measured
@@ -114,6 +114,8 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
         configuration = read_configuration(arguments.config, None)
         check_key(configuration)
     except (OperatorError, MachineError) as error:
+        if missing := missing_address(arguments.config, arguments.state_dir):
+            return Explanation("file", *missing)
         text = f"the daemon is not running and cannot start: {error}"
         return Explanation("file", text, "fix the error (check with totemd -t), then: systemctl start totemd")
     state_dir = Path(arguments.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)

@@ -142,6 +142,11 @@ class EncryptedEnvelope(Envelope):
     def set_configuration_digest(self, digest: bytes) -> None:
         self.admission.digest = digest
 
+    def ring_formed(self) -> None:
+        """Forget earlier rejections by the members, which would otherwise be reported again when those leave."""
+        for nodeid in self._context.members:
+            self.refusals.pop(nodeid, None)
+
     def version_changed(self) -> None:
         """Handle a new version of corosync.conf: retry the encryption handshake if any node has rejected this one."""
         # They may accept the new version, but would otherwise ignore this node until their next retry.

@@ -111,7 +111,11 @@ class UnlistedPeers:
         """Return whether to omit the status warning about datagrams that this node dropped from the address `source`.
 
         The warning is omitted if the address belongs to a ring member, or to a node that has refused to admit this one.
+        It is also omitted while this node is rejected and alone, because its nodelist may lack the newer members.
         """
+        nodeids = [node.nodeid for node in self._context.configuration.nodes]
+        if any(map(self._is_rejected_by, nodeids)) and sum(map(self._context.in_ring, nodeids)) <= 1:
+            return True
         # Undecryptable packets from such a node need no warning. A rejection already states its reason.
         return any(self._context.in_ring(nodeid) or self._is_rejected_by(nodeid) for nodeid in self._listed([source]))
 
