@@ -19,7 +19,7 @@ from totemd.seal.datagram import OVERHEAD_BYTES
 from totemd.seal.keys import Key, KeyRing
 from totemd.seal.messages import Credentials
 from totemd.seal.seal import Seal
-from totemd.seal.verdict import Verdict
+from totemd.seal.verdict import Reason, Verdict, refused
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, Unicast
 from worlds.small_configuration import small_configuration
 
@@ -423,3 +423,11 @@ def test_another_cluster_with_the_same_key_is_not_heard(kind: str) -> None:
     assert other.sealing.statistics()["forged or damaged"] == 1
     same.sealing.open(datagrams[kind], first.address, same.now)
     assert len(same.sent) == 1, "a node of the same cluster asks who that is"
+
+
+def test_a_rejection_is_forgotten_once_its_sender_is_a_member() -> None:
+    first, second, _ = nodes()
+    for nodeid in (2, 3):
+        first.sealing.seal.on_refused(nodeid, refused(Reason.STALE, "is outdated", "wait"))
+    started(first, second).run(2.0)
+    assert list(first.sealing.refusals) == [3]
