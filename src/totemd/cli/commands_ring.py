@@ -96,8 +96,8 @@ def expected(arguments: Namespace) -> int:
     if arguments.votes < configured:
         warnings.append(
             f"quorum is forced: {counted(arguments.votes, 'vote')} expected instead of {configured}, without a time "
-            "limit. Absent nodes that still run may have quorum too (split brain): make sure that they are off. "
-            "totemctl cluster expected does the same for a limited time"
+            "limit. Absent nodes that still run may have quorum too (split brain): make sure that they are off. To "
+            "force quorum for a limited time instead, use: totemctl cluster expected"
         )
         if not arguments.json:
             print(f"totemctl: warning: {warnings[0]}", file=sys.stderr)
@@ -144,8 +144,7 @@ def kill(arguments: Namespace) -> int:
         took_s = time.monotonic() - begin_s
     if not gone:
         raise CommandError(f"node {label} was told to exit, but has not left the ring within {arguments.wait:g} s")
-    what = "exited" if node.local else "left"
-    text = f"Node {label} was told to exit; it {what} after {took_s:.1f} s."
+    text = f"Node {label} was told to exit; it {'exited' if node.local else 'left'} after {took_s:.1f} s."
     print_result(arguments, text, nodeid=node.nodeid, took_s=round(took_s, 3), changed=True)
     return 0
 

@@ -87,6 +87,10 @@ examples:
   totemctl cluster invite --list
   totemctl cluster invite --revoke 3f9a0c21""",
     )
+    # argparse cannot wrap a group of alternatives, and this one is wider than a terminal.
+    invite.usage = """\
+%(prog)s [--uses N | --replace NODE | --witness] [OPTIONS]
+       %(prog)s --list | --revoke ID"""
     about = invite.add_mutually_exclusive_group()
     about.add_argument(
         "--witness", action="store_true", help="invite a witness for a two-node cluster; see `totemctl witness join`"

@@ -128,13 +128,13 @@ def remove(arguments: Namespace) -> int:
     from totemd.cli.services.changing import evacuated
     from totemd.client import requests
 
-    what = "stopping the node's daemon, then removing it" if arguments.force else "removing the node"
+    first_step = "stopping the daemon, then " if arguments.force else ""
     with evacuated(arguments, arguments.node, moves=arguments.force), report_pending_change(arguments):
-        progress(arguments, f"{what} from the configuration, waiting up to {arguments.timeout:g} s")
+        progress(arguments, f"{first_step}removing the node, waiting up to {arguments.timeout:g} s")
         found = ask(arguments, requests.cluster_remove(arguments.node, force=arguments.force), arguments.timeout)
     text = f"Removed node {found['nodeid']} ({found['name']}) in configuration version {found['version']}. "
-    text += "The others have a new key. " if found["sealed"] else ""
-    text += "It can return only as a new node, with a new ticket."
+    text += "The remaining nodes have a new cluster key. " if found["sealed"] else ""
+    text += "The removed host can return only as a new node, with a new ticket."
     _report_removal(arguments, text, found)
     return 0
 
