@@ -131,6 +131,11 @@ class Admin:
                 raise Refused("exists", f"service {name} exists with other settings: add --replace to change them")
             if old is not None:
                 _changeable(view, name)
+                # An absent owner may still use the dropped parts, and another service could start them at once.
+                found, dropped = view.held(name), ", ".join(sorted(old.resources.exclusive - new.resources.exclusive))
+                if dropped and found and found.owner.instance not in view.present:
+                    text = f"{dropped} may still be active on {view.label(found.owner.nodeid)}, which does not respond"
+                    raise Refused("invalid", f"{text}: wait for the takeover, or run `totemctl service stop {name}`")
             # File versions only rise, so no report about an earlier service of this name has this revision.
             return _request(view, name, replace(new, revision=max(view.snapshot.versions.values(), default=0) + 1))
 

@@ -131,6 +131,7 @@ def test_add_and_status_say_when_quorum_can_overlap(site, monkeypatch):
     site.wait_for("no automatic takeover because of two_node; if hake is powered off")
 
 
+@pytest.mark.slow
 def test_a_service_that_fails_everywhere_is_reported_and_start_retries_it(site):
     for host in site.hosts:
         host.faults.add("crashes")
@@ -142,6 +143,7 @@ def test_a_service_that_fails_everywhere_is_reported_and_start_retries_it(site):
     assert site.active() == ["ling"]
 
 
+@pytest.mark.slow
 def test_a_move_that_ends_elsewhere_fails(site):
     site.changes(ADD)
     site.tope.faults.add("crashes")
@@ -171,6 +173,7 @@ def test_a_blocked_service_moves_only_after_its_owner_is_gone_and_that_is_confir
     assert site.active() == ["ling"]
 
 
+@pytest.mark.slow
 def test_maintenance_refuses_changes_and_leaves_a_lost_owner_to_the_administrator(site):
     site.changes(ADD)
     site.changes("service maintenance on")
@@ -187,6 +190,7 @@ def test_a_service_whose_owner_is_lost_can_be_removed(site):
     site.changes("service add web --unit a --allow hake --grace 2 --stop-timeout 0.5")
     site.hake.halt()
     site.wait_for("no other node can run it (")
+    assert "a.service may still be active on hake" in site.ctl("service add web --unit b --replace", 1).err
     assert site.changes("service remove web")
 
 
@@ -219,6 +223,7 @@ def test_damaged_and_exposed_files_are_reported_and_can_be_repaired(site):
     assert site.active() == ["hake"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["restore", "import", "put"])
 def test_a_restore_brings_back_definitions_but_not_owners(site, tmp_path, way):
     site.changes(ADD)

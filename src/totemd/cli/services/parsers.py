@@ -23,7 +23,8 @@ def add_commands(commands: Commands) -> None:
         "add",
         "define a service and start it on one node",
         "Define a service, report the nodes that cannot run it, and wait until it runs. Install its units on all "
-        "nodes first, and do not enable them. The service stays defined if it fails to start.",
+        "nodes first, and do not enable them. They are stopped on every node, even outside --allow, and then "
+        "started on one. If that fails, they stay stopped until you correct or remove the service.",
         "service add web --unit nginx.service --address 192.0.2.10/24",
     )
     _add_settings(add)
