@@ -5,7 +5,7 @@ from math import inf
 import pytest
 
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, Definition, Policy, Resources, Snapshot
+from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, Definition, Policy, Resources, Snapshot
 from totemd.ha.core.ownership import Contender, LeaseState, Terms
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.runner import Runner
@@ -167,3 +167,24 @@ def test_a_stopped_service_of_a_lost_owner_is_released_after_the_takeover_wait()
     for seconds, is_owned in ((Terms().takeover_s, True), (1.0, False)):
         assert cluster.run(seconds) == []
         assert bool(Snapshot(cluster.files).owners["web"].owner.instance) == is_owned
+
+
+def test_a_timeout_that_the_watchdog_rejects_fails_only_the_service_that_needs_it():
+    cluster = Cluster(terms=Terms(watchdog_s=60))
+    cluster.nodes = {1: (owner := cluster.nodes[1])}
+    cluster.run()
+    owner.workload = Node(cluster, 1).workload
+    owner.feed_watchdog = lambda timeout_s: "too short" if timeout_s == 3 else ""
+    cluster.put(f"{DEFINITIONS}/db", encode(Definition(Resources(("b.service",)), Terms(watchdog_s=3))))
+    assert (cluster.run(), owner.condition) == ([], Condition.RUNNING)
+    assert [one.last_failure for one in Snapshot(cluster.files).reports[1].services] == ["", "too short"]
+
+
+def test_a_report_that_reads_back_as_invalid_is_not_rewritten_in_a_loop():
+    cluster = Cluster()
+    put = cluster.put
+    cluster.put = lambda path, data, if_version: put(path, b"" if path.startswith(NODES) else data, if_version)
+    cluster.run()
+    version = cluster.version
+    cluster.run()
+    assert cluster.version == version

@@ -15,6 +15,8 @@ from totemd.record import replace
 
 WITHDRAW_AFTER_S: Final = 5.0
 """How long a runner tries to record that it has stopped its services, before it disconnects to trigger a takeover."""
+INVALID_REPORT_S: Final = 10.0
+"""The interval at which a runner rewrites a report that reads back as invalid, as in a directory with unsafe rights."""
 
 
 class Runner:
@@ -35,6 +37,7 @@ class Runner:
         self._report_at = -inf
         self._unreleased_since = inf
         self._owns_watchdog = False
+        self._watchdog_s = 0
 
     def observe(self, snapshot: Snapshot, read_at: float, now: float) -> None:
         """Handle the files about services, as read from a writable replica by a read that began at `read_at`."""
@@ -112,22 +115,28 @@ class Runner:
             return situation
         timeout_s = min(filter(None, (service.watchdog_s(situation) for service in services)), default=0)
         error = self._host.feed_watchdog(timeout_s)
-        return replace(situation, watchdog_s=0 if error else timeout_s, watchdog_error=error)
+        if not error:
+            self._watchdog_s = timeout_s
+        # If the device rejects a new timeout, the previous one still protects the services that it suffices for.
+        is_fed = not error or (self._watchdog_s and not self._host.feed_watchdog(self._watchdog_s))
+        return replace(situation, watchdog_s=self._watchdog_s if is_fed else 0, watchdog_error=error)
 
     def _report(self, snapshot: Snapshot, now: float) -> None:
         if now < self._report_at or not (self._lease.quorate and self.services):
             return
         services = tuple(filter(None, (service.fitness(now) for service in self.services.values())))
         report = NodeReport(self._me.instance, self._leaving, self._lease.overlap, services)
+        path = f"{NODES}/{self._me.nodeid}"
+        pause_s = INVALID_REPORT_S if path in snapshot.invalid else 0.0
 
         def done(version: int, now: float) -> None:
-            self._report_at = now if version else now + RETRY_S
+            self._report_at = now + (pause_s if version else RETRY_S)
             if version and self._snapshot is not None:
                 self._snapshot.reports[self._me.nodeid] = report
 
         if report != snapshot.reports.get(self._me.nodeid):
             self._report_at = inf
-            self._host.write(f"{NODES}/{self._me.nodeid}", encode(report), None, done)
+            self._host.write(path, encode(report), None, done)
 
     def _withdraw_if_useless(self, now: float) -> None:
         """Let other nodes take over if this one runs nothing and cannot say so, as when its file store is down."""

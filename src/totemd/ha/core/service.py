@@ -191,7 +191,7 @@ class Service:
             self._stop("its settings have changed")
         elif workload.condition is Condition.FAILED:
             self._fail(workload.detail, situation.now)
-        elif self.definition.terms.watchdog_s and situation.watchdog_error:
+        elif situation.watchdog_error and not self._is_fenced(situation):
             self._fail(situation.watchdog_error, situation.now)
         elif workload.condition in (Condition.STOPPED, Condition.STRAY):
             # The definition that led to the claim may have been outdated, so it is read again first.
