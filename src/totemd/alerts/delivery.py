@@ -62,7 +62,8 @@ async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) 
 async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> tuple[Outcome, ...]:
     """Send an alert to the service that runs the alert handlers, and return each handler's result.
 
-    Raise MachineError if the service is unreachable, or OperatorError if it cannot run any handler.
+    `only` optionally names a single handler to run. Raise MachineError if the service is unreachable, or OperatorError
+    if it cannot run any handler.
     """
     answer = bytearray()
     try:

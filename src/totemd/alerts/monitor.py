@@ -55,7 +55,7 @@ class AlertMonitor:
     """The alert monitor, which watches the cluster through the local daemon and passes alerts to the handlers."""
 
     def __init__(self, file: Path, hand_over: HandOver, log: Callable[[str], None]) -> None:
-        """Create a monitor that keeps its state across restarts in `file`."""
+        """Create an alert monitor that saves its state in `file`, and calls `hand_over` to deliver each alert."""
         self._file = file
         self._deliver = hand_over
         self._log = log

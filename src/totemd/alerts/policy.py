@@ -262,13 +262,14 @@ class AlertPolicy:
         return {key for trouble in self._open.values() for key in trouble.keys}
 
     def _alerted_keys(self, now: float) -> set[Key]:
-        """Return the problems that need no new alert: one is open already, and the problem has not gone away since."""
+        """Return the ongoing problems for which an alert has already fired."""
         return self._open_keys() - {key for key, at in self._clears_at.items() if at <= now}
 
     def _track_clearing(self, present: Collection[Key], now: float) -> None:
-        """Update the timers after which a reported problem that is no longer `present` counts as over.
+        """Start or cancel the timers that decide when a reported problem counts as over.
 
-        If the problem returns after its timer has expired, it fires a new alert, even if the old alert is still open.
+        `present` holds the problems that exist now. A problem's timer starts when the problem disappears. A recurrence
+        after the timer has expired fires a new alert, even if the old alert is not resolved yet.
         """
         alerted = self._alerted_keys(now)
         open_alerts = Counter(key for trouble in self._open.values() for key in trouble.keys)
@@ -279,9 +280,9 @@ class AlertPolicy:
         }
 
     def _clearing_s(self, key: Key) -> float:
-        """Return how many seconds a problem must stay away before a recurrence fires a new alert.
+        """Return how many seconds the problem `key` must stay away before it counts as over and can fire a new alert.
 
-        The time grows for a problem that keeps recurring, except for lost quorum and absent nodes.
+        This time grows if the problem keeps recurring. For lost quorum and absent nodes, the time is fixed.
         """
         if key == QUORUM:
             return 0.0
@@ -318,7 +319,11 @@ class AlertPolicy:
         ]
 
     def _allocate_ident(self, base: str, keys: Iterable[Key], ring_seq: int) -> str:
-        """Return a new alert id that starts with `base`. It must be unique, or handlers drop it as a duplicate."""
+        """Return an unused alert id, because alert handlers drop duplicates.
+
+        The id is normally `base`. If `base` is taken or one of the alert's problems (`keys`) has occurred before, the
+        ring sequence number and a counter are appended.
+        """
         ident, used = base, {*self._used_idents, *self._open}
         if base in used or any(key in self._clears_at or key in self._past for key in keys):
             # Numbering restarts in each ring, so that monitors that started at different times agree again.
@@ -379,10 +384,10 @@ class AlertPolicy:
     # Choosing the sender
 
     def set_monitors(self, nodes: Iterable[NodeId], now: float) -> tuple[Alert, ...]:
-        """Record which `nodes` in this partition can send alerts, and return the alerts that this node must take over.
+        """Record which `nodes` in this partition can send alerts, and return the alerts that this node must now resend.
 
-        Each alert is assigned to one sending node. If that node is not in `nodes`, its recent alerts may have been
-        lost, so another node resends them. `nodes` includes this node, or is empty while the list is unknown.
+        When a sending node disappears, its recent alerts may have been lost, so another node resends them. `nodes`
+        includes this node, or is empty while the list is unknown.
         """
         joins, self._monitors = not self._monitors, tuple(sorted(set(nodes)))
         if not self._monitors:
@@ -406,10 +411,10 @@ class AlertPolicy:
         return tuple(to_resend)
 
     def _assign_sender(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
-        """Choose and record which node sends `alert` to the operator, and return whether it is this node.
+        """Choose the node that sends `alert` to the operator. Return True if the local node is chosen.
 
         Every node computes the same alerts, but only one should send each. `teller` is the id of the preferred node. If
-        that node cannot send alerts, the lowest-numbered node that can is chosen.
+        that node cannot send alerts, the choice is the lowest-numbered node that can.
         """
         if teller == _ALONE:
             return True
@@ -482,7 +487,7 @@ def _time(what: Explanation) -> float:
 
 
 def _ident(what: Explanation) -> str:
-    """Return an alert id that is the same on every node that sees the problem."""
+    """Derive an alert id from the diagnosis `what`. All nodes that see the same problem derive the same id."""
     about = ".".join(map(str, what.nodes[:IDENT_NODES_MAX])) or "all"
     event = f"-{what.evidence[-1].node}.{what.evidence[-1].number}" if what.evidence else ""
     return f"{what.cause}-{about}{event}"

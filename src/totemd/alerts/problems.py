@@ -51,12 +51,19 @@ class Problem:
 
 
 def is_local(keys: Collection[Key]) -> bool:
-    """Return whether any of these problems may be visible only on this node, which must then send the alert itself."""
+    """Return whether other nodes may be unable to see one of the problems in `keys`.
+
+    If so, this node sends the alert.
+    """
     return any(kind.startswith(LOCAL) for kind, _ in keys)
 
 
 def check_of(key: Key) -> str:
-    """Return the id of the health check that reports a problem, or the cause for a check in `DIAGNOSED`."""
+    """Return the name of the kind of problem that `key` identifies.
+
+    This is usually the id of the health check that found the problem. For the checks listed in `DIAGNOSED`, it is the
+    diagnosed cause instead.
+    """
     return key[0].removeprefix(LOCAL).partition("/")[0]
 
 

@@ -164,7 +164,7 @@ def flush_or_discard_output() -> None:
 
 
 def number(least: int, what: str, most: int = 0xFFFFFFFF) -> Callable[[str], int]:
-    """Return an argparse converter for a decimal integer from `least` to `most`."""
+    """Return an argparse converter for a decimal integer from `least` to `most`. `what` names the value in errors."""
 
     def convert(text: str) -> int:
         try:
@@ -221,6 +221,7 @@ class Commands:
     ) -> argparse.ArgumentParser:
         """Add a subcommand and return its parser.
 
+        `target` names the handler as `module:function`. `brief` is the one-line help, and `text` the full description.
         The subcommand inherits the options of the parser `common`, by default --socket and --json.
         """
         has_exit_help = target == "cli.commands_ring:status" or "Exit status:" in epilog

@@ -242,7 +242,7 @@ one object per line unless --once is given, or {time, error} while the daemon do
     expected = commands.add(
         "expected",
         "cli.commands_ring:expected",
-        "`cluster expected` without confirmation or time limit",
+        "set expected votes, with no confirmation or time limit",
         "Alias of `totemctl cluster expected` that needs no confirmation and has no time limit: set the expected\n"
         "votes on all members.",
         """\
@@ -332,7 +332,7 @@ Exit status: 0 OK, 1 warning, 2 critical, 3 unknown, 64 usage error, 130 interru
         metavar="SECONDS",
         type=number(1, "time", 60),
         default=3,
-        help="time to wait for each reply or probe: 1 to 60 (default: 3)",
+        help="seconds to wait for each reply or test during the health checks: 1 to 60 (default: 3)",
     )
 
 

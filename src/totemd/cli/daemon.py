@@ -225,9 +225,11 @@ def read_committed(
     *,
     address_needed: bool = True,
 ) -> Configuration:
-    """Parse a managed cluster's committed `text` for this host, with the provisional addresses in `state_dir`.
+    """Parse `text`, the corosync.conf that the cluster has agreed on, into this host's configuration.
 
-    Raise ConfigError or MachineError. If `address_needed`, raise AddressAway while the host lacks the node's address.
+    Address changes that were made locally without quorum are read from `state_dir` and applied on top. Raise
+    ConfigError or MachineError if the configuration is unusable. With `address_needed`, raise AddressAway if no
+    interface has this node's address.
     """
     from totemd.daemon.managed.own_address import own_node
 
@@ -242,7 +244,10 @@ def read_committed(
 
 
 def missing_address(path: str, state_dir_option: Path | str | None) -> tuple[str, str] | None:
-    """Return the problem and its remedy if this host is a managed cluster's node, but has none of its addresses."""
+    """Check whether this host lacks all the addresses that the cluster's replicated configuration lists for it.
+
+    If so, return (problem, remedy) as texts for the user; otherwise None. `path` is the path of corosync.conf.
+    """
     from totemd.host.addresses import may_bind
 
     with suppress(OperatorError, MachineError):
@@ -331,9 +336,10 @@ def _state_dir(options: argparse.Namespace, configuration: Configuration | None)
 
 
 def state_dir_of(path: str, option: Path | str | None) -> Path:
-    """Return the state directory: the --state-dir `option`, else the one named in the file `path`, else the default.
+    """Return the daemon's state directory.
 
-    The file need not be valid for this host.
+    `option`, the value of --state-dir, takes precedence. Next comes system.state_dir in the corosync.conf at `path`,
+    and then the default. That file need not be valid for this host.
     """
     if option is None:
         with suppress(OSError, ConfigError):
@@ -478,8 +484,9 @@ def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
 
 
 def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSettings":
-    """Return the daemon's logging settings, without log files that this host does not permit. May raise
-    MachineError.
+    """Return the daemon's logging settings. May raise MachineError.
+
+    If corosync.conf is replicated, log files outside this host's list of allowed paths are left out.
     """
     if configuration.cluster_id is None:
         return configuration.logging

@@ -42,7 +42,7 @@ def configured(configuration: "Configuration") -> FailureTimeout:
 def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     """Yield status lines that say how soon a failed node is detected, and how soon the others resume without it.
 
-    If the ring has no quorum leases (time-limited votes), which fast failover needs, the last line says why.
+    If fast failover is unavailable in this ring, the last line says why.
     """
     if timeout is None:
         return

@@ -59,6 +59,7 @@ def _describe_pending_change(found: ConfigurationVersion) -> str:
     if leaving:
         return (
             f"{printable(', '.join(leaving))} will be removed from the cluster as soon as its daemon exits. To keep "
-            "it, first delete leaving and quorum_votes from its section (totemctl cluster config edit)"
+            "the node, first run `totemctl cluster config edit` and delete the keys `leaving` and `quorum_votes` "
+            "from its nodelist entry"
         )
     return f"no change is pending; {HISTORY}"

@@ -85,7 +85,7 @@ def is_enabled(unit: str) -> bool:
 
 
 def has_runner(socket: str | None) -> bool:
-    """Return whether a service runner is active on this host, and belongs to the daemon at `socket`."""
+    """Return whether totemd-services, which runs highly available services, is active for the daemon at `socket`."""
     from totemd.client.protocol import TOTEMD, socket_path
 
     is_system_daemon = socket_path(socket) == TOTEMD.socket and has_systemd()
@@ -93,12 +93,15 @@ def has_runner(socket: str | None) -> bool:
 
 
 def stop_runner() -> bool:
-    """Stop the service runner, which first hands its services over to other nodes. Return whether that worked."""
+    """Stop totemd-services, which first moves its highly available services to other nodes. Return True on success."""
     return has_systemd() and systemctl("--no-ask-password", "stop", RUNNER_TRIGGER, RUNNER_UNIT).returncode == 0
 
 
 def release_managed_units() -> None:
-    """Stop the service runner, and let the units of highly available services start locally again. Raises OSError."""
+    """Return the systemd units of highly available services to local control, so that they can be started by hand.
+
+    This stops totemd-services and removes its drop-in files. May raise OSError.
+    """
     from totemd.ha.host_files import remove_drop_ins
 
     stop_runner()

@@ -35,10 +35,9 @@ def exclusion_text(status: Status) -> str:
 
 
 def lease_text(status: Status) -> str:
-    """Return a message that explains why this node is inquorate although its ring has enough votes, or "".
+    """Return a message if this node lacks quorum because members have stopped confirming their votes, or else "".
 
-    A member's vote counts only while the member keeps renewing a short-lived grant, called a quorum lease. There is a
-    message only if missing grants are the cause.
+    A member's vote counts only for a short time after each confirmation. This is called the quorum lease.
     """
     # Enough votes are present then, but the quorum lease has expired: members must keep confirming their votes.
     return "" if status.lease is None else status.lease.blocks_quorum

@@ -131,7 +131,10 @@ def current_problems(
 def problems_by_area(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> dict[str, list[Explanation]]:
-    """Return the current problems other than lost quorum, by the id of the health check that reports them."""
+    """Return the cluster's current problems, grouped by health check ("members", "links" ...).
+
+    Lost quorum is left out.
+    """
     events = in_ring_order(events)
     losses = [*_losses(status, events)]
     # The beats' loss warning has figures, so it replaces the probes' finding. Other findings explain lost beats.
@@ -187,9 +190,9 @@ def _finding(rule: Rule, path: PathEvidence, who: tuple[NodeId, ...]) -> Explana
 
 
 def _with_consequence(found: Explanation, status: Status, absences: Sequence[Absence]) -> Explanation:
-    """Extend the diagnosis of a network fault with its effect: a node is excluded from the ring, or isolated.
+    """Extend the diagnosis of a network fault (`found`) to say which node the fault keeps out of the ring.
 
-    The history events in which the affected nodes left the ring are attached as evidence.
+    `absences` describes the missing nodes. The logged departures of the affected nodes are attached as evidence.
     """
     finer = found.root_cause or found.cause
     if found.nodes == (status.nodeid,):
@@ -241,9 +244,10 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
 
 
 def _refined(found: Explanation, status: Status) -> Explanation:
-    """Add the underlying fault (loss, delay, MTU or a broken link) to the diagnosis of a node excluded for bad links.
+    """Return the diagnosis `found` with more detail about its cause.
 
-    For any diagnosis whose cause is unknown, add the faults that the daemon's network tests have ruled out.
+    If a node was excluded for bad links, name the fault: loss, delay, MTU or a broken link. If the cause is unknown,
+    list the faults that the daemon's network tests have ruled out.
     """
     if found.cause in ("quarantined", "excluded"):
         reasons = [each.reason for each in status.quarantined if each.nodeid in found.nodes]
@@ -358,11 +362,11 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
 
 
 def _force_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> str:
-    """Return advice to lower the expected votes, or "" if following it could cause a split brain.
+    """Return advice to regain quorum by lowering the expected votes, or "" if that could cause a split brain.
 
-    The advice is given only if every absent daemon reported its own shutdown or crash, and its host still answers.
-    Otherwise the daemon may be running in another partition, and both sides would have quorum. It is never given
-    with a witness, because the absent node may have accepted writes alone.
+    The advice is safe only if every absent daemon reported its own shutdown or crash, and its host still answers. Any
+    other absent daemon may be running in another partition. A cluster with a witness (a tie-breaker for two nodes)
+    never gets the advice, because the absent node may have accepted writes alone.
     """
     if status.witness is not None:
         return ""
@@ -382,10 +386,11 @@ def _force_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryE
 
 
 def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list[Explanation]:
-    """Return the list of diagnosed cluster problems (`found`) with an explanation of the lack of quorum at its head.
+    """Explain why this node has no quorum, and return that explanation followed by the other problems.
 
-    The list is ordered by importance. If too few votes are present, its first problem, such as a crashed node, is
-    assumed to be the cause and is merged into that explanation.
+    `found` lists the diagnosed problems, most important first. If too few votes are present, the first problem (such as
+    a crashed node) is taken as the cause and merged into the explanation. `hint` is optional advice on lowering the
+    expected votes.
     """
     votes = status.votes
     if votes.total >= votes.quorum > 0 and any(map(is_measured, found)):
@@ -422,9 +427,10 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
 
 
 def _without_witness(sentence: str, remedy: str, found: list[Explanation]) -> list[Explanation]:
-    """Extend the diagnosis that the other node is absent with the reason why the witness does not vote for this node.
+    """Explain that a two-node cluster has no quorum because the witness (its tie-breaker) does not vote for this node.
 
-    That diagnosis is the first entry of `found`.
+    `sentence` and `remedy` describe the witness problem. They are merged into the first diagnosis in `found`, which
+    says why the other node is absent. Return the updated list.
     """
     if not found:
         return [Explanation("witness", sentence, remedy)]
@@ -434,7 +440,10 @@ def _without_witness(sentence: str, remedy: str, found: list[Explanation]) -> li
 
 
 def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:
-    """Explain why there is no quorum although enough votes are present, and list that before the problems `found`."""
+    """Explain why there is no quorum although enough votes are present.
+
+    Return that explanation, followed by the other diagnosed problems (`found`).
+    """
     text = "there is no quorum although enough votes are present"
     reason = quorum_blocker(status)
     if reason and not forming_text(status) and found and status.votes.total < status.votes.expected:
@@ -467,10 +476,9 @@ def _refused_files(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
 def _latest_of_each(
     events: Sequence[HistoryEvent], kinds: Collection[str], wanted: Collection[str]
 ) -> Iterator[HistoryEvent]:
-    """Yield the events in the cluster's history that report a condition which still holds, such as a failed disk.
+    """Take each node's latest history event of the given `kinds`, and yield the event if its kind is in `wanted`.
 
-    `kinds` are the event types that start or end the condition, and `wanted` are those that start it. For each node,
-    only its latest event among `kinds` is considered.
+    This finds conditions that still hold, such as a "disk_failed" event with no later "disk_works".
     """
     latest = {event.node: event for event in events if event.kind in kinds}
     yield from (event for event in latest.values() if event.kind in wanted)
@@ -556,9 +564,10 @@ def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanat
 
 
 def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
-    """Return whether the ring lost its token within LOST_TOKEN_S seconds of `stall`, a logged freeze of a daemon.
+    """Return whether the ring lost its token at about the time (within LOST_TOKEN_S) that a daemon froze.
 
-    In the cluster's event history (`events`), a token loss appears as a new ring with unchanged members.
+    `stall` is the history event that reports the freeze. In the history (`events`), a token loss appears as a new ring
+    with unchanged members.
     """
     if ring_seq_of(stall) is not None:
         following = next((each for each in events[events.index(stall) :] if each.kind == "membership"), None)

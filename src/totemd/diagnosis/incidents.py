@@ -23,10 +23,7 @@ def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Exp
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Return an incident for each node that recently rescued a failed write.
-
-    To rescue a write is to save its data to a local file, because the replicated file system did not accept it.
-    """
+    """Report each node that recently saved data to a local file because a write to the shared files failed."""
     # Only each node's latest failure is reported, and only if the other nodes learned of it within the last ten
     # minutes.
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
@@ -39,9 +36,9 @@ def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
-    """Estimate when the other nodes learned of `event`, an entry that one node added to the cluster's event history.
+    """Estimate the time at which an event logged by one node became known to the other nodes.
 
-    `events` is that history. It shows whether the node was cut off at the time, and when it rejoined.
+    `events` is the cluster's whole event history.
     """
     # Normally this is the event's own time. If the recording node was cut off, it is the time at which that node
     # rejoined.

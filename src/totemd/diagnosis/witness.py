@@ -1,7 +1,7 @@
-"""Interprets the witness's state for `totemctl status`, `health` and `why`.
+"""Explains the state of the witness, the tie-breaker of a two-node cluster, for `totemctl status`, `health` and `why`.
 
-The witness's vote is in `Status.votes` only while a node holds it. A healthy cluster therefore counts two of three
-votes, and still survives the failure of either node.
+`Status.votes` includes the witness's vote only while one of the nodes is using that vote. A healthy cluster therefore
+shows two of three votes, and still survives the failure of either node.
 """
 
 from typing import Final
@@ -12,14 +12,14 @@ _ADD_AGAIN: Final = "with both nodes running, run `totemctl cluster witness remo
 
 
 def spare_votes(status: Status) -> int:
-    """Return how many votes a quorate ring can lose and keep quorum, whichever members they belong to."""
+    """Return how many more votes the cluster can lose without losing quorum, no matter which nodes fail."""
     if status.witness is None:
         return status.votes.total - status.votes.quorum
     return int(status.witness.state == "ready")
 
 
 def standby_note(status: Status) -> str:
-    """Return a remark to append to the vote count if the missing vote is that of a ready witness, or ""."""
+    """Return a note for status output if the witness (a two-node cluster's tie-breaker) is on standby, or else ""."""
     return "; the witness's vote is on standby" if status.witness and status.witness.state == "ready" else ""
 
 
@@ -32,7 +32,7 @@ def witness_fault(witness: WitnessStatus) -> tuple[str, str] | None:
     return {
         "unknown": (f"{subject} has no record of this node", _ADD_AGAIN),
         "enrolling": (f"{subject} is not fully added yet", "keep both nodes running until the witness is ready"),
-        "retiring": (f"{subject} is being removed", "keep both nodes running until the change is decided"),
+        "retiring": (f"{subject} is being removed", "keep both nodes running until the removal ends"),
     }.get(witness.state)
 
 

@@ -95,7 +95,7 @@ _CLUSTER_ACTIONS: Final = (
     ),
     Offer(
         "Roll back the configuration",
-        "The Configuration page can also do this.",
+        "Restore an earlier version of corosync.conf. The Configuration page can also do this.",
         "Takes effect on all nodes at once. All changes since that version are undone.",
         "totemctl cluster config rollback",
         destructive=True,

@@ -61,7 +61,7 @@ class Agent:
         self.is_there = True
 
     async def serve(self) -> None:
-        """Read command results from the agent process until it disconnects."""
+        """Read the results of web UI commands from the `totemctl web login --act` process until it disconnects."""
         try:
             while line := await self._lines.take():
                 await self._send_answer.send(line)
@@ -70,7 +70,10 @@ class Agent:
             self._send_answer.close()
 
     async def run(self, command: str, nodeid: object) -> str:
-        """Send a command to the agent process and return its output. Raise ConnectionLost if no valid reply arrives."""
+        """Have the user's `totemctl web login --act` process run a command chosen in the web UI, and return the output.
+
+        Raise ConnectionLost if no valid reply arrives.
+        """
         async with self._lock:
             self._number += 1
             request = {"number": self._number, "command": command, "nodeid": nodeid}

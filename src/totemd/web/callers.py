@@ -121,7 +121,10 @@ def blocking_daemon_as(caller: Caller, daemon_socket: str | None) -> Iterator[bl
 
 
 def blocking_store_as(caller: Caller) -> Files:
-    """Return a file store client for a thread, which presents the caller's API token again whenever it reconnects."""
+    """Return a blocking totemd-files client with the rights of the HTTP caller's API token.
+
+    The client authenticates again whenever it reconnects.
+    """
 
     def connect(within_s: float = REPLY_TIMEOUT_S) -> BlockingConnection:
         with ExitStack() as on_error:

@@ -40,7 +40,7 @@ def colour(event: HistoryEvent) -> str:
 
 
 def _changed(event: HistoryEvent, key: str) -> list[NodeId]:
-    """Return the nodes that "left" or "joined" in a membership event."""
+    """Return the ids of the nodes that left or joined in a membership event. `key` is "left" or "joined"."""
     listed = event.details.get(key) if event.kind == "membership" else None
     # Departures are listed by their cause.
     lists = listed.values() if isinstance(listed, dict) else [listed]

@@ -74,7 +74,11 @@ class Logins:
         self._sessions = Secrets(SESSION_S)
 
     def link(self, user: str, now: float, agent: Agent | None = None, token: str = "") -> str:
-        """Issue the secret for a new login link."""
+        """Create a single-use link that logs `user` in to the web UI, and return the link's secret.
+
+        The login gets the rights of the API `token`, if given. `agent` is the user's `totemctl web login --act`
+        process, if any.
+        """
         return self._links.give(user, now, agent, token)
 
     def redeem(self, link: str, now: float) -> str | None:

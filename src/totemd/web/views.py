@@ -119,7 +119,7 @@ class Views:
         }
 
     async def services(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
-        """Build the view of the highly available services, with the maintenance switch and the drained nodes."""
+        """Build the page that shows the highly available services, maintenance mode and the drained nodes."""
         seen, problem = await self._latest_snapshot()
         if seen is None or (measured := seen.measured) is None:
             return "away.html", {"problem": problem}

@@ -49,7 +49,7 @@ def adopt(arguments: Namespace) -> int:
         raise CommandError("nothing to finish: no conversion to a managed cluster was interrupted on this node")
     if files.agreed or arguments.finish:
         check_pacemaker()
-        progress(arguments, "this node was prepared for adoption; switching over now")
+        progress(arguments, "resuming this node's interrupted conversion to a managed cluster")
         files.agree()
         return _switch_over(arguments, files)
     secret = None

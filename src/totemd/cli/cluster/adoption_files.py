@@ -62,9 +62,9 @@ class AdoptionFiles:
 
     @property
     def agreed(self) -> bool:
-        """Whether `totemctl cluster adopt` has been committed by the cluster but is unfinished on this node.
+        """Whether this node still has to finish a `totemctl cluster adopt` that all nodes have agreed to.
 
-        The nodes have then agreed to switch to a new corosync.conf and keys, which each of them saved in advance.
+        To finish, the node must switch to the new corosync.conf and keys that it has already saved.
         """
         return self.prepared and self._agreed.exists()
 

@@ -119,7 +119,7 @@ class _Participant:
 
 
 class AdoptionFollower(_Participant):
-    """`totemctl cluster adopt CODE`, which receives the new corosync.conf from the node that printed CODE."""
+    """A node's part in a `totemctl cluster adopt` that was started on another node: receiving the new corosync.conf."""
 
     def run(self) -> None:
         """Receive and save a new configuration from the node on which `totemctl cluster adopt` was started first.
@@ -177,7 +177,10 @@ class AdoptionFollower(_Participant):
 
 
 class AdoptionLeader(_Participant):
-    """`totemctl cluster adopt` without a code, which creates the new corosync.conf and keys for all nodes."""
+    """The coordinator of `totemctl cluster adopt`, which creates the new corosync.conf and keys for all nodes.
+
+    It runs on the node where the user starts the command first.
+    """
 
     def __init__(self, arguments: Namespace, machine: AdoptedHost, files: AdoptionFiles, group: BlockingGroup) -> None:
         super().__init__(arguments, machine, files, group, secrets.token_bytes(SECRET_SIZE))

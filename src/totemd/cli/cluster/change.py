@@ -127,7 +127,11 @@ def _is_unchanged(copy: Path, text: str) -> bool:
 
 
 async def propose_text(client: Client, text: str, base: int, what: str, rollback_after_s: float) -> ChangeOutcome:
-    """Propose `text` as the next configuration. The daemon refuses it unless `base` is still the current version."""
+    """Propose `text` as the cluster's next corosync.conf, and return the outcome.
+
+    `base` is the version that was edited, and must still be current. `what` describes the change for the history.
+    `rollback_after_s` is how long the nodes wait for quorum with the new version before they try to roll back.
+    """
     seconds = max(1, round(rollback_after_s))
     return await client.config_propose(text, base_version=base, what=what, rollback_after_s=seconds)
 
@@ -307,7 +311,7 @@ class _Change:
             await trio.sleep(POLL_S)
 
     async def _confirmed(self, client: Client, version: int) -> bool:
-        """Wait until the cluster has had quorum with the given `version` of corosync.conf, which shows that it works.
+        """Wait for the cluster to reach quorum with a new `version` of corosync.conf, and return True when it has.
 
         Return False if the version is rolled back automatically, or if the wait times out.
         """

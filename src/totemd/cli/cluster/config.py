@@ -183,7 +183,10 @@ def read_text(path: str) -> str:
 
 
 def new_warnings(client: BlockingClient, text: str, path: str) -> list[str]:
-    """Print and return the warnings that the proposed corosync.conf `text` causes and the current one does not."""
+    """Print and return the warnings about the proposed corosync.conf `text`.
+
+    Warnings that also apply to the current configuration are left out.
+    """
     # Errors in the text are not reported here, because each node's daemon validates it later.
     node = str(client.welcome.nodeid)
     known = {(warning.key, warning.text) for warning in _warnings(client.config_show().text or "", path, node)}

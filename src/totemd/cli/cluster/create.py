@@ -196,7 +196,7 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
         return []
     text = (
         f"the multicast address {group}, derived from {name}, has twice the usual risk of a collision; if there are "
-        "other clusters in this network, compare them with totemctl cluster mcast-addr"
+        "other clusters in this network, compare the addresses with `totemctl cluster mcast-addr`"
     )
     return [text]
 

@@ -164,7 +164,8 @@ def _check_options(arguments: Namespace, ticket: Ticket) -> None:
 def _check_may_join(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
     """Check that this host may join a cluster, and return whether a previous cluster's files must be moved away first.
 
-    Raise CommandError if a daemon is running, or if this host is already a node and --replace was not given.
+    Raise CommandError if a daemon is running, or if this host is already a node and --replace was not given. `begun`
+    means that an interrupted join is being resumed, so existing files are expected.
     """
     if (running := _running_node(arguments)) is not None:
         raise CommandError(
@@ -304,13 +305,12 @@ class _Attempt:
         return None
 
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
-        """Test on every link that this host can exchange packets with the members of the cluster that it is joining.
+        """Before joining a cluster, test that this host can exchange packets with the members on every link.
 
-        Return a tuple of:
+        `order` lists the members to contact, and `address` is this host's address on the first link.
 
-        - descriptions of the problems found
-        - secret values from the members' replies, with which this host proves to the cluster that it received them
-        - this host's own addresses on the links after the first
+        Return (problems found, proofs, this host's addresses on the other links). The proofs are secret values from the
+        members' replies, which show the cluster that those replies arrived.
         """
         try:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())

@@ -98,7 +98,7 @@ examples:
     about.add_argument(
         "--replace",
         metavar="NODE",
-        help="let the new host take over the name, id and votes of this dead node; its join locks the old disk out",
+        help="let the new host take over the name, id and votes of this dead node; the old host can never rejoin",
     )
     about.add_argument(
         "--uses",
@@ -133,7 +133,10 @@ examples:
 
 
 class _ExactTimeout(argparse.Action):
-    """The argparse action for `join --timeout`. Unlike the default, a given value is never extended."""
+    """The argparse action for `totemctl cluster join --timeout`, which makes the given timeout exact.
+
+    The default timeout, by contrast, grows with the number of nodes that may join with the same ticket.
+    """
 
     def __call__(
         self,

@@ -75,7 +75,10 @@ def check_witness_support(arguments: Namespace) -> None:
 
 
 def check_feature(arguments: Namespace, feature: str, purpose: str) -> None:
-    """Raise CommandError if the local daemon lacks the socket protocol's `feature`, which `purpose` needs."""
+    """Check that the local daemon supports the protocol feature named `feature`.
+
+    Otherwise raise CommandError, saying that the daemon is too old for `purpose`.
+    """
     with connect(arguments) as client:
         if feature not in client.welcome.features:
             raise CommandError(f"the running daemon is too old for {purpose}: upgrade and restart it")

@@ -153,8 +153,8 @@ example:
         "the disk and the shared files, and show each link's latency and loss if the daemon monitors links. Each "
         "line reports ok, a fix, or why the check was not possible.",
         """\
-To check the network between two nodes too, run it on both at the same time or while their daemons are running. In a
-managed cluster with several links, each link is checked in turn.
+To check the network between two nodes too, run this command on both at the same time or while their daemons are
+running. In a managed cluster with several links, each link is checked in turn.
 
 Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""",
     )
@@ -180,8 +180,10 @@ Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""
         "readmit",
         "cli.cluster.readmit:readmit",
         "let a node excluded for bad links try to rejoin now",
-        "End the wait of a quarantined node on all members, and forget its earlier evictions. The node still has to\n"
-        "pass a probation of about a second. Run it on a member of the quorate ring, managed or configured by hand.",
+        "Let a node that was excluded for bad links (quarantined) try to rejoin now. All members forget its earlier\n"
+        "evictions. The node still has to "
+        "pass a link test of about a second. Run this command on a member of the\n"
+        "quorate ring. It works whether the cluster is managed or configured by hand.",
         """\
 A node is quarantined when its links are lossy, slow, flapping or drop some packets. It returns by itself, after a wait
 that doubles with each eviction, up to 5 minutes. `totemctl why` shows the evidence and the next attempt.

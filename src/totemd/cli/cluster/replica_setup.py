@@ -107,7 +107,9 @@ def secrets() -> list[str]:
 
 def about_replacement() -> str:
     """Return what the administrator must do about the shared files when replacing a node; "" if nothing."""
-    text = f"\nThe old disk may hold the secrets in /{PRIVATE}: wipe it, or replace them." if secrets() else ""
+    text = (
+        f"\nThe old disk may hold the secrets in /{PRIVATE}: wipe the disk, or change the secrets." if secrets() else ""
+    )
     with suppress(TotemdClientError), connect_store() as store:
         if store.status()["reason"] == "no_majority":
             text += (

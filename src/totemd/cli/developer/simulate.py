@@ -297,7 +297,7 @@ def _summary_json(job: Job, progress: _Progress, failed: list[Verdict], interrup
 def _report(job: Job, schedule: Schedule, violations: list[Violation], arguments: Namespace, *, given: bool) -> None:
     """Report a failed simulation: the violated guarantees, the minimized fault schedule and the command to replay it.
 
-    With --json, the report goes to standard error.
+    `given` means that the user supplied the schedule instead of a seed. With --json, the report goes to standard error.
     """
     out = sys.stderr if arguments.json or arguments.trace == "-" else sys.stdout
     for violation in violations[:5]:

@@ -201,7 +201,9 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
     timeout = running or configured(configuration)
     text = "; ".join(timeout_lines(timeout))
     if status is not None and running is None:
-        yield advice("time-outs", f"{text}; the running daemon is an older totemd with other timeouts", "restart it")
+        yield advice(
+            "time-outs", f"{text}; the running daemon is an older totemd with other timeouts", "restart the daemon"
+        )
     elif timeout.ring_seconds is None:
         yield advice("time-outs", text, "run this version of totemd on all nodes, and do not set totem.silence to 0")
     elif timeout.failover_seconds > FAILOVER_LONG_S:
@@ -283,7 +285,7 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
             yield problem(
                 "ports",
                 text,
-                f"stop the process that uses the port, possibly corosync; to find it, run ss -ulpn 'sport = {port}'",
+                f"stop the process that uses the port, possibly corosync; to find it, run: ss -ulpn 'sport = {port}'",
             )
     yield _check_firewall(configuration, status, " and ".join(map(str, ports)))
 
@@ -415,13 +417,16 @@ def check_clock() -> Iterator[Finding]:
 
 
 def check_daemon(configuration: Configuration, status: Status | None, reason: str) -> Iterator[Finding]:
-    """Check that the daemon is running, uses the config_version found in corosync.conf, and has quorum."""
+    """Check that the daemon is running, uses the config_version found in corosync.conf, and has quorum.
+
+    If the daemon did not answer, `status` is None and `reason` says why.
+    """
     if status is None:
         yield unknown("daemon", f"skipped the checks that need a running daemon: {reason}")
         return
     in_force = status.configuration
     if in_force is not None and in_force.version != configuration.config_version:
-        text = f"running with version {in_force.version}, but the file is version {configuration.config_version}"
+        text = f"the daemon uses config_version {in_force.version}, but the file has {configuration.config_version}"
         yield problem(
             "daemon",
             text,

@@ -84,7 +84,11 @@ def doctor(arguments: Namespace) -> int:
 def examine(
     arguments: Namespace, told: DaemonReply, networks: Mapping[int, Iterable[render.NodeAndLink]], *, sends: bool = True
 ) -> Iterator[Finding]:
-    """Run the doctor's checks and yield their findings. Probes are sent to other nodes only if `sends` is true."""
+    """Run the checks of `totemctl cluster doctor`, and yield their findings.
+
+    `told` is the daemon's status reply, and `networks` holds the state of each link by number. Test packets are sent to
+    other nodes only if `sends` is true.
+    """
     status = told.status
     try:
         configuration = read_configuration(arguments.config, arguments.node, keyfile=arguments.keyfile)
@@ -312,7 +316,11 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
 def _check_snooping(
     status: Status | None, members: set[int], heard: bool, lasted_s: float, *, ipv6: bool = False
 ) -> Finding:
-    """Check that multicast has worked for longer than the IGMP snooping timeout, after which a switch may block it."""
+    """Check that multicast has worked for longer than the IGMP snooping timeout, after which a switch may block it.
+
+    The evidence is the age of the ring, or a network test that ran for `lasted_s` seconds. `heard` says whether that
+    test received any packets.
+    """
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s
         if age_s > IGMP_TIMEOUT_S:

@@ -178,10 +178,10 @@ class _SupervisorHandle:
         return status
 
     def _wait(self, lease: Lease) -> int | None:
-        """Send the command given to `totemctl lock` to the child process that runs it, and wait for that child to exit.
+        """Have the supervisor process run the command given to `totemctl lock`, and return the exit status.
 
-        Meanwhile, tell the child the new expiry time whenever the cluster lock (`lease`) is renewed. Return the child's
-        exit status, or None if the lock is about to expire and the child is still running.
+        While waiting, tell the supervisor about each renewal of the cluster lock (`lease`). Return None if the lock is
+        about to expire and the supervisor is still running.
         """
         until = lease.until
         self._send(

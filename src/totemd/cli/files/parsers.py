@@ -295,8 +295,9 @@ example:
     forget = commands.add(
         "forget",
         "cli.files.changing:forget",
-        "stop counting the replica of an absent node",
-        "Stop counting the replica of an absent node. Like any change, this requires a majority of the replicas.\n"
+        "stop counting an absent replica towards the majority",
+        "Stop counting an absent node's replica of the shared files towards the majority that writes need.\n"
+        "Like any change, this requires a majority of the replicas.\n"
         "With a majority, the replica of a node that was removed from the cluster is forgotten automatically; use\n"
         "this command for a node that stays in the cluster without totemd-files. Requires root.",
         f"""\

@@ -144,10 +144,9 @@ class PastTree:
                 self.uncertain[path] = gap
 
     def _gap_affecting(self, image: EntryState) -> HistoryGap | None:
-        """Return a period in which the file `image` may have changed without this node recording it, or None.
+        """Find a gap in this node's history of file changes that makes restoring a file unreliable, or return None.
 
-        A restore relies on this node's history of file changes, so such a period makes the file's earlier state
-        uncertain.
+        `image` is the recorded state of the file. During the gap, the file may have changed without this node noticing.
         """
         for gap in self._gaps:
             if self._version < image.version <= gap.version:
@@ -181,9 +180,9 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Add file versions saved by older totemd releases to this reconstruction of a directory tree's earlier state.
+        """Fill gaps in the history of file changes from the copies of old files that earlier totemd releases kept.
 
-        Those releases kept copies of old files, but not the full log of changes from which the rest is reconstructed.
+        `totemctl files restore` needs these copies because those releases did not log every change.
         """
         # Earlier releases saved a file on replacement or removal, but did not record the time of
         # creation. Such a file may not have existed yet at the requested time, so its path is marked as uncertain.
@@ -224,7 +223,10 @@ class PastTree:
 
 
 def _is_skipped(path: str) -> bool:
-    """Return whether a restore leaves `path` alone: it is an unfinished upload, or the live state of a service."""
+    """Return whether `totemctl files restore` must skip `path`.
+
+    It skips unfinished uploads, and the files that hold the run-time state of highly available services.
+    """
     return is_staged(path) or is_runtime_state(path)
 
 

@@ -31,7 +31,7 @@ def path_of(directory: str, names: Sequence[str]) -> str:
 
 
 def without_runtime_state(items: Iterable[Item], directory: str) -> list[Item]:
-    """Return the items of an upload to `directory`, except for the owner records and node reports of services."""
+    """Filter an upload to `directory`: drop the files in which highly available services keep their run-time state."""
     return [item for item in items if not is_runtime_state(path_of(directory, item.names))]
 
 
@@ -67,10 +67,10 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
 
 
 def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
-    """Upload `items` into the existing directory `path` of the replicated file system. Return whether that was atomic.
+    """Upload `items` into the existing directory `path` of the shared files. Return whether the upload was atomic.
 
-    A name that already exists raises CommandError, unless `replaces` is true. Pass None instead of False if the command
-    has no --replace option, so that the error does not suggest it.
+    If `replaces` is True, existing names are overwritten. Otherwise they raise CommandError: with False the error
+    suggests --replace, and with None it does not.
     """
     status = uploader.files.status()
     check_items(items, path, status)
@@ -155,7 +155,7 @@ class _TreeUpload:
         }
         staged = self._staged(staging_paths)
         if not (growth + replaced + Usage(len(staging_paths))).fits(status):
-            obstacle = "the size limits leave no room for a staging copy"
+            obstacle = "the size limits leave no room for a temporary copy of the upload"
         elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
             obstacle = "the paths are too long for a staging directory"
         elif PRIVATE_PATH in self._top_level or (len(staged) > RECURSIVE_ENTRIES_MAX and not self._uploader.is_root):

@@ -65,7 +65,8 @@ class Uploader:
     ) -> None:
         """Upload the items in `wanted`, and recursively delete the paths in `remove`.
 
-        `present` describes what is already at the destination. Both mappings are keyed by destination path.
+        `present` describes what is already at the destination. Like `wanted`, it is keyed by destination path.
+        `same_content` lists the paths whose content is already correct.
         """
         # Operations that free space run first. So if the final result fits the size limits, every step on the way fits
         # too.
@@ -124,10 +125,10 @@ class Uploader:
         return Group([step]) if self.is_root or is_new else Group((), [(item, step)])
 
     def commit(self, batch: Sequence[Group]) -> None:
-        """Apply a batch of operations to the shared files in one transaction.
+        """Apply a batch of upload operations to the shared files, in one transaction if possible.
 
-        If this user may not set a file's mode, owner or time, that failure is recorded and the rest is still applied.
-        The metadata is then set in separate transactions.
+        If this user may not set some file's mode, owner or time, the contents are written first. Each file's metadata
+        is then set separately, and failures are recorded in `refused`.
         """
         steps = [step for group in batch for step in group.steps]
         optional = [one for group in batch for one in group.optional]

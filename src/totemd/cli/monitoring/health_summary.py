@@ -21,7 +21,10 @@ def verdict_text(results: Sequence[Result]) -> str:
 
 
 def service_texts(results: Sequence[Result]) -> list[str]:
-    """Return a line that says where the highly available services run, unless there are none or one has a problem."""
+    """Return a status line that says where the highly available services run.
+
+    The list is empty if no service is defined, or if a service has a problem.
+    """
     found = [each.observation for each in results if each.id == SERVICES.id]
     return [each.evidence for each in found if each.outcome is Outcome.PASSED]
 

@@ -108,7 +108,10 @@ def sentence(text: str, names: Mapping[int, str]) -> str:
 
 
 def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
-    """Explain why no daemon is running, from the configuration file and the last recorded event."""
+    """Explain why no daemon is running, using corosync.conf and the last event that the daemon recorded.
+
+    `problem` is the error message from the attempt to connect.
+    """
     disable_core_dumps()
     try:
         configuration = read_configuration(arguments.config, None)

@@ -39,9 +39,9 @@ class Offset:
 
 
 class Peer:
-    """The probe results for one other node that runs `totemctl cluster doctor`.
+    """The results of the network test between this node and one other node that runs `totemctl cluster doctor`.
 
-    Probe counts are keyed by a pair of flags: (sent by multicast, full size).
+    Test packets are counted by kind, which is a pair of flags: (sent by multicast, full size).
     """
 
     def __init__(self, nodeid: NodeId, address: str) -> None:

@@ -81,7 +81,7 @@ def quorum_device(state: Measured) -> Observation | list[Observation]:
 
 
 def witness(state: Measured) -> Observation:
-    """Check that this node can use the cluster's witness, and that the witness also votes for file writes."""
+    """Check that this node can use the witness (a two-node cluster's tie-breaker) for quorum and file writes."""
     seen, me = state.status.witness, (state.status.nodeid,)
     if seen is None:
         return Observation(Outcome.NOT_APPLICABLE, "no witness is configured")

@@ -24,7 +24,7 @@ def of_store(check: Callable[[StoreStatus], T]) -> Callable[[Measured], T | Obse
 
 
 def without_store(state: Measured) -> Observation:
-    """Return the result of a check that needs totemd-files, when that is not set up or has not answered."""
+    """Return the result for a health check of the shared files when totemd-files is not set up or is silent."""
     if state.store_reply.outcome is Outcome.NOT_APPLICABLE:
         return state.store_reply
     return Observation(Outcome.UNKNOWN, "the status of totemd-files is unavailable")

@@ -67,7 +67,10 @@ def measure(
 def _read_services(
     daemon_socket: str | None, store_socket: str | None, timeout_s: float
 ) -> tuple[Overview | None, str]:
-    """Return the state of the highly available services, if any were ever defined, and an error message or ""."""
+    """Read the state of the highly available services, and return (state, error message).
+
+    The state is None after an error, or if no service was ever defined. The message is "" if there was no error.
+    """
     try:
         with open_files(store_socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
             files.stat(ROOT)

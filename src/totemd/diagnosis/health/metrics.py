@@ -127,9 +127,9 @@ GAUGES: Final = (
     ),
     _of_witness("totemd_witness_latency_seconds", "round-trip time to the witness", lambda seen: seen.round_trip_s),
     _of_store("totemd_files_writable", "1 if the shared files are writable here", lambda store: store.writable),
-    _of_store("totemd_files_version", "version of the last applied file change", lambda store: store.version),
+    _of_store("totemd_files_version", "version of the shared files on this node", lambda store: store.version),
     _of_store(
-        "totemd_files_committed_version", "version of the last committed file change", lambda store: store.committed
+        "totemd_files_committed_version", "latest committed version of the shared files", lambda store: store.committed
     ),
     _of_store("totemd_files_entries", "number of shared files, directories and links", lambda store: store.entries),
     _of_store(
@@ -162,7 +162,7 @@ GAUGES: Final = (
     _of_services(
         "totemd_service_state",
         ("name", "state"),
-        "1 for the current state of each highly available service",
+        "always 1; the labels give each highly available service's name and current state",
         lambda seen: [((each.name, each.state), 1) for each in seen.services],
     ),
     _of_services(
@@ -180,7 +180,7 @@ GAUGES: Final = (
     _of_services(
         "totemd_service_failures",
         ("name",),
-        "the service's unexpired failures on all connected nodes",
+        "number of recent failures of the highly available service, summed over all connected nodes",
         lambda seen: [
             ((each.name,), sum(node.failures for node in each.nodes)) for each in seen.services if each.nodes
         ],
@@ -188,13 +188,13 @@ GAUGES: Final = (
     _of_services(
         "totemd_services_maintenance",
         (),
-        "1 while maintenance freezes all services",
+        "1 in maintenance mode, in which highly available services are neither restarted nor moved",
         lambda seen: [((), seen.maintenance)],
     ),
     _of_services(
         "totemd_node_drained",
         ("node_id",),
-        "1 for each node that is drained of services",
+        "1 for each node that is drained, meaning that highly available services are kept off it",
         lambda seen: [((str(nodeid),), 1) for nodeid in seen.drained],
     ),
 )

@@ -129,7 +129,10 @@ def without_probes(
 
 
 def without_daemon(reason: Observation) -> tuple[Result, ...]:
-    """Return the health check results for an unreachable daemon: `reason` for the check "daemon", else unknown."""
+    """Return the health check results to report when the daemon is unreachable.
+
+    The check named "daemon" gets the outcome `reason`. All other checks are reported as unknown.
+    """
     unknown = Observation(Outcome.UNKNOWN, "the daemon's status is unavailable")
     return tuple(check.result(reason if check is DAEMON else unknown) for check in CHECKS)
 
@@ -166,7 +169,10 @@ def verdict(results: Sequence[Result]) -> Verdict:
 
 
 def is_ready(results: Sequence[Result]) -> bool:
-    """Return whether this node serves clients: all critical checks passed, apart from the one of the services."""
+    """Return whether this node is ready to serve clients, meaning that its critical health checks have passed.
+
+    The check of the highly available services is ignored.
+    """
     # One failed service would otherwise take every node out of a load balancer.
     return not concerns([each for each in results if each.severity is Severity.CRITICAL and each.id != SERVICES.id])
 

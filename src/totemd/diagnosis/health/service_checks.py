@@ -14,7 +14,7 @@ NAMED_MAX: Final = 5
 
 
 def of_services(check: Callable[[Overview], list[Observation]]) -> Callable[[Measured], list[Observation]]:
-    """Wrap a health check so that it runs only if services are defined and their state is known."""
+    """Wrap a health check so that it runs only if highly available services are defined and their state is known."""
 
     def condition(state: Measured) -> list[Observation]:
         if state.store is None:
@@ -33,7 +33,7 @@ def of_services(check: Callable[[Overview], list[Observation]]) -> Callable[[Mea
 
 
 def is_down(service: ServiceStatus) -> bool:
-    """Return whether a service should run and does not, or cannot be stopped."""
+    """Return whether a highly available service is not running when it should be, or cannot be stopped."""
     if service.definition is None:
         # An owner keeps running the service with the last valid definition.
         return service.nodeid is None
@@ -57,7 +57,7 @@ def running(overview: Overview) -> list[Observation]:
 
 
 def failover(overview: Overview) -> list[Observation]:
-    """Check that another node would take over each running service if its owner failed."""
+    """Check that each running highly available service could fail over to another node."""
     found = [
         Observation(Outcome.FAILED, f"the shared file {path} is invalid: {error}", "see totemctl service status")
         for path, error in overview.invalid.items()

@@ -45,7 +45,10 @@ class DeferredResponse:
         self._answer: bytes | None = None
 
     def give(self, message: bytes) -> None:
-        """Supply the response to a libqb request, now that the requested operation has finished. Call this once."""
+        """Supply `message` as the response to the client's libqb request.
+
+        Call this once, when the operation has finished.
+        """
         # If the request's handler has already returned, the response is sent now. Otherwise it is stored for the
         # handler to return.
         if self._open:

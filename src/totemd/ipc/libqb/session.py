@@ -119,7 +119,11 @@ class QbSession:
         reads_only: bool = False,
         process_name: str = "",
     ) -> None:
-        """Create the session for a newly accepted client. `reads_only` marks a client with read-only access."""
+        """Create the daemon's state for a newly accepted libqb client of `service`.
+
+        `channel` carries output to the client. `room` tells whether the ring accepts multicasts. `with_work` is the
+        daemon's set of sessions that need attention.
+        """
         # The session adds itself to `with_work` when it needs the daemon's attention: it has queued output, has
         # postponed a request, or must be closed.
         self.service = service

@@ -124,8 +124,7 @@ class Account:
         self._backlog.add(self, size_bytes)
 
     def remove(self, size_bytes: int) -> None:
-        """Subtract bytes that were written to the client from its queued output, and note that the client is
-        reading."""
+        """Record that the client has read `size_bytes` of its queued output, and so is not stalled."""
         self.queued_bytes -= size_bytes
         self._stalled_since = None
         if not self._closed:

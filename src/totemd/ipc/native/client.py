@@ -34,7 +34,7 @@ class ShutdownCaller:
     """A placeholder by which the cfg service identifies the client that asked to shut down the daemon."""
 
     def push(self, event: object) -> None:
-        """Discard the event. This object only identifies who requested a shutdown."""
+        """Do nothing: a client that has asked to shut down the daemon needs no events from the cfg service."""
         # The service's events ask for consent to a shutdown. A client that only requests a shutdown is never asked.
 
 
@@ -159,8 +159,10 @@ class Client:
             )
 
     def end_group(self, ident: int, group: bytes, endpoint: Listener) -> None:
-        """Forget that the client is in `group`, after it has left. The id of its join request, `ident`, becomes
-        reusable.
+        """Record that the client has left the process group `group`.
+
+        `ident` is the id of the request that joined the group, and can now be reused. `endpoint` is the listener that
+        received the group's events.
         """
         self.subscriptions.pop(ident, None)
         if self.groups.get(group) is endpoint:

@@ -19,9 +19,9 @@ NAME_CHARACTERS_MAX: Final = 255
 
 
 def not_managed(then: str) -> ServiceError:
-    """Return the error for a request that works only if totemd manages corosync.conf.
+    """Return the error for a request that cannot be served because corosync.conf is maintained by hand.
 
-    The message tells the user to edit the file by hand on all nodes. `then` is appended to it.
+    The message tells the user to edit the file on all nodes, and ends with the further instructions in `then`.
     """
     # `totemctl --json cluster ...` prints this text, and the compatibility tests compare it with the released versions.
     return ServiceError(

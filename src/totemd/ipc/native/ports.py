@@ -76,7 +76,10 @@ class PresencePort(Protocol):
 
 
 class ContendersPort(Protocol):
-    """The daemon's side of highly available services and leader elections. Implemented in `node.contenders`."""
+    """The interface for clients that compete to run a highly available service or to win a leader election.
+
+    Through it, they check this node's quorum and list their competitors. Implemented in `node.contenders`.
+    """
 
     def poll(
         self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]
@@ -87,7 +90,10 @@ class ContendersPort(Protocol):
 
 
 class WitnessPort(Protocol):
-    """The interface through which request handlers reach the witness. Implemented in `node.witness.service`."""
+    """The interface through which client requests reach the witness, the tie-breaker host of a two-node cluster.
+
+    Implemented in `node.witness.service`.
+    """
 
     def report(self, store_report: StoreReport) -> StoreView: ...
 
@@ -175,15 +181,19 @@ class ClusterPort(Protocol):
     """
 
     def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1) -> None:
-        """Create a one-time ticket with which a new node with at most `votes` votes can join. Reply: {ticket, id,
-        expires, contacts}.
+        """Create a ticket, a secret that lets `uses` new nodes join the cluster within `ttl_s` seconds.
+
+        Each node may have at most `votes` votes. The callback `done` receives {ticket, id, expires, contacts}.
         """
 
     def invite_replacement(self, node: str, ttl_s: int, done: Done) -> None:
         """Issue a ticket with which a new host takes the place of the dead node with the name or id `node`."""
 
     def invite_witness(self, ttl_s: int, done: Done) -> None:
-        """Create a one-time ticket with which a host becomes the witness. The reply is the same as for `invite`."""
+        """Create a one-time secret (ticket) that lets a host become the witness, the tie-breaker of a two-node cluster.
+
+        The reply is the same as for `invite`.
+        """
 
     def remove_witness(self, who: str, done: Done) -> None:
         """Remove the witness from the configuration. Reply: {id, address, version}."""
@@ -240,8 +250,11 @@ class ConfigurationPort(Protocol):
     def propose(
         self, text: str, base_version: int | None, rollback_after_s: int, who: str, what: str, done: Done
     ) -> None:
-        """Propose `text` as the next version of the cluster's configuration. `base_version` is the version that the
-        text was derived from."""
+        """Propose `text` as the next version of the cluster's configuration.
+
+        `base_version` is the version that was edited. `who` and `what` are the author and description for the history.
+        `rollback_after_s` is how long the nodes wait for quorum with the new version before they try to roll back.
+        """
 
     def roll_back(self, version: int | None, who: str, done: Done) -> None:
         """Restore an earlier `version` of corosync.conf, by proposing its text as a new change.

@@ -1,4 +1,4 @@
-"""Handlers for the requests with which totemd-files and service runners check that this node still has quorum."""
+"""Handlers for the requests with which totemd-files and totemd-services check that this node still has quorum."""
 
 from dataclasses import asdict
 from functools import partial
@@ -16,11 +16,7 @@ _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
 
 class _Watch:
-    """A record, on a client connection, that the daemon is monitoring the client for hangs.
-
-    The client is totemd-files, the server of the replicated file system. When the connection closes, this object ends
-    the monitoring.
-    """
+    """A handle that ends the daemon's hang detection for a totemd-files process when that process disconnects."""
 
     def __init__(self, presence: PresencePort, pid: int) -> None:
         self._presence = presence
@@ -62,7 +58,7 @@ def _poll(services: Services, client: Client, ident: int, given: Arguments) -> o
             "lease_poll: first join the process group whose name is the argument 'prefix' followed by 'instance'",
         )
     if services.contenders is None:
-        raise ServiceError(Code.NOT_SUPPORTED, "cannot confirm the quorum lease: this node has no failure detector")
+        raise ServiceError(Code.NOT_SUPPORTED, "cannot confirm quorum: this node has no failure detector")
     evict = partial(client.close, "the client sent no lease_poll request in time")
     return services.contenders.poll(endpoint, given["prefix"], given["timeout_ms"] / 1000, evict)
 

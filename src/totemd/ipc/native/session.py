@@ -223,8 +223,8 @@ class Session(Client):
     def _handle(self, frame: Frame) -> bool:
         """Carry out the client request `frame`, and queue any reply or error for the client.
 
-        Return False if it is a multicast that wants no reply and that the ring's send queue cannot take now. The
-        request has then had no effect, and must be passed in again later.
+        Return False if the request had no effect and must be passed in again later. That happens only to multicasts
+        that ask for no reply, while the ring's send queue accepts no messages.
         """
         ident = frame.get("id")
         try:

@@ -98,7 +98,7 @@ class GroupSubscription:
         self._put(self._deliver_prefix, self._services.group_events.encode(event), joined_max=JOINED_BYTES_MAX)
 
     def _put(self, prefix: bytes, encoded: bytes, *, joined_max: int) -> None:
-        """Queue an encoded process group event for the client."""
+        """Queue a process group event for the client, as one frame made of `prefix` followed by `encoded`."""
         # Data longer than `joined_max` bytes is queued without copying, so that all clients share one buffer.
         size_bytes = len(prefix) + len(encoded)
         if not self._fits(size_bytes):

@@ -60,7 +60,7 @@ def openapi_document(operations: Sequence[Operation]) -> dict[str, Any]:
 
 
 def _schema(kind: Any, schemas: dict[str, Any]) -> dict[str, Any]:
-    """Return the JSON schema of a type, and add the named schemas that it refers to to `schemas`."""
+    """Return the JSON schema of the type `kind`. The schemas of the named types that it uses are added to `schemas`."""
     (schema,), components = msgspec.json.schema_components(
         [kind], schema_hook=_COMPILED.__getitem__, ref_template="#/components/schemas/{name}"
     )

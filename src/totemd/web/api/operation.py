@@ -111,5 +111,5 @@ class Operation:
 
 
 def version_in(etag: str) -> int:
-    """Return the version in a validated If-Match header."""
+    """Parse an ETag from an If-Match header as a version number. The header must already be validated."""
     return int(etag.strip('"'))

@@ -59,7 +59,10 @@ class Api:
         self._verifications = trio.CapacityLimiter(limits.VERIFICATIONS_MAX)
 
     async def authenticate(self, request: Request, secret: str | None = None) -> Caller:
-        """Apply the rate limit and identify the sender, by `secret` or else by the Authorization header."""
+        """Identify the sender of an API request. Raise Refused for bad credentials or too many requests.
+
+        `secret` is the API token or session secret. By default, it is read from the Authorization header.
+        """
         secret = bearer_token(request.headers.get("authorization", "")) if secret is None else secret
         digest, now = sha256(secret.encode()).digest(), trio.current_time()
         # A secret that has been accepted has a limit of its own, so that others at the same address cannot use it up.

@@ -40,7 +40,7 @@ class ServiceSettings(Body):
 
 
 class Destination(Body):
-    """The node to move a service to. The default is the best node other than the owner."""
+    """The node to move a service to. If omitted, the most suitable node other than the current one is chosen."""
 
     nodeid: NodeNumber | None = None
 
@@ -54,7 +54,10 @@ class ServiceChange:
 
 
 async def _with_admin(call: Call, work: Callable[[Admin], T]) -> T:
-    """Run `work` in a thread, with the rights of the request's API token."""
+    """Call `work` in a thread, passing it a client for managing the highly available services.
+
+    The client has the rights of the HTTP request's API token.
+    """
 
     def run() -> T:
         with (
@@ -67,7 +70,10 @@ async def _with_admin(call: Call, work: Callable[[Admin], T]) -> T:
 
 
 async def _change(call: Call, begin: Callable[[Admin], Change], wait_s: float = 0.0) -> ServiceChange:
-    """Request a change, and wait up to `wait_s` until the service runners have carried it out."""
+    """Make a change to the highly available services, and wait up to `wait_s` seconds for the nodes to carry it out.
+
+    `begin` is the function that submits the change.
+    """
     # The store enforces this too, but only if there is something to write.
     call.caller.require_role("admin")
 
@@ -85,7 +91,7 @@ async def _change(call: Call, begin: Callable[[Admin], Change], wait_s: float = 
 
 
 async def list_services(call: Call) -> Overview:
-    """Get the state of all services, the maintenance switch and the drained nodes."""
+    """Get the state of all highly available services, whether maintenance mode is on, and which nodes are drained."""
     return await _with_admin(call, Admin.overview)
 
 
@@ -142,12 +148,12 @@ async def undrain_node(call: Call, nodeid: NodeNumber) -> ServiceChange:
 
 
 async def begin_maintenance(call: Call, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Freeze all services where they are, even if quorum is lost."""
+    """Turn on maintenance mode: highly available services stay where they are, even if quorum is lost."""
     return await _change(call, lambda admin: admin.maintenance(on=True), wait_s)
 
 
 async def end_maintenance(call: Call, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Resume restarting and moving services."""
+    """Turn off maintenance mode, so that highly available services are restarted and moved again."""
     return await _change(call, lambda admin: admin.maintenance(on=False), wait_s)
 
 

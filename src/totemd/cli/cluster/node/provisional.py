@@ -1,4 +1,7 @@
-"""`totemctl cluster node set --without-quorum`: use a node's new address on this host until it can be committed."""
+"""`totemctl cluster node set --without-quorum`: change a node's address while the cluster has no quorum.
+
+The change applies only on this host at first. It enters the cluster's configuration when quorum returns.
+"""
 
 from argparse import Namespace
 
@@ -14,7 +17,10 @@ from totemd.managed.editing.provisional import ProvisionalAddress
 
 
 def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
-    """Store the new address in the state directory, and make a running daemon use it."""
+    """Run `totemctl cluster node set --without-quorum`, which changes a node's address on this host only.
+
+    The address is saved in the state directory. If the daemon is running, it starts to use the address.
+    """
     state_dir, link = state_dir_of(arguments.config, arguments.state_dir), arguments.link or 0
     committed = committed_change(state_dir)
     if committed is None:

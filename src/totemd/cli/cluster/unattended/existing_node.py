@@ -90,7 +90,7 @@ def _own_entry(document: Document, files: NodeFiles, cluster: str) -> Table:
 
 
 def _is_rejected_as_removed(arguments: Namespace) -> bool:
-    """Return whether the local daemon is running, and other nodes reject it because their nodelist lacks it."""
+    """Return whether the running daemon reports that the other nodes have removed this node from the cluster."""
     # A node that was offline when it was removed has no record of that in its files.
     try:
         with connect(arguments) as client:
@@ -103,9 +103,12 @@ def _is_rejected_as_removed(arguments: Namespace) -> bool:
 
 
 def _ignored_options(arguments: Namespace, name: str, links: list[str]) -> list[str]:
-    """Return a warning for each node name or address on the command line that the existing node does not have."""
+    """Return warnings if the command line asks for a name or address other than this node's `name` and `links`.
+
+    With --if-needed, `totemctl cluster create` and `join` ignore such options on a host that is already a node.
+    """
     found = [
-        f"this node has the address {', '.join(links)}, not {address}"
+        f"this node has the address {', '.join(links)}, not {address} as given on the command line"
         for address in given_addresses(arguments)
         if str(numeric(address) or address) not in links
     ]

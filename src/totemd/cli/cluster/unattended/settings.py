@@ -65,7 +65,10 @@ def change(arguments: Namespace) -> int:
 
 
 def _attempt(arguments: Namespace, key: SettingKey, value: str | None) -> int:
-    """Edit the current configuration and propose the result. Return the exit status, or raise _Superseded."""
+    """Try once to set `key` in the cluster's configuration, or to remove the key if `value` is None.
+
+    Return the command's exit status. Raise _Superseded if someone else changed the configuration in the meantime.
+    """
     with connect(arguments) as client:
         now = client.config_show()
         before = now.text or ""
