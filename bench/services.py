@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import cycle, islice
+from math import inf
 from pathlib import Path
 from statistics import median
 from subprocess import TimeoutExpired
@@ -66,7 +67,8 @@ def cell(seen: Outcome) -> str:
 
 def meets_target(row: str, seen: Outcome, target_s: float, restart_s: float) -> bool:
     """Judge an outcome of totemd. `restart_s` is the unit's own time to stop and start."""
-    limit_s = {"failure": target_s, "planned": 1 + restart_s, "bystander": 0}[EVENTS[row].kind]
+    # A hung daemon has no target: the ring waits longer for a node whose host still answers.
+    limit_s = {"failure": target_s, "hang": inf, "planned": 1 + restart_s, "bystander": 0}[EVENTS[row].kind]
     return not seen.overlap and (not seen.disturbed or seen.outage_s <= limit_s)
 
 
@@ -81,6 +83,7 @@ def measure(name: str, column: Column, rows: Sequence[str], journals: Path | Non
             restart_s = cluster.time_restart()
             print(f"{name}: nginx stops and starts in {restart_s:.2f} s", file=sys.stderr)
             cluster.install()
+            cluster.observer.start_requests()
             for node in cluster.nodes:
                 cluster.wait_for_standby(node)
             for number, row in enumerate(rows, 1):

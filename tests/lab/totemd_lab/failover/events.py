@@ -21,7 +21,7 @@ class Event:
     """One row of the table."""
 
     title: str
-    kind: Literal["failure", "planned", "bystander"]
+    kind: Literal["failure", "hang", "planned", "bystander"]
     """A bystander's event happens to another node; the other kinds happen to the owner."""
     inject: Callable[[Cluster, str], AbstractContextManager[None]]
     """Applies the event to a node, and undoes it on exit."""
@@ -69,7 +69,7 @@ EVENTS = {
     "reboot": Event("owner reboots cleanly", "planned", NamedHosts.shut_down),
     "power-off": Event("owner powered off", "failure", NamedHosts.powered_off),
     "cut-off": Event("owner cut off", "failure", lambda cluster, node: cluster.cut_off(node)),
-    "hang": Event("owner's daemon and runner hang", "failure", _hung),
+    "hang": Event("owner's daemon and runner hang", "hang", _hung),
     "other-off": Event("another node powered off", "bystander", NamedHosts.powered_off),
     "other-pauses": Event("another node pauses", "bystander", NamedHosts.paused),
     "other-announces": Event("another node pauses after `totemctl pause`", "bystander", _paused_with_notice),

@@ -31,7 +31,7 @@ def summarize(start: float, end: float, requests: list[list[list[Any]]], changes
     """Compute an outcome from each address's [time, success] pairs, and each host's parts after each change."""
     successes = [[start, *(at for at, ok in rows if ok), end] for rows in requests]
     return Outcome(
-        max(later - earlier for times in successes for earlier, later in pairwise(times)),
+        max((later - earlier for times in successes for earlier, later in pairwise(times)), default=0),
         bool(changes) or not all(ok for rows in requests for _, ok in rows),
         any(sum(map(bool, held)) > 1 for held in changes),
     )
@@ -42,16 +42,24 @@ class Observer:
 
     def __init__(self, stack: ExitStack, bridge: Bridge, cgroups: Sequence[Path], parts: Sequence[str]) -> None:
         self._parts = set(parts)
+        self._addresses: set[str] = set()
+        self._stack = stack
+        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-probes-")))
+        self._client = stack.enter_context(closing(Namespace(mounts=())))
+        bridge.attach(self._client, "192.0.2.99/24")
+        run(self._client, ["ip", "address", "add", "2001:db8::99/64", "dev", "eth0", "nodad"])
+        self._probes: dict[str, Process] = {}
+        self._start("holders", ["holders", *map(str, cgroups)])
+
+    def start_requests(self) -> None:
+        """Start measuring outages. Overlaps are observed from the beginning."""
         self._addresses = self._parts - {"nginx"}
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-probes-")))
-        client = stack.enter_context(closing(Namespace(mounts=())))
-        bridge.attach(client, "192.0.2.99/24")
-        run(client, ["ip", "address", "add", "2001:db8::99/64", "dev", "eth0", "nodad"])
-        commands = {"holders": ["holders", *map(str, cgroups)], **{each: ["request", each] for each in self._addresses}}
-        self._probes = {}
-        for name, argv in commands.items():
-            probe = Process(client, [sys.executable, "-P", probes.__file__, *argv], directory / name)
-            self._probes[name] = stack.enter_context(closing(probe))
+        for address in self._addresses:
+            self._start(address, ["request", address])
+
+    def _start(self, name: str, argv: list[str]) -> None:
+        probe = Process(self._client, [sys.executable, "-P", probes.__file__, *argv], self._directory / name)
+        self._probes[name] = self._stack.enter_context(closing(probe))
 
     def _reports(self, name: str, since: float) -> list[list[Any]]:
         probe = self._probes[name]
