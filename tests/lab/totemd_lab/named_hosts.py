@@ -67,7 +67,7 @@ class NamedHosts:
         """Wait until the witness would let `node` continue alone."""
 
         def is_ready() -> bool:
-            witness = json.loads(self.shell(node, "totemctl status --json", check=False)).get("witness")
+            witness = json.loads(self.shell(node, "totemctl status --json 2>/dev/null", check=False)).get("witness")
             return bool(witness and witness["state"] == "ready" and witness["covers_files"])
 
         self.wait(f"the witness is ready for {node}", is_ready)

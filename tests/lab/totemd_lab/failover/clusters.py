@@ -1,5 +1,6 @@
 """Three ways to keep Debian's nginx available at a floating address: totemd, keepalived and pacemaker."""
 
+import json
 import shlex
 import shutil
 import time
@@ -92,11 +93,21 @@ class Totemd(WebCluster):
 
     def wait_for_standby(self, node: str) -> None:
         """Wait until `node` could take over."""
-        self.hosts[node].wait_active("totemd-services")
+        self.hosts[node].wait_active("totemd")
+        self.wait(f"{node} is in the ring", lambda: self._readmit(node))
         self.shell(node, "totemctl files wait --timeout 150")
+        self.hosts[node].wait_active("totemd-services")
         if self._witness:
             for each in self.nodes:
                 self.wait_for_witness(each)
+
+    def _readmit(self, node: str) -> bool:
+        """End a node's quarantine, which repeated faults would extend to minutes. Return whether it is a member."""
+        peer = self.next_node(node)
+        status = json.loads(self.shell(peer, "totemctl status --json 2>/dev/null", check=False))
+        if status.get("quarantined"):
+            self.shell(peer, f"totemctl cluster readmit {node}", check=False)
+        return len(status.get("members", ())) == len(self.nodes)
 
 
 _KEEPALIVED = f"""\

@@ -12,8 +12,8 @@ from totemd_lab.failover.observer import Outcome
 from totemd_lab.failover.probes import REQUEST_TIMEOUT_S
 from totemd_lab.named_hosts import NamedHosts
 
-BYSTANDER_FAULT_S = 5
-"""Longer than the failure timeout plus the default grace period."""
+BYSTANDER_FAULT_S = 10
+"""Long enough for the ring to evict even a paused node, whose host still answers."""
 
 
 @dataclass(frozen=True)
