@@ -356,10 +356,7 @@ class Knet:
         ]
 
     def wrap_will(self, packet: bytes, number: int) -> list[bytes]:
-        """Encode this daemon's "will" as datagrams for link `number`.
-
-        The will is a leave message that is prepared now and sent if the daemon crashes.
-        """
+        """Encode in advance, for link `number`, the leave message that is sent if this daemon crashes."""
         # The sequence number at the time of the crash is unknown. So the first datagram is a ping that makes receivers
         # restart the numbering, and the leave message gets number 1.
         head = DATA_HEAD.pack(VERSION, DATA, self.nodeid, 1, 0, True, 1, 0, 0)

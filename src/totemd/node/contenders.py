@@ -18,9 +18,9 @@ from totemd.totem.core import Core, State
 
 
 class Contenders:
-    """Tells local service runners and election candidates whether they may keep running.
+    """Tells local clients whether they may keep running a highly available service or acting as elected leader.
 
-    Those that stop polling are disconnected.
+    A client that stops polling is disconnected.
     """
 
     def __init__(
@@ -45,9 +45,10 @@ class Contenders:
         """A unique number for each group membership on which a contender has polled."""
 
     def poll(self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]) -> dict[str, object]:
-        """Answer a `lease_poll` request, in which a client asks whether this node still holds the quorum lease.
+        """Answer a client that asks whether it may keep running its service or acting as leader (`lease_poll`).
 
-        Call `evict` to disconnect the client if it does not poll again within `timeout_s`.
+        `prefix` starts the cpg group names of the client and its competitors. The callback `evict` disconnects the
+        client if it does not poll again within `timeout_s`.
         """
         context, presence = self._context, self._presence
         serial = self._watch(endpoint, timeout_s, evict)
@@ -63,7 +64,10 @@ class Contenders:
         }
 
     def present(self, prefix: bytes) -> dict[str, NodeId]:
-        """Return the node of each connected contender whose group name has this prefix, by instance id."""
+        """Return {instance id: node id} for the connected processes that compete for one service or leader election.
+
+        Each such process is in a cpg group whose name is `prefix` followed by its instance id.
+        """
         groups = [one for one in self._cpg.groups() if one.group.startswith(prefix)]
         return {one.group[len(prefix) :].decode(errors="replace"): one.members[0].nodeid for one in groups}
 

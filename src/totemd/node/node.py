@@ -590,7 +590,7 @@ class Node:
     def set_time(self, now: float) -> None:
         """Advance the node's clock. Call this before using a service directly, as for a libqb request.
 
-        This can end quorum: the other members' votes count only for a limited time unless renewed (the quorum lease).
+        The node may lose quorum as a result, if the other members have been silent for too long.
         """
         self.context.now = now
         self.ring.check_lease(now)
@@ -659,7 +659,7 @@ class Node:
 
     @property
     def witness(self) -> "WitnessService | None":
-        """The component that requests the witness's vote for this node; None unless the cluster is managed."""
+        """The component that requests the witness's vote; None unless the cluster replicates its own configuration."""
         return self.voting.witness
 
     def witness_answered(self, reply: Reply, now: float) -> None:
@@ -687,9 +687,9 @@ class Node:
         return self._reloads.apply(configuration)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Note that the host of `nodeid` answered a probe, and so is still up.
+        """Record that the host of node `nodeid` answered a ping, and so is still up.
 
-        `has_daemon` is false if the answer shows that no cluster daemon is running there.
+        `has_daemon` is false if the answer shows that no cluster daemon is running on that host.
         """
         self.context.now = now
         self.ring.machine_answered(nodeid, now, has_daemon=has_daemon)

@@ -27,7 +27,10 @@ TICKS: Final = 4
 def expect_keepalive(
     context: NodeContext, timer: str, timeout_s: float, expired: Callable[[], None], ticks: int = TICKS
 ) -> None:
-    """Start or restart the timer named `timer`, which calls `expired` once the daemon has run for `timeout_s`."""
+    """Start or restart a client's keepalive timer, which calls `expired` after `timeout_s` seconds.
+
+    The wait is split into `ticks` steps, so that a stall of the daemon itself uses up only one of them.
+    """
     action = expired if ticks == 1 else partial(expect_keepalive, context, timer, timeout_s, expired, ticks - 1)
     context.timers.set(timer, context.now + timeout_s / TICKS, action)
 
@@ -67,9 +70,9 @@ class Presence:
         self.grants_changed(granted)
 
     def grants_changed(self, granted: Collection[NodeId] | None) -> None:
-        """Record which members now grant this node a quorum lease: those in `granted`, or all if it is None.
+        """Record which members currently promise not to form a quorum without this node.
 
-        A lease is a member's time-limited promise not to help form a quorum that excludes this node.
+        `granted` holds their ids. None means all members.
         """
         # Without promises from a majority, the other nodes may declare the local file stores failed. Each store then
         # gets a new term number, from which it learns of that risk.
@@ -87,7 +90,7 @@ class Presence:
             self._terms = {pid: self._new_term() for pid in self._terms}
 
     def holds_lease(self) -> bool:
-        """Return whether a majority of the votes currently promises not to form a quorum without this node."""
+        """Return whether members with a majority of the votes promise not to form a quorum without this node."""
         # The configured votes may have changed since the last change of the leases.
         self.grants_changed(self._ring.core.detector.counted)
         return bool(self._granted)
@@ -142,10 +145,9 @@ class Presence:
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
-        """Return whether every file system daemon (totemd-files) in the cluster supports local renewal of locks.
+        """Return whether all totemd-files processes in the cluster support renewing a lock without a multicast.
 
-        Local renewal means that the holder's node extends a lock without a multicast. The local totemd-files, process
-        `pid`, must be among those daemons.
+        Return False if the local one, process `pid`, has not joined their process group.
         """
         # A process with that support lets no lock expire while the holder's own totemd-files is still a member. Older
         # versions ignore that rule.

@@ -1,7 +1,6 @@
-"""Connects quorum leases to votequorum, and stores their maximum duration (protocol/, chapter "Quorum lease").
+"""Connects the failure detector to votequorum, so that the vote of a silent member stops counting.
 
-A quorum lease is a member's time-limited promise to the other members that it will not give its vote to a ring that
-excludes them.
+It also saves to disk how long peers may keep counting this node's vote (protocol/, chapter "Quorum lease").
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -82,10 +81,7 @@ class NodeVoting:
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """Make a restarted node honor the quorum leases that it may have granted before the restart.
-
-        With a lease, a node promises a member that, for a limited time, it will not vote in a ring without that member.
-        """
+        """After a restart, keep this node's vote out of other rings while its former peers may still be counting it."""
         # The maximum duration of such promises (quorum leases) is also stored for the next restart.
         context = self._context
         bound_s = max(self._stored_s, context.configuration.totem.silence_s)
@@ -173,10 +169,9 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._lower)
 
     def _lower(self) -> None:
-        """Reduce the quorum lease duration that is saved on disk, once all longer leases have expired.
+        """Shorten the time for which this node would have to wait before voting after a restart, if that is now safe.
 
-        A quorum lease lets another member count this node's vote for a limited time. After a restart, this node may
-        have to withhold its vote for the saved duration, so a lower value lets it vote sooner.
+        The time is saved on disk. It must cover the period in which other members may still count this node's vote.
         """
         # A restarted node waits for the stored duration before its vote counts, so a lower value shortens that wait.
         needed_s = self._ring.needed_bound_s(self._context.now)

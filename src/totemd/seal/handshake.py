@@ -100,7 +100,11 @@ class Handshake:
     def ask(
         self, nodeid: NodeId, session: bytes, key_ident: bytes, retired: bool, now: float, *, eager: bool = False
     ) -> None:
-        """Send an authentication request to a node that is not admitted yet, unless a rate limit forbids it."""
+        """Send an authentication request to a node that is not admitted yet, unless a rate limit forbids it.
+
+        `key_ident` is the cluster key to encrypt with, and `retired` says that a key rotation has replaced it. `eager`
+        skips the extra delay that applies if the peer's `session` was rejected before.
+        """
         # The node has already shown that it has the cluster key.
         peer = self.peers.remember(nodeid)
         if peer is None:

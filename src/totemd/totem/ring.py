@@ -96,7 +96,7 @@ class Ring:
 
     @property
     def core(self) -> Core:
-        """The internal state, for invariant checks and status reports. Callers must not modify it."""
+        """The ring's internal state, for invariant checks and status reports. Callers must not modify it."""
         return self._core
 
     @property
@@ -248,8 +248,7 @@ class Ring:
     def note_release(self, join: Join, now: float) -> None:
         """Handle a join or leave message from a node that is not allowed in the ring. Call this instead of `receive`.
 
-        The message may show that its sender has stopped counting this node's vote. The vote is then no longer reserved
-        for that sender.
+        The message is used only to learn whether its sender has stopped counting this node's vote towards quorum.
         """
         core = self._core
         core.now = now
@@ -265,10 +264,7 @@ class Ring:
             last_will.renew_will(self._core)
 
     def reissue_last_will(self) -> None:
-        """Have the "last will" encrypted again after a key change.
-
-        The last will is a prepared leave message that is sent on this daemon's behalf if it crashes.
-        """
+        """After a key change, re-encrypt the prepared leave message that is sent if this daemon crashes."""
         if self._core.membership.will is not None:
             self._core.emit(self._core.membership.will)
 
@@ -308,9 +304,9 @@ class Ring:
         return self._core.detector.guards
 
     def check_lease(self, now: float) -> None:
-        """Stop counting a member's vote if its time-limited permission to do so (the quorum lease) has expired.
+        """Stop counting the votes of members that have not confirmed them in time.
 
-        Call this before handling any other input, because a lease may have expired while this process was suspended.
+        Call this before handling any other input, because a vote may have expired while this process was suspended.
         """
         core = self._core
         if now >= core.detector.lease_deadline:
@@ -318,10 +314,9 @@ class Ring:
             grants.report(core)
 
     def assume_previous_grants(self, bound_s: float, now: float) -> None:
-        """After a restart, assume that the other nodes are still counting this node's vote.
+        """After a restart, assume that the other nodes still count this node's vote, for about `bound_s` more seconds.
 
-        `bound_s` determines for how long. It is the value of `needed_bound_s` that was saved before the restart: the
-        longest failure timeout in use, plus the length of any `totemctl pause`.
+        `bound_s` is the result of `needed_bound_s` that was saved to disk before the restart.
         """
         self._core.now = now
         grants.assume_previous_grants(self._core, bound_s)

@@ -68,19 +68,19 @@ class SharedFile:
         try:
             return os.pread(self.descriptor, size, offset)
         except OSError as error:
-            raise BadRing(f"shared memory cannot be read: {error.strerror}") from None
+            raise BadRing(f"cannot read a libqb client's shared memory: {error.strerror}") from None
 
     def write(self, offset: int, data: bytes) -> None:
         try:
             written = _pwrite(self.descriptor, data, offset)
         except OSError as error:
-            raise BadRing(f"shared memory cannot be written: {error.strerror}") from None
+            raise BadRing(f"cannot write to a libqb client's shared memory: {error.strerror}") from None
         if written < len(data):
-            raise BadRing("shared memory cannot be written: no space")
+            raise BadRing("cannot write to a libqb client's shared memory: no space")
 
 
 class SharedSemaphore:
-    """The semaphore in a ring buffer's header."""
+    """The semaphore in a libqb ring buffer's shared-memory header, which signals that messages are waiting."""
 
     __slots__ = ("_file", "_page", "address")
 

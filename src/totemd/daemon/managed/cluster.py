@@ -397,7 +397,7 @@ class ClusterFront:
         return self._may_change
 
     def plan_replacement(self, node: NodeEntry) -> ReplacedHost:
-        """Return the identity of the dead host that a new host would replace as `node`.
+        """Check that a new host may replace the failed `node`, and return the identity of the old host.
 
         Raise OperatorError if the node cannot be replaced now.
         """
@@ -481,10 +481,10 @@ class ClusterFront:
         )
 
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Ask the cluster to add a joining host to corosync.conf, or to take it out again after its join has failed.
+        """Propose adding a joining host to corosync.conf, or removing it again if `kind` is "abort-join".
 
-        `kind` is described in `Propose`. `sponsor` is the state machine that conducts the dialogue with the host. It is
-        told whether the cluster accepted the change; return its next actions, such as messages to send to the host.
+        The outcome goes to `sponsor`, the state machine that talks to the host. Return its next actions, such as
+        messages to send.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "abort-join" if kind == "abort-join" else "join"

@@ -50,7 +50,10 @@ RETRY_S: Final = 60.0
 
 
 class NodeEditor:
-    """Changes the address, name and votes of listed nodes. `check_accepted` raises the error for a failed change."""
+    """Changes the address, name and votes of nodes in the nodelist.
+
+    The callback `check_accepted` must raise an error if the cluster did not accept a change.
+    """
 
     def __init__(
         self,
@@ -139,7 +142,7 @@ class NodeEditor:
     # Name and address
 
     def _new_settings(self, nodeid: NodeId, wanted: NodeChange) -> dict[str, str]:
-        """Validate the wanted name and address. Return the nodelist keys and values that are not committed yet."""
+        """Validate a node's requested name and address, and return the nodelist settings that must change."""
         configuration, node = self._node.configuration, self._entry(nodeid)
         settings = {}
         if wanted.name is not None:
@@ -199,7 +202,10 @@ class NodeEditor:
             await self._commit(partial(compose, votes, rights), who, what)
 
     def _checked_rights(self, nodeid: NodeId, target: int) -> VotingRights:
-        """Return all nodes' current votes. Raise OperatorError if it is unsafe to give `nodeid` `target` votes."""
+        """Check that changing the votes of node `nodeid` to `target` is safe, and return all nodes' current votes.
+
+        Raise OperatorError if it is not.
+        """
         configuration, votequorum = self._node.configuration, self._node.votequorum
         check_plain_majority(configuration)
         if votequorum is not None and votequorum.forced.now is not None:
@@ -265,7 +271,7 @@ class NodeEditor:
 
 
 def _prune(state_dir: Path, text: str) -> list[ProvisionalAddress]:
-    """Delete the locally stored address changes that the corosync.conf `text` makes obsolete; return the others."""
+    """Delete the address overrides (--without-quorum) that the corosync.conf `text` makes obsolete; return the rest."""
     stored = load_provisional(state_dir)
     pending = applicable(text, stored) if stored else []
     for each in stored:

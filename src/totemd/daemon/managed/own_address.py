@@ -22,10 +22,9 @@ QUERY_S: Final = 5.0
 
 
 def own_node(text: str, state_dir: Path, option: str | None) -> str | None:
-    """Return the id, name or address that selects this host's entry in the corosync.conf `text`; None if unknown.
+    """Return the id, name or address of this host's entry in the corosync.conf `text`; None if unknown.
 
-    That is the value of the --node `option` if the nodelist still has it, and otherwise the id of the node that has
-    this host's uuid.
+    `option` is the value of --node. If that matches no entry, the entry is looked up by this host's uuid.
     """
     nodes = EditedText(text).nodes
     naming = ("name", "nodeid", "ring")

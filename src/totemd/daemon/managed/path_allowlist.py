@@ -69,7 +69,7 @@ class PathAllowlist:
             if not self._may_log_to(path)
         ]
         if configuration.system.state_dir not in (self._state_dir, str(self._file.parent)):
-            found.append("system.state_dir: this node's identity is in its state directory, which cannot change")
+            found.append("system.state_dir: the directory cannot be changed, because it holds this node's identity")
         return found
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:

@@ -1,7 +1,8 @@
-"""Stores provisional addresses (see `managed.editing.provisional`) in the state directory.
+"""Stores node addresses that were changed on this host only (--without-quorum), until the cluster commits them.
 
-Each is a file `address-NODEID-LINK` with two lines: the configured address and its replacement. With one file per
-address, totemctl and the daemon need no lock. Everything here blocks on disk IO, and may raise MachineError.
+Each is a file `address-NODEID-LINK` in the state directory, with two lines: the configured address and its replacement.
+With one file per address, totemctl and the daemon need no lock. Everything here blocks on disk IO, and may raise
+MachineError. See also `managed.editing.provisional`.
 """
 
 import re

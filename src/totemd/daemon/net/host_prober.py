@@ -119,7 +119,7 @@ class HostProber:
                     self.send(packets[nodeid], (address, port))
 
     def send(self, data: bytes, target: tuple[str, int]) -> None:
-        """Send a datagram from the prober's port, ignoring errors."""
+        """Send a datagram from the UDP socket that is used to check whether other hosts are up. Errors are ignored."""
         address, _, zone = target[0].partition("%")
         for _attempt in range(2):
             # An error may be the ICMP reply to an earlier probe, which `watch` reads. So send once more.

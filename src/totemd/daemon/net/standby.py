@@ -28,7 +28,10 @@ class StandbySockets:
         self._wanted: Collection[Endpoint] = ()
 
     def listen_at(self, wanted: Collection[Endpoint], in_use: Collection[Endpoint], dscp: int) -> None:
-        """Have a socket at each `wanted` endpoint that is not `in_use` by a link, and close all others."""
+        """Listen at each (address, port) in `wanted`, and close the extra sockets that are no longer wanted.
+
+        Endpoints in `in_use` are skipped, because a link's own socket already listens at them.
+        """
         self._wanted = wanted
         for endpoint in self._sockets.keys() - wanted:
             self._release(endpoint).close()

@@ -115,7 +115,10 @@ class Transport:
         self._register()
 
     def listen_for(self, configurations: list[Configuration]) -> None:
-        """Also receive unicasts at the addresses that this node has in `configurations`, which peers may be using."""
+        """Also listen at this node's addresses in other versions of corosync.conf (`configurations`).
+
+        During an address change, peers may send to either the old or the new address.
+        """
         own, port = self._configuration.local.bind_addresses, self._settings.port
         in_use = {(address, link_port(port, number)) for number, address in own.items()}
         wanted = {

@@ -132,7 +132,7 @@ class WitnessClient:
         self._wanted = trio.Event()
 
     def send(self, settings: WitnessSettings, node_name: str, request: Request) -> None:
-        """Send a request without waiting. It is lost if the connection fails."""
+        """Send a request to the witness without waiting for the reply. The request is lost if the connection fails."""
         if self._connection is None or self._connection.settings != settings:
             self.disconnect()
             self._connection = _Connection(settings, self._identity, node_name)
@@ -146,7 +146,7 @@ class WitnessClient:
             self._connection = None
 
     async def run(self) -> None:
-        """Serve the connection to the witness, and each later one that replaces it, until cancelled."""
+        """Run the connection to the witness, including any reconnections, until cancelled."""
         while True:
             await self._wanted.wait()
             self._wanted = trio.Event()

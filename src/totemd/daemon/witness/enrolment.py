@@ -25,7 +25,7 @@ _NEW_TICKET: Final = "ask for a new one (totemctl cluster invite --witness)"
 
 
 class WitnessEnroller:
-    """Answers the requests of a host that presents a witness ticket, and adds it to the configuration."""
+    """Adds a host to corosync.conf as the cluster's witness, if it presents a valid invitation ticket."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class WitnessEnroller:
                 raise OperatorError(f"both nodes must be running to add a witness, but {name} is not a member")
 
     async def answer(self, hello: WitnessHello) -> Message:
-        """Return the reply to a joining witness. An unknown ticket is refused without waiting."""
+        """Answer a host that asks to become the witness. An unknown invitation ticket is refused at once."""
         digest, tickets = secret_digest(hello.secret, witness=True), self._invitations.tickets
         if tickets.find(digest) is not None:
             async with self._one_at_a_time:

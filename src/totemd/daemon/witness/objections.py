@@ -1,4 +1,4 @@
-"""Checks a proposed configuration that adds, moves or retires the witness against the witness's present state."""
+"""Checks whether a proposed corosync.conf may add, move or remove the cluster's witness now."""
 
 from totemd.config.model import Configuration
 from totemd.daemon.witness.client import WitnessClient, node_name_of
@@ -6,7 +6,7 @@ from totemd.node import Node
 
 
 async def witness_objection(node: Node, client: WitnessClient, proposed: Configuration) -> str:
-    """Return why this node votes against the proposed change of the witness, or ""."""
+    """Return why this node rejects the witness settings in the `proposed` corosync.conf; "" if it accepts them."""
     old, new = node.configuration.quorum.witness, proposed.quorum.witness
     if new == old or not proposed.local.quorum_votes:
         return ""

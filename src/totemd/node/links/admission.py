@@ -107,7 +107,7 @@ class Admission:
         return None
 
     def _other_host(self, entry: NodeEntry, shown: Credentials) -> Verdict:
-        """Reject a host that uses the node id of `entry`, but has another uuid."""
+        """Reject a host whose credentials (`shown`) have the node id of the nodelist `entry`, but a different uuid."""
         mine = self.configuration
         if shown.config_version < entry.replaced_in:
             return refused(

@@ -143,7 +143,8 @@ class EncryptedEnvelope(Envelope):
         self.admission.digest = digest
 
     def ring_formed(self) -> None:
-        """Forget earlier rejections by the members, which would otherwise be reported again when those leave."""
+        """Forget earlier handshake rejections from nodes that are now ring members."""
+        # Otherwise a rejection would be reported again when its node leaves.
         for nodeid in self._context.members:
             self.refusals.pop(nodeid, None)
 

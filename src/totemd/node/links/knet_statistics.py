@@ -134,10 +134,9 @@ def _received(link: Link) -> dict[str, int]:
 
 
 def _protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
-    """Count the knet datagrams that were encrypted or carried an HMAC: all of them if knet uses a key, otherwise 0.
+    """Return the number of encrypted or authenticated knet datagrams on all links; 0 if knet uses no key.
 
-    The function `counts` chooses the direction, by returning a link's counters of either sent or received datagrams.
-    The result is the sum over all links.
+    `counts(link)` returns the counters to add up: those of sent datagrams, or of received ones.
     """
     if not knet.is_protected:
         return 0

@@ -125,7 +125,7 @@ class LinkQuality:
         self._ring.core.membership.announce(FEATURE_BEATS)
 
     def ring_formed(self, change: RingMembership) -> None:
-        """Start sending beats (link quality probes) in a new ring if all members support them; otherwise stop."""
+        """Start measuring packet loss and latency in a new ring. Stop if any member lacks support for that."""
         context = self._context
         members = change.members
         if len(members) < 2 or not self._ring.core.membership.all_announced(FEATURE_BEATS, members):
@@ -205,7 +205,7 @@ class LinkQuality:
         return peer.number, held_us, lost
 
     def heard(self, beat: Beat) -> None:
-        """Update the loss and latency measurements from a member's beat (link quality probe)."""
+        """Update the loss and latency figures from one of the test packets that each member sends periodically."""
         peer, now = self._peers.get(beat.sender), self._context.now
         if peer is None or beat.sender not in self._members:
             return

@@ -49,10 +49,10 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the nodes in a prospective ring, `group`, whose own nodelists name none of the group's other nodes.
+    """Return the nodes of `group` that cannot form a ring with the rest, because they list none of the others.
 
-    Such nodes cannot join that ring. `stated` maps each node id to the nodelist that the node has announced. A node is
-    never returned if it lists the same nodes as `best`, the nodelist chosen for the ring.
+    `stated` maps each node id to the nodelist that the node has announced. `best` is the nodelist chosen for the ring;
+    nodes that agree with it are never returned.
     """
     # Such a node would drop the others' packets, so it cannot join them. Only nodes that have announced a nodelist are
     # considered.

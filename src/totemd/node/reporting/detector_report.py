@@ -25,7 +25,7 @@ _WHY_WITHHELD: Final = "after a restart or a change of rings, so that no vote co
 
 
 def without_lease(core: Core) -> list[NodeId]:
-    """Return the members that do not support quorum leases, or have turned them off."""
+    """Return the members that run without totemd's failure detector, because they lack it or have turned it off."""
     return [
         nodeid
         for nodeid in core.membership.memb
@@ -52,9 +52,9 @@ def failure_timeout(core: Core) -> dict[str, object]:
 
 
 def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
-    """Return the status fields for quorum leases, or None if the ring does not use them.
+    """Return the status fields that show whose votes currently count; None if votes in this ring never expire.
 
-    A lease is a member's permission to count its vote towards quorum. It expires unless the member renews it.
+    A member's vote counts only while the member keeps renewing a permission to count it (the quorum lease).
     """
     detector = core.detector
     members = detector.lease.members

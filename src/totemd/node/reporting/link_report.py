@@ -30,8 +30,8 @@ def link_warnings(
 ) -> Iterator[RingWarning]:
     """Yield status warnings about the nodes that broken network paths keep out of the ring.
 
-    `cuts` holds the paths as (sender, receiver). Only those between one of `members` and a non-member count. If `here`
-    is true, the warnings describe the non-members as excluded. Otherwise they describe `members` as excluded.
+    `cuts` holds the paths as (sender, receiver). Only those between one of `members` and a non-member count. `here`
+    says which side to report as excluded: True for the non-members, False for `members`.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}

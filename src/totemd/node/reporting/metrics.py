@@ -280,7 +280,10 @@ def description(metric: Metric) -> dict[str, object]:
 
 
 def flight_record(ring: Ring, clock_ahead_s: float) -> list[dict[str, object]]:
-    """Return per-second statistics of the token's arrivals at this node over the last few minutes, oldest first."""
+    """Return per-second statistics of the token's arrivals at this node over the last few minutes, oldest first.
+
+    `clock_ahead_s` is the offset that converts the ring's clock to Unix time.
+    """
     return [
         {
             "time": round(at + clock_ahead_s, 3),

@@ -216,7 +216,7 @@ class Reporter:
         return self._context.nodeid == min([each for each in known if each in membership.largest_part] or known)
 
     def quorum_changed(self) -> None:
-        """Record a gain or loss of quorum that occurs without a membership change."""
+        """Log in the cluster history that quorum was gained or lost without a membership change."""
         context = self._context
         if context.synchronizing or self._host.has_quorum == self._quorate:
             return

@@ -1,4 +1,4 @@
-"""A node's requests to the witness and their replies, from which the node knows whether it holds the witness's vote."""
+"""Tracks a node's requests to the witness and the replies, to determine whether the node has the witness's vote."""
 
 from collections.abc import Iterator
 from math import inf
@@ -37,35 +37,43 @@ class Exchange:
 
     @property
     def is_recorded_holder(self) -> bool:
-        """Whether the record names this node. That is not enough to count the vote: a release may be in flight."""
+        """Whether the witness last reported that this node has its vote.
+
+        That is not enough to count the vote: a request to give it back may be in flight.
+        """
         return self.record is not None and self.record.holder == self._own_key
 
     @property
     def peer_holds(self) -> bool:
-        """Whether the record names the other node as the holder."""
+        """Whether the witness has given its vote to the other node, according to its latest reply."""
         return self.record is not None and self.record.holder not in (b"", self._own_key)
 
     @property
     def claim_was_refused(self) -> bool:
-        """Whether the latest request was a claim, and the witness has refused it."""
+        """Whether this node's latest request asked for the witness's vote and was refused."""
         claimed = self._purpose is not None and self._purpose[0] is Action.CLAIM
         return claimed and self.pending is None and self.result not in (Result.OK, Result.CONFLICT)
 
     @property
     def peer_revoked_at(self) -> int:
-        """The latest record's number, if that record does not name the other node as the holder; otherwise 0."""
+        """The version of the witness's latest state, as evidence that the other node does not have the witness's vote.
+
+        0 if the other node does have the vote, or if the state is unknown.
+        """
         return 0 if self.record is None or self.peer_holds else self.record.number
 
     def revoked(self, number: int) -> None:
-        """Stop holding if the other node has seen a newer record without this node as the holder, after a takeover."""
+        """Stop counting the witness's vote if the other node has learned that this node no longer has it.
+
+        This happens after a forced takeover. `number` is the version of the witness's state that the other node saw. It
+        is ignored unless it is newer than the version that this node knows.
+        """
         if self.record is not None and number > self.record.number:
             self.holds = False
 
     def begin(self, request: Request, now: float) -> Request | None:
-        """Fill in the serial and record numbers of `request` and return it for sending. Return None if it must wait.
-
-        A repeated request waits for the poll interval. A pending poll is abandoned for any other kind of request.
-        """
+        """Prepare `request` for sending to the witness, and return it. Return None if it cannot be sent yet."""
+        # A repeated request waits for the poll interval. A pending poll is abandoned for any other kind of request.
         purpose = request.action, request.config_version, request.store, request.files_alone
         if self.pending is not None:
             if self.pending.action is not Action.POLL or request.action is Action.POLL:
@@ -80,7 +88,7 @@ class Exchange:
         return self.pending
 
     def answered(self, reply: Reply, now: float) -> Action | None:
-        """Accept a reply, and return the kind of request that it answers. Return None if the reply is outdated."""
+        """Process the witness's reply, and return the kind of request it answers; None if the reply is outdated."""
         if self.pending is None or reply.serial != self.pending.serial:
             return None
         action, self.pending = self.pending.action, None

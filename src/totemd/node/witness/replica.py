@@ -1,4 +1,4 @@
-"""The daemon's knowledge of the local replica of the shared files, as far as the witness depends on it."""
+"""Tracks the local replica of the shared files, to decide when this node needs the witness's vote."""
 
 from math import inf
 from typing import Final
@@ -14,7 +14,7 @@ FLOOR_INTERVAL_S: Final = 5.0
 
 
 class LocalReplica:
-    """Keeps the file store's latest report, and decides whether the store may write without the other replica."""
+    """Tracks the state of the local totemd-files, and decides whether it may accept writes without the other node."""
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
@@ -24,7 +24,7 @@ class LocalReplica:
         self._floor_due_at = -inf
 
     def reported(self, report: StoreReport, now: float) -> None:
-        """Replace the previous report. A report about another witness counts as an empty one."""
+        """Store the latest status report from totemd-files. A report that names a different witness counts as empty."""
         if report.witness != self._exchange.witness:
             report = StoreReport()
         if self._exchange.holds or report.store != self._report.store or now >= self._floor_due_at:
@@ -32,17 +32,20 @@ class LocalReplica:
         self._report, self._valid_until = report, now + REPORT_VALID_S
 
     def taken_over(self) -> None:
-        """Discard a report that the replicas are equal, because the previous holder may have written since."""
+        """Stop assuming that both nodes' files are in sync, after this node has taken the witness's vote by force.
+
+        The other node may have accepted writes while it had that vote.
+        """
         if self._report.state is StoreState.SETTLED:
             self._report = replace(self._report, state=StoreState.SYNCING)
 
     def is_registered(self, now: float) -> bool:
-        """Return whether the store is running, and has the file system that the witness has recorded."""
+        """Return whether totemd-files is running, and its file system id matches the one stored at the witness."""
         record = self._exchange.record
         return now < self._valid_until and record is not None and record.store == self._report.store != b""
 
     def wants_vote(self, now: float) -> bool:
-        """Return whether the store is asking to write without the other replica."""
+        """Return whether totemd-files needs the witness's vote in order to accept writes without the other node."""
         return self.is_registered(now) and self._report.state is StoreState.ALONE
 
     def has_locks(self, now: float) -> bool:
@@ -51,20 +54,20 @@ class LocalReplica:
 
     @property
     def permits_release(self) -> bool:
-        """Whether the other node's replica is known to have every write that the local one accepted alone."""
+        """Whether the other node is known to have all the file writes that this node accepted while it was alone."""
         # A SETTLED report never expires, because the store has to send another one before it can write alone.
         record = self._exchange.record
         return record is not None and (not record.files_alone or self._report.state is StoreState.SETTLED)
 
     def position(self, now: float) -> tuple[bytes, int]:
-        """Return the file system id and version for the witness to record, or (b"", 0) if there are none."""
+        """Return the id and version of the shared files to report to the witness; (b"", 0) if none may be reported."""
         settled = now < self._valid_until and self._report.state is StoreState.SETTLED
         if settled or (self._exchange.holds and self.is_registered(now)):
             return self._report.store, min(self._floor, self._report.floor)
         return b"", 0
 
     def view(self, now: float) -> StoreView:
-        """Return the reply to the latest report."""
+        """Build the reply that tells totemd-files what the witness has stored, and whether it may write alone."""
         exchange, record = self._exchange, self._exchange.record
         if record is None:
             return StoreView(exchange.witness)

@@ -17,7 +17,7 @@ HOLDER_IS_RUNNING: Final = (
     "repair the link between the nodes, or stop the other node and try again after a few seconds"
 )
 _RETIRING: Final = (
-    "a change that removes the witness is undecided; until it is decided, quorum needs both nodes. "
+    "the nodes have not yet agreed whether to remove the witness; until they do, quorum needs both nodes. "
     "If the other node is lost for good, see `totemctl cluster expected --help`"
 )
 
@@ -25,7 +25,10 @@ _RETIRING: Final = (
 def describe(
     context: NodeContext, exchange: Exchange, peer: NodeId, config_version: int, *, suspended: bool
 ) -> tuple[str, str]:
-    """Return the name of this node's state, and a sentence that explains it. `peer` is the other voting node, or 0."""
+    """Return the witness status as a keyword, such as "ready" or "stale", and a sentence that explains it.
+
+    `peer` is the other voting node, or 0. `suspended` means that the witness's removal is in progress.
+    """
     entry, record = context.configuration.node(peer), exchange.record
     other = "a second node" if entry is None else f"node {entry.name or peer}"
     if not context.configuration.local.quorum_votes:

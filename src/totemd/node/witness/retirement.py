@@ -1,4 +1,7 @@
-"""Tells a witness that it was removed, so that it refuses a node that is later restored from an older backup."""
+"""Notifies a witness that the cluster has removed it.
+
+The witness then refuses its vote to a node that is later restored from a backup made before the removal.
+"""
 
 from typing import Final
 
@@ -15,14 +18,14 @@ _TIMER: Final = "witness retirement"
 
 
 class Retirement:
-    """Repeats the request RETIRE until the removed witness answers, or the cluster has a new one."""
+    """Resends a removal notice to a former witness until it answers, attempts run out, or a new witness is added."""
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._serial = 0
 
     def begin(self, settings: WitnessSettings, serial: int) -> None:
-        """Report that the active configuration no longer has the witness `settings`."""
+        """Start notifying a witness that the cluster has removed it. `serial` is the id to use for the request."""
         self._serial = serial
         version = self._context.configuration.config_version
         self._send(AskWitness(settings, Request(settings.ident, serial, Action.RETIRE, 0, (), version)), ATTEMPTS)
@@ -34,6 +37,6 @@ class Retirement:
             context.timers.set(_TIMER, context.now + ANSWER_TIMEOUT_S, lambda: self._send(effect, attempts - 1))
 
     def answered(self, reply: Reply) -> None:
-        """Stop if `reply` answers the request."""
+        """Stop resending the removal notice to the witness if `reply` acknowledges it."""
         if reply.serial == self._serial:
             self._context.timers.cancel(_TIMER)

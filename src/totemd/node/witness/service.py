@@ -1,6 +1,6 @@
-"""Decides when this node claims and releases the witness's vote (service 38; protocol/, chapter "Witness").
+"""Decides when this node requests and returns the witness's vote (service 38; protocol/, chapter "Witness").
 
-Every input updates a few facts and then calls `review`, which derives the next request and the vote from all of them.
+The event handlers only record what happened. All decisions are made in one method, `review`.
 """
 
 from collections.abc import Callable, Collection
@@ -41,9 +41,9 @@ _TIMER: Final = "witness"
 
 
 class WitnessService:
-    """One node's side of the witness protocol. It is idle while the configuration has no witness.
+    """Requests and returns the witness's tie-breaking vote for this node. It is idle if there is no witness.
 
-    `count_vote` is called with the member whose vote the witness's vote is added to, or with 0 for none.
+    The callback `count_vote` receives the id of the member that has the witness's vote, or 0 if none has.
     """
 
     def __init__(
@@ -100,13 +100,16 @@ class WitnessService:
         self._end_takeover(f"the witness is unreachable ({reason}); check `totemctl cluster witness status`")
 
     def report(self, store_report: StoreReport) -> StoreView:
-        """Record the local file store's state, and tell it whether it may write without the other replica."""
+        """Handle a status report from totemd-files. The reply says whether it may write without the other node."""
         self._replica.reported(store_report, self._context.now)
         self.review()
         return self._replica.view(self._context.now)
 
     def take_over(self, done: Callable[[str | None], None]) -> None:
-        """Take the witness's vote although this node may be stale. Call `done` with None, or with an error text."""
+        """Take the witness's vote by force, even if this node lacks the other node's latest writes.
+
+        `done` is called with None on success, or with an error text.
+        """
         if not self.exchange.witness:
             done("this cluster has no witness")
         elif not self._is_voter or self._is_suspended:
@@ -120,7 +123,10 @@ class WitnessService:
             self.review()
 
     def _finish_takeover(self, recorded_version: int) -> None:
-        """Commit the configuration under a version that is higher than the old holder's, in case that returns."""
+        """Raise config_version after taking the witness's vote by force, so that this node's corosync.conf prevails.
+
+        The other node may return with changes of its own. `recorded_version` is the last version that the witness knew.
+        """
         done, self._takeover_done = self._takeover_done, None
         assert done is not None, "a takeover request is pending only while its client waits"
 
@@ -139,7 +145,10 @@ class WitnessService:
             done(error)
 
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
-        """Claim the vote if a ring of `candidates` needs it. Return until when that ring should wait for the reply."""
+        """Request the witness's vote if a new ring of `candidates` would need it for quorum.
+
+        Return the time until which to delay that ring for the reply, or -inf for no delay.
+        """
         exchange = self.exchange
         if self._peer in candidates or exchange.holds or not exchange.is_usable or exchange.claim_was_refused:
             return -inf
@@ -147,7 +156,10 @@ class WitnessService:
         return -inf if self._is_suspended else self._lease_ends_at
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Record a member's state. Raise BadPacket if the message is invalid."""
+        """Record a member's announcement of its configuration version and of whether it has the witness's vote.
+
+        Raise BadPacket if the message is invalid.
+        """
         if function != STATE_FUNCTION:
             raise BadPacket("witness function unknown", f"node {sender} sent unknown witness message type {function}")
         state = PeerState.decode(message[SERVICE_HEADER_SIZE:])
@@ -156,12 +168,12 @@ class WitnessService:
             self.review_soon()
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Forget the members' states, which are valid in one ring only."""
+        """Discard what the members have announced about the witness, because it applies only to the previous ring."""
         self._states, self._announced = {}, None
         self.review_soon()
 
     def retry_pending(self) -> None:
-        """Announce this node's state after synchronization, or once the send queue has room."""
+        """Schedule the multicast of this node's witness status, after synchronization or a full send queue."""
         self.review_soon()
 
     def status(self) -> dict[str, object] | None:
@@ -194,7 +206,7 @@ class WitnessService:
         return self._core.detector.lease.held_until().get(self._peer, -inf)
 
     def _claim_at(self) -> float:
-        """Return when this node has to claim the vote in order to keep quorum without the other node."""
+        """Return when this node must request the witness's vote in order to keep quorum without the other node."""
         if self._peer in self._core.membership.failed:
             return -inf
         # In a healthy ring, more than the failure timeout is always left of the lease.
@@ -205,7 +217,7 @@ class WitnessService:
         return self._lease_ends_at - lead_s
 
     def _shared_version(self) -> int:
-        """Return the configuration version if both nodes have it on disk and no change is undecided; otherwise 0."""
+        """Return the config_version that both nodes have on disk; 0 if they differ or a change is in progress."""
         state, own = self._states.get(self._peer), self._changes.stored_version
         return own if state is not None and state.stored_version == own and not self._host.between_rings else 0
 
@@ -216,12 +228,18 @@ class WitnessService:
     # Decisions
 
     def review_soon(self) -> None:
-        """Schedule `review`. Use this from inside the ring or a service, which `review` may call."""
+        """Schedule an update of the witness's vote, to run after the current input has been handled.
+
+        The ring and the services must call this instead of `review`, which could call back into them.
+        """
         if self.exchange.witness:
             self._context.timers.set(_TIMER, self._context.now, self.review)
 
     def review(self) -> None:
-        """Bring the counted vote up to date, and send whichever request and multicast are due."""
+        """Decide whether this node needs the witness's vote, and request or return the vote accordingly.
+
+        Also update the quorum calculation, and announce any change to the other members.
+        """
         context, settings = self._context, self._context.configuration.quorum.witness
         ident = b"" if settings is None else settings.ident
         if ident != self.exchange.witness:
@@ -263,12 +281,12 @@ class WitnessService:
         return Action.CLAIM if needed or exchange.is_recorded_holder else Action.POLL
 
     def _record_is_ahead(self) -> bool:
-        """Return whether there is no holder, and the record has a newer configuration version than this node."""
+        """Return whether the witness knows a newer config_version than this node's, while neither node has its vote."""
         record = self.exchange.record
         return record is not None and not record.holder and record.config_version > self._changes.current().version
 
     def _may_release(self) -> bool:
-        """Return whether the other node is up to date, and both nodes' votes count in this ring."""
+        """Return whether the witness's vote can be given back, because both nodes are up to date and able to vote."""
         votes_count = self._core.detector.lease.withheld.isdisjoint((self._context.nodeid, self._peer))
         up_to_date = self._shared_version() > 0 and self._replica.permits_release
         return votes_count and up_to_date and self.exchange.is_usable
@@ -289,7 +307,7 @@ class WitnessService:
             self._count_vote(holder)
 
     def _holder(self) -> NodeId:
-        """Return the member for which this node counts the witness's vote, or 0."""
+        """Return the id of the member that has the witness's vote in this node's quorum calculation; 0 if none has."""
         context = self._context
         if self._core.detector.lease.forfeited:
             return 0

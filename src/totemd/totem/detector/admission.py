@@ -43,19 +43,21 @@ def is_waiting(core: Core, case: Case) -> bool:
 
 
 def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
-    """Return whether to test the network to node `nodeid` now, to see if it can rejoin after removal for network
-    faults.
+    """Return whether it is time to test the network to node `nodeid`, which was excluded for network faults.
 
-    The node must have been heard recently. After a removal, each side may make the other wait before rejoining; the
-    test starts only when neither does. `case` is the record of the removal.
+    `case` is the record of the exclusion.
     """
+    # The node must have been heard recently. Each side may make the other wait; the test starts when neither does.
     if not case.is_present(core.now) or is_waiting(core, case):
         return False
     return not is_refused_by(core, nodeid, core.now, WAITING)
 
 
 def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = REFUSES) -> bool:
-    """Return whether node `nodeid`, which is in another ring, has recently refused to let this node join that ring."""
+    """Return whether node `nodeid`, which is in another ring, has recently refused to let this node join that ring.
+
+    `flag` is the kind of refusal to look for in that node's heartbeats.
+    """
     return _has_reported(core, nodeid, core.me, now, flag)
 
 
@@ -111,11 +113,12 @@ def refuses(core: Core, nodeid: NodeId) -> bool:
 
 
 def _is_left_behind(core: Core, member: NodeId) -> bool:
-    """Return whether this node is going to merge with another ring and leave its fellow member `member` behind.
+    """Return whether this node is about to merge with another ring that will not include `member`.
 
-    If so, that member cannot veto the merge. This happens if the nodelist excludes the member. It also happens if this
-    ring is a minority, and this node can form a majority with outside nodes that refuse to admit the member.
+    Such a member cannot veto the merge.
     """
+    # Either the nodelist excludes the member, or this ring is a minority and this node can form a majority with outside
+    # nodes that refuse to admit the member.
     if member in core.membership.barred:
         return True
     if core.detector.is_majority(core.membership.memb):
@@ -131,7 +134,7 @@ def _is_left_behind(core: Core, member: NodeId) -> bool:
 def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
     """Return whether to ignore a packet because its sender was removed for network faults and may not rejoin yet.
 
-    If the packet is a join message, pass it as `join`. It may cause the sender to be readmitted.
+    If the packet is a join message, pass it as `join`, because a join can end the sender's exclusion.
     """
     detector = core.detector
     case = detector.quarantine.cases.get(sender)
@@ -172,10 +175,10 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 
 
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
-    """Record which nodes that were excluded for network faults now have healthy links, and so may rejoin.
+    """Check whether the nodes excluded for network faults have recovered, and mark those that may rejoin.
 
-    Heartbeats to and from such a node must have got through for long enough. `probed` lists the excluded nodes to which
-    this node also sends test packets. For those nodes, the test packets must get through too.
+    A node has recovered once heartbeats have got through in both directions for long enough. For the nodes in `probed`,
+    test packets must get through too.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)

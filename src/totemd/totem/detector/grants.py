@@ -1,7 +1,7 @@
-"""Grants and cancels quorum leases, and tells votequorum whose votes count (protocol/, chapter "Quorum lease").
+"""Keeps a node's vote from counting in two rings at once, and tells votequorum whose votes count.
 
-A quorum lease ("grant") from node A lets node B count A's vote for a limited time. During that time, A's vote does not
-count in any ring that excludes B.
+Node A lets node B count A's vote for a limited time. This is called a grant, or quorum lease. During that time, A's
+vote does not count in any ring that excludes B (protocol/, chapter "Quorum lease").
 """
 
 from collections.abc import Collection
@@ -23,22 +23,20 @@ SHORTEN_HEARTBEATS: Final = 3
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """At startup, assume that all other nodes may still be counting this node's vote from before the restart.
+    """At startup, assume that the other nodes still count this node's vote, for about `bound_s` more seconds.
 
-    A node permits that for a limited time (a quorum lease), and a restart loses the record of those leases. Their
-    expiry is computed from `bound_s`: the longest failure timeout in use before the restart, plus the length of any
-    `totemctl pause`.
+    `bound_s` is the longest failure timeout in use before the restart, plus the length of any `totemctl pause`.
     """
+    # The restart has lost the record of which nodes were really granted a quorum lease.
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
     core.detector.lease.restarted(listed.keys(), until, core.membership.ring.seq)
 
 
 def report(core: Core) -> None:
-    """Tell the quorum service which members' votes it may count now.
+    """Tell the quorum service whose votes count now, and schedule the next check.
 
-    Each member lets this node count its vote for a limited time (a quorum lease). Also schedule a check for when the
-    next lease expires.
+    A member's vote stops counting if the member does not confirm it in time.
     """
     detector, lease, membership, now = core.detector, core.detector.lease, core.membership, core.now
     counted: frozenset[NodeId] | None = None
@@ -78,10 +76,7 @@ def may_grant(core: Core, holder: NodeId) -> bool:
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return for how many seconds to let member `holder` count this node's vote, in answer to its heartbeat.
-
-    This time-limited permission is a quorum lease.
-    """
+    """Return for how many seconds member `holder` may count this node's vote, which it requested at `asked_at`."""
     # The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
     # if quorum needs this node's vote. It never exceeds the maximum recorded on disk, because a restarted daemon waits
     # only that long for its old leases to expire.
@@ -96,11 +91,11 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """Record that node `holder` no longer counts this node's vote towards quorum, which frees the vote for other rings.
+    """Record that node `holder` has stopped counting this node's vote, so that another ring may count it.
 
-    `holder` reported this in the ring numbered `ring_seq`. The report is ignored if a newer ring has let it count the
-    vote again.
+    `ring_seq` is the ring in which `holder` stopped. `gone` means that its daemon has left or crashed.
     """
+    # Nothing is released if this node has granted `holder` a quorum lease in a newer ring.
     detector = core.detector
     released = detector.lease.release(holder, ring_seq)
     # The departure is reported to other nodes, so it must not come from an earlier incarnation's leave.
@@ -111,8 +106,7 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
     """Return the time until which this node delays forming a ring of `candidates`, or -inf for no delay.
 
-    Nodes left out of that ring may still have a time-limited permission to count this node's vote towards their own
-    quorum. The delay lets it expire.
+    The delay lasts until the nodes left out of that ring can no longer count this node's vote towards their own quorum.
     """
     # A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
     # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
@@ -130,13 +124,12 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether this node may safely let peers count its vote for about `bound_s` seconds (a quorum lease).
+    """Return whether it is crash-safe to let peers count this node's vote for about `bound_s` seconds.
 
-    A daemon that crashes must wait out its leases after the restart. It then knows only its configured failure timeout
-    and a duration saved on disk, so one of them must be at least `bound_s`. If neither is, start saving `bound_s`.
-
-    `bound_s` is the failure timeout plus any planned pause (`totemctl pause`).
+    A restarted daemon must know to wait that long. If its configured failure timeout and the duration saved on disk are
+    both shorter, this starts saving `bound_s`.
     """
+    # `bound_s` is the failure timeout plus any planned pause (`totemctl pause`).
     # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
         core.detector.voting.store_bound(bound_s)
@@ -144,10 +137,9 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the smallest duration that this node can safely save on disk as the limit for its quorum leases.
+    """Return about how many seconds other nodes could go on counting this node's vote if it crashed now.
 
-    A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon has forgotten its leases,
-    and uses the saved duration to wait until they must have expired.
+    The value is saved on disk, so that a restarted daemon knows how long to wait before it votes in another ring.
     """
     # The value is a failure timeout plus any planned pause, in seconds. It must cover both existing leases and new
     # ones.
@@ -189,12 +181,9 @@ def _exchange_longer_grants(core: Core) -> None:
 
 
 def pause_is_granted(core: Core) -> bool:
-    """Return whether this node can begin its planned pause (`totemctl pause`) without causing a loss of quorum.
-
-    Members let each other count their votes only for a limited time (a quorum lease). This node needs a lease from
-    every other member that lasts until the pause ends. Each must also have acknowledged the lease that this node
-    granted for the pause.
-    """
+    """Return whether this node can begin its planned pause (`totemctl pause`) without causing a loss of quorum."""
+    # This node needs a quorum lease from every other member that lasts until the pause ends. Each must also have
+    # acknowledged the lease that this node granted for the pause.
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)
     return core.now >= detector.shorten_until and all(

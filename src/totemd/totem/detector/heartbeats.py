@@ -1,4 +1,4 @@
-"""Sending and receiving heartbeats and probes (protocol/, chapter "Failure detection")."""
+"""Sends and receives the failure detector's heartbeats and link test packets (protocol/, "Failure detection")."""
 
 from collections.abc import Collection
 from math import inf
@@ -57,8 +57,7 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
 def renounce_all(core: Core) -> None:
     """Stop counting the other members' votes towards quorum until the next ring, and tell them so in a heartbeat.
 
-    To prevent split brain, they cannot use their votes in a ring without this node while it may still count them. The
-    heartbeat spares them that wait.
+    They can then have quorum without this node at once, instead of first waiting for a timeout to rule out split brain.
     """
     if core.detector.guards:
         for nodeid in core.detector.lease.members:

@@ -29,10 +29,10 @@ much.
 
 
 class Lease:
-    """The quorum leases that one node has granted and received. All times are by this node's clock.
+    """Tracks until when this node may count each member's vote, and until when each may count this node's vote.
 
-    A quorum lease from node A lets node B count A's vote for a limited time. During that time, A's vote does not count
-    in any ring that excludes B.
+    These permissions are called quorum leases. While node B may count node A's vote, that vote does not count in any
+    ring that excludes B. All times are by this node's clock.
     """
 
     def __init__(self, me: NodeId) -> None:
@@ -76,7 +76,7 @@ class Lease:
         """The start time of the token's most recent complete rotation. Every member has handled it since then."""
 
     def check(self) -> None:
-        """Assert the quorum lease's invariants: only members' votes count, and the token timestamps are in order."""
+        """Assert that only members' votes count, and that the recorded token times are in order."""
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
         assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
@@ -84,10 +84,9 @@ class Lease:
     # The token
 
     def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
-        """Start using a new ring's token to renew leases, the members' time-limited rights to count each other's votes.
+        """Let each rotation of a new ring's token keep the votes of `members` valid for another `length_s` seconds.
 
-        Each rotation renews the leases among `members` for `length_s` seconds. Pass no members if the ring computes
-        quorum without leases.
+        Pass no members if votes in this ring never expire.
         """
         self._record_token()
         self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
@@ -111,10 +110,9 @@ class Lease:
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Renew the quorum leases between this node and the other members, based on the last token visit.
+        """Extend the time for which this node and the other members may count each other's votes.
 
-        A lease lets one node count another's vote for a limited time. A token rotation shows that all members were
-        still in the ring, so it renews both the leases that this node holds and those that it has granted.
+        The extension is based on the last token rotation, which showed that all members were still in the ring.
         """
         # This is done on demand rather than at each visit, to keep token handling fast.
         self._record_promises()
@@ -142,9 +140,9 @@ class Lease:
             self._promise(nodeid, until, ring_seq)
 
     def grant(self, holder: NodeId, until: float, now: float) -> bool:
-        """Grant member `holder` a quorum lease: the right to count this node's vote up to time `until`.
+        """Allow member `holder` to count this node's vote towards quorum up to time `until`.
 
-        Return False, granting nothing, if `holder` is not a member or a node outside the ring still holds such a lease.
+        Return False, allowing nothing, if `holder` is not a member or a node outside the ring may still count the vote.
         """
         if holder not in self.members or self._withholds(now):
             return False
@@ -167,8 +165,9 @@ class Lease:
         return self._given[holder][0] if holder in self._given else -inf
 
     def owes(self, ring: Collection[NodeId]) -> float:
-        """Return until when this node's vote is promised to nodes outside `ring`. It cannot count in `ring` before
-        then.
+        """Return the last time at which a node outside `ring` may still count this node's vote towards its quorum.
+
+        Until then, the vote must not count in `ring`.
         """
         self._record_promises()
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
@@ -214,9 +213,9 @@ class Lease:
     ) -> None:
         """Update whose votes this node may count, now that a new ring of `members` is installed.
 
-        The permissions to count a vote (leases) are kept for `stayed`, the members of the transitional configuration.
-        Other members must grant a new lease first. `withheld` lists the members whose votes cannot count yet, because a
-        node outside the ring may still be counting them.
+        - `stayed` are the members of the transitional configuration. Their permissions to count their votes remain
+          valid; all other members must give theirs again.
+        - `withheld` are the members whose votes cannot count yet, because a node outside the ring may still count them.
         """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
@@ -226,10 +225,10 @@ class Lease:
         self.forfeited = False
 
     def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
-        """Record a quorum lease: this node may count the vote of node `grantor` for `length_s` seconds.
+        """Record that node `grantor` lets this node count its vote for `length_s` seconds.
 
-        The lease starts at `asked_at`, when this node sent the heartbeat that requested it. `ring_seq` identifies the
-        ring in which it was granted.
+        The time runs from `asked_at`, when this node sent its request. `ring_seq` is the ring in which `grantor`
+        agreed.
         """
         if grantor in self._together_since and ring_seq >= self._together_since[grantor]:
             self._hold(grantor, asked_at, length_s)

@@ -146,7 +146,7 @@ class Link:
         return now - max(self.heard_at, self.asked_since) > timing.silent_s + self.slack_s
 
     def report_on(self, nodeid: NodeId, now: float, timing: Timing) -> PeerReport | None:
-        """Return the peer's measurements of the traffic that it gets from `nodeid`; None if missing or outdated."""
+        """Return how well the peer says it receives packets from node `nodeid`; None if it has not said so recently."""
         return self.reports.get(nodeid) if now - self.heartbeat_at <= timing.silent_s + self.slack_s else None
 
     @property

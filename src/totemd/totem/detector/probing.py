@@ -1,7 +1,7 @@
-"""Selection of the nodes to probe (protocol/, chapter "Failure detection").
+"""Chooses the nodes to which this node sends network test packets (protocol/, chapter "Failure detection").
 
-Probes share a socket with the token. If every pair in a large ring exchanged probes, they would cause the very stalls
-that they are meant to diagnose, so each node probes only a few others.
+These packets share a socket with the token. If all pairs in a large ring exchanged them, they would stall the ring
+themselves, so each node tests only a few others.
 """
 
 from collections.abc import Collection
@@ -15,7 +15,7 @@ FAN_OUT: Final = 4
 
 
 def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
-    """Return the nodes that node `me` should probe: its nearest successors and predecessors on the token's path."""
+    """Return the nodes to which node `me` sends test packets: its nearest neighbours on both sides in ring order."""
     after_me = sorted(nodes, key=lambda nodeid: (nodeid < me, nodeid))
     return after_me if len(after_me) <= FAN_OUT else after_me[: FAN_OUT // 2] + after_me[-FAN_OUT // 2 :]
 

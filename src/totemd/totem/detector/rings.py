@@ -40,10 +40,10 @@ def join_received(core: Core, join: Join) -> None:
 
 
 def recovery_begins(core: Core) -> None:
-    """On entering RECOVERY, start treating each rotation of the new ring's token as a renewal of the members' votes.
+    """On entering RECOVERY, start using the new ring's token rotations to confirm the members' votes.
 
-    A node may count a member's vote towards quorum only for a limited time after a renewal (the quorum lease). This
-    applies only if all members support such leases.
+    A vote that is not confirmed in time stops counting towards quorum. This applies only if all members run totemd's
+    failure detector.
     """
     membership = core.membership
     members = membership.new_memb if membership.recovery.timeouts else ()

@@ -30,14 +30,18 @@ class Voting(Protocol):
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         """Count only the votes of the members in `granted` towards quorum, or of all members if it is None.
 
-        These members have promised not to vote in a ring without this node, and that promise has not expired.
+        The members in `granted` currently promise not to vote in a ring without this node. Those in `withheld` cannot
+        make that promise yet, because a node outside the ring may still count their votes.
         """
 
     def holds_witness(self) -> bool:
         """Return whether this node has the vote of a witness."""
 
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
-        """Ask for a witness's vote if a ring of `candidates` needs it. Return until when to wait for it, or -inf."""
+        """Request the witness's vote if a new ring of `candidates` would need it for quorum.
+
+        Return the time until which to delay that ring for the reply, or -inf for no delay.
+        """
 
     def store_bound(self, seconds: float) -> None:
         """Start saving to disk how long this node may allow peers to count its vote without hearing from it.

@@ -37,14 +37,9 @@ timeout.
 
 
 def _contacts(core: Core) -> dict[NodeId, float]:
-    """Return, for each other member not declared failed, when it will count as unreachable if it stays silent.
-
-    That is the later of two times:
-
-    - about one failure timeout (`Timing.lease_s`) after this node sent the last heartbeat that the member answered,
-      whether or not the member's vote counts;
-    - the expiry of the member's permission for this node to count its vote.
-    """
+    """Return {node id: time at which it counts as unreachable if it stays silent} for the other live members."""
+    # That is one lease length after this node sent the last heartbeat that the member answered, whether or not its vote
+    # counts. It is never before the member's quorum lease expires.
     detector = core.detector
     length_s = detector.timing.lease_s * (1 - DRIFT)
     return {
@@ -117,7 +112,8 @@ def give_up(core: Core, cause: Cause) -> None:
 
 
 def _evict_deaf(core: Core, nodes: list[NodeId]) -> bool:
-    """Evict those of `nodes` that have answered nothing for a whole quorum lease. Return whether there were any."""
+    """Form a new ring without those of `nodes` that have stopped answering this node. Return True if any have."""
+    # A node qualifies once it has answered nothing for the length of a quorum lease.
     # The holder of a witness's vote never finds itself isolated, and no third member can confirm a one-way link.
     contacts = _contacts(core)
     deaf = [n for n in nodes if contacts.get(n, inf) <= core.now and not evidence.gets_long_timeout(core, n)]
@@ -130,7 +126,7 @@ def _evict_deaf(core: Core, nodes: list[NodeId]) -> bool:
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
     """Return the earliest time at which the unresponsive node `nodeid` may be declared failed.
 
-    `witnesses` are the peers that must confirm that they cannot hear it either. Return inf until all of them have.
+    Return inf until all the peers in `witnesses` have confirmed that they cannot hear the node either.
     """
     detector, timing = core.detector, core.detector.timing
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
@@ -148,9 +144,9 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 
 
 def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
-    """Unblock GATHER when a join message from outside this ring lists other participants as failed.
+    """Resolve a disagreement in GATHER, where a node from another ring lists other participants as failed.
 
-    Either its sender or the nodes that it lists are left out of the next ring. Return True if any node was.
+    Either the accuser or the accused are left out of the next ring. Return True if any node was left out.
     """
     # Members of this node's ring are never dropped. Plain Totem ignores such claims by non-members, and would wait for
     # the consensus timeout.
@@ -225,11 +221,9 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
 
 
 def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
-    """Start a new ring and return True if the token was lost while on loan.
-
-    A loan sends the token directly to one member, out of ring order. It counts as lost if that member does not respond
-    and the ring has stalled for the failure timeout. In any case, unresponsive members get no more loans.
-    """
+    """Start a new ring and return True if the token was lost on its way to a member that asked for it out of turn."""
+    # The token counts as lost if that member does not respond and the ring has stalled for the failure timeout. In any
+    # case, unresponsive members get no more loans.
     answering, lending = evidence.responsive(core, peers), core.lending
     cut_off = [nodeid for nodeid in peers if nodeid not in answering]
     lending.avoid(cut_off)
@@ -269,7 +263,7 @@ def postpones(core: Core) -> bool:
 
 
 def blames_another(core: Core) -> bool:
-    """Return whether this node's missing messages may be another node's fault.
+    """Return whether another node may be to blame for the messages that this node has failed to receive.
 
     If so, this node postpones leaving the ring with "FAILED TO RECEIVE", so the failure detector can find the cause.
     """

@@ -79,9 +79,9 @@ def _is_late(core: Core) -> bool:
 
 
 def _lease_is_old(core: Core) -> bool:
-    """Return whether this node's time-limited right to count some member's vote (a quorum lease) is about to expire.
+    """Return whether a member's vote is about to stop counting because it has not been confirmed recently.
 
-    Normally the token renews the lease in time. If it has not, heartbeats must do so.
+    Normally each token rotation confirms the votes. If the token is late, heartbeats must do so.
     """
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s
@@ -120,7 +120,7 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
 
 
 def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
-    """Process a received heartbeat. If it says that the sender's ring keeps this node out, give up merging with it."""
+    """Process a received heartbeat. Abandon a merge with the sender's ring if that ring refuses this node."""
     if not core.parameters.silence_s:
         return
     detector, sender = core.detector, heartbeat.sender

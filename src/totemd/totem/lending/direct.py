@@ -249,7 +249,10 @@ def _give(core: Core, nodeid: NodeId) -> None:
 
 
 def handle_loan(core: Core, loan: TokenLoan) -> None:
-    """Receive the token out of ring order, either in order to send or, as the representative, to take it back."""
+    """Handle a token that was sent directly to this node instead of around the ring.
+
+    A member receives it in order to send. The representative receives it when the senders have finished.
+    """
     membership, ordering, lending = core.membership, core.ordering, core.lending
     core.stats.token_loan_rx += 1
     if ordering.discard_tokens or loan.ring != membership.ring or membership.state is not State.OPERATIONAL:

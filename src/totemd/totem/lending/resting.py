@@ -82,12 +82,12 @@ def in_force(core: Core) -> bool:
 
 
 def loans_per_rotation(core: Core) -> int:
-    """Return how many direct handovers of the token to a sender ("loans") cost as much as one full token rotation."""
+    """Return how many times the token can be sent straight to a sender for the cost of one full rotation."""
     return max(2, len(core.membership.memb) // VISITS_PER_LOAN)
 
 
 def asks_max(core: Core) -> int:
-    """Return how many members may be waiting to be handed the token. If more are, the token rotates instead."""
+    """Return how many members may queue for an idle ring's token. With more, the token goes back to rotating."""
     membership = core.membership
     # The waiting list came in the same version as the quorum lease. Older members would drop it.
     if membership.without_lease and not membership.without_lease.isdisjoint(membership.memb):
@@ -125,7 +125,10 @@ def note_visit(core: Core, target: int) -> int:
 
 
 def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool = True) -> None:
-    """Send the token to the next member; the representative of an idle ring keeps it instead."""
+    """Send the token to the next member; the representative of an idle ring keeps it instead.
+
+    `data` is the encoded token. `asks_nothing` means that it carries no retransmit requests.
+    """
     start_token_timers(core)
     if aru != seq and in_force(core):
         core.lending.note_loss(core.now)
@@ -144,9 +147,9 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 def _must_renew_leases(core: Core) -> bool:
     """Return whether the token must rotate again at once because a recent rotation was slow.
 
-    A member's quorum vote counts only for a limited time (its lease), which rotations renew. Call this once per
-    rotation, because it counts them.
+    Members' votes expire unless token rotations confirm them in time. Call this exactly once per rotation.
     """
+    # Each call counts down the rotations that remain to be hurried.
     lending, detector = core.lending, core.detector
     slow_s = detector.timing.late_s - detector.timing.rest_s
     was_held_up = detector.guards and core.now - detector.lease.lap_begun_at > slow_s

@@ -1,4 +1,4 @@
-"""State for token lending: an idle ring's token stops rotating and is passed directly to a node that wants to send."""
+"""The state for passing an idle ring's token directly to a node that wants to send, instead of rotating it."""
 
 from collections.abc import Collection
 from math import inf
@@ -37,7 +37,10 @@ class Lending:
         assert operational or not (self.parked or self.holding or self.lent), "the token rests while a ring forms"
 
     def reset(self, *, in_ring: bool = False) -> None:
-        """Reset the token state when a ring ends or begins."""
+        """Forget who holds or wants the token, when a ring ends or begins.
+
+        `in_ring` says whether all members support sending an idle ring's token straight to a sender.
+        """
         self.in_ring = in_ring
         """Whether every member supports token lending, in which an idle ring's token goes straight to a sender."""
         self.called = False
@@ -152,7 +155,7 @@ class Lending:
 
     @property
     def ask_target(self) -> NodeId:
-        """The node to ask for the token: the last one known to be waiting for it, or else its presumed holder."""
+        """The node to ask for an idle ring's token: the last node in the queue for it, or else its presumed holder."""
         return self.last_waiting or self.holder
 
     def reconsider(self) -> None:

@@ -127,11 +127,10 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 
 
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
-    """Add this node's failure timeout, in ms, to the commit token's per-member list `token.leases`; return the new
-    list.
+    """Return the commit token's list of per-member failure timeouts (in ms), with this node's entry filled in.
 
-    The timeouts determine how long a member's vote counts without being renewed (its quorum lease). An empty result
-    means that votes in the new ring never expire.
+    The timeouts determine how long a silent member's vote still counts. An empty result means that votes in the new
+    ring never expire.
     """
     # The list is empty if any node so far has no failure timeout. This node's entry is flagged if a node outside the
     # new ring may still be counting its vote.

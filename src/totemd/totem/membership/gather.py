@@ -121,10 +121,9 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Continue forming a ring, if this node has been delaying it in GATHER and no longer needs to.
+    """Resume a delayed GATHER if the delay is over. Return when to check again, or inf if nothing is delayed.
 
-    The delay lasts while nodes left out of the new ring still have a time-limited right to count this node's vote (a
-    quorum lease). Return the time at which to check again, or inf if there is nothing to wait for.
+    GATHER is delayed while nodes left out of the new ring may still count this node's vote.
     """
     membership = core.membership
     if membership.state is not State.GATHER or not membership.waiting:
@@ -258,9 +257,9 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """Cancel a peer's right to count this node's vote, if its join or leave message shows that it no longer does so.
+    """Check whether a join or leave message shows that its sender has stopped counting this node's vote.
 
-    Until that right (a quorum lease) ends, it delays a new ring without the peer. Other peers' leases are not affected.
+    If so, this node need not wait for that sender to time out before forming a ring without it.
     """
     # A leave shows that the sender has stopped, and so does a member's join that lists this node as failed. A
     # non-member's join does not: its sender may still hold a lease from before this node restarted.

@@ -63,7 +63,10 @@ def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
 
 
 def handle_other_ring(core: Core, sender: NodeId, ring: RingId, what: str, *, installed: bool) -> None:
-    """React to a packet from another ring. Normally this node enters the gather state, so that the two rings merge."""
+    """React to a packet from another ring. Normally this node enters the gather state, so that the two rings merge.
+
+    `what` names the packet type for the log. `installed` means that the sender's ring has finished forming.
+    """
     membership = core.membership
     if installed:
         gather.note_installed(core, sender, ring.seq)

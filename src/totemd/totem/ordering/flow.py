@@ -31,7 +31,10 @@ def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
 
 
 def window_packets(parameters: TotemParameters, *, wide: bool) -> int:
-    """Return the flow control window: the maximum number of packets that all nodes together send per token rotation."""
+    """Return the flow control window: how many packets all nodes together may send per token rotation.
+
+    `wide` means that all members support totemd's higher limits, so the result may exceed totem.window_size.
+    """
     if not wide:
         return parameters.window_size_packets
     fitting = WIDE_WINDOW_BYTES // parameters.netmtu_bytes

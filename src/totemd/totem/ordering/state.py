@@ -214,10 +214,7 @@ class Ordering:
         self.seq_unchanged = 0
 
     def take_loan(self, token_seq: int) -> None:
-        """Record the token_seq of a borrowed token, so that duplicates of it are recognized.
-
-        In totemd, a node that wants to send can borrow the token instead of waiting for its turn.
-        """
+        """Record the token_seq of a token that was sent here out of ring order, so that duplicates are recognized."""
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
