@@ -85,7 +85,7 @@ class Backlog:
 
 
 class Sink(Protocol):
-    """The receiver of a subscription's events."""
+    """The interface through which a connection hands the daemon's events to the subscription that asked for them."""
 
     id: int
 
@@ -321,6 +321,8 @@ async def open_connection(
     path: str, name: str, backlog: Backlog, end: ServerInfo = TOTEMD, *, keepalive: bool = False
 ) -> Connection:
     """Connect to the server's Unix socket at `path`, and perform the protocol handshake.
+
+    `name` identifies this client, and `end` says whether the server is totemd or totemd-files.
 
     Raises CannotConnect, ProtocolError, or Refused (code "access") if the user lacks permission.
     """

@@ -1,4 +1,6 @@
-"""The IO that service runners and leader elections share: polling the quorum lease, and following shared files.
+"""Background IO for a process that competes to run a service or to lead an election.
+
+The process polls totemd for this node's quorum, and watches the shared file that names the winner.
 
 All times are those of `clock`, which keeps running while the host is suspended.
 """
@@ -38,10 +40,12 @@ async def poll_lease(
     polled: Callable[[LeaseState, float, float], object],
     failed: Failed = lambda error: None,
 ) -> NoReturn:
-    """Join the group `prefix` + `instance` and poll the daemon every `interval()` seconds, reconnecting as needed.
+    """Keep asking totemd whether this node has quorum, and which processes compete for a service or an election.
 
-    `polled` gets (reply, time sent, current time), and an empty LeaseState while there is no connection. The daemon
-    disconnects this process if it does not poll for `timeout_s`.
+    This process announces itself by joining the cpg group `prefix` + `instance`, where `instance` is its unique id. It
+    polls every `interval()` seconds and reconnects as needed. totemd disconnects it after `timeout_s` without a poll.
+
+    The callback `polled` gets (reply, time of the request, current time). Without a connection, the reply is empty.
     """
     while True:
         try:
@@ -62,7 +66,7 @@ async def poll_lease(
 
 
 class Follower:
-    """Watches a file or directory tree in the shared files, and writes files there if their version is unchanged."""
+    """A client that watches a file or directory in the shared files, and can update files with compare-and-swap."""
 
     def __init__(
         self,
@@ -74,10 +78,11 @@ class Follower:
     ) -> None:
         """Prepare to watch the shared files at or below `path`.
 
-        After each change or write, `observe` is called with ({path: (version, content)}, time when the read began,
-        current time). Only a writable replica is read, since any other may be outdated. `trusted` gets all entries and
-        selects those to read; the other files are reported as empty.
+        The files are read after each change or write. The callback `observe` then gets ({path: (version, content)},
+        start time of the read, current time). The callback `trusted` selects which files to read; the rest are reported
+        as empty.
         """
+        # Only a writable replica is read, since any other may be outdated.
         self._socket = socket_path(socket, TOTEMD_FILES)
         self._path = path
         self._observe = observe
@@ -149,6 +154,8 @@ class Follower:
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         """Start writing a shared file, creating missing directories.
+
+        With `if_version`, the write succeeds only if the file still has that version.
 
         When the write ends, call `done` and read the watched files again.
         """

@@ -58,7 +58,10 @@ class Liveness:
         self._suspended.discard(ident)
 
     def replied(self, ident: int, value: object) -> None:
-        """If request `ident` subscribed to quorum changes, save the initial quorum state from its reply, `value`."""
+        """Save the initial quorum state of a new quorum subscription.
+
+        `value` is the daemon's reply to the request with the id `ident`. Replies to other kinds of request are ignored.
+        """
         if ident in self._latest:
             for event in decode_current(value):
                 self.pushed(ident, event)

@@ -42,10 +42,8 @@ def answered(make: Callable[P, Request[T]], *, timeout_s: float | None = None) -
 
 
 def _describe(method: Callable[..., Any], make: Callable[..., Request[Any]]) -> None:
-    """Give a generated client `method` the name, docstring and parameters of the function `make`, which it wraps.
-
-    `make` only builds a request, whereas the method also sends it. So the method's return type is set to the reply's.
-    """
+    """Copy the name, docstring and parameters of the request builder `make` to the client `method` that wraps it."""
+    # `make` only builds a request, whereas the method also sends it. So the method's return type is the reply's.
     update_wrapper(method, make)
     made = signature(make)
     (answer,) = get_args(made.return_annotation)

@@ -36,7 +36,7 @@ ANSWER_S: Final = 10.0
 
 
 def reply_timeout_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
-    """Return how long to wait for the reply to `request`."""
+    """Return how many seconds to wait for a reply: the timeouts in `request` itself, plus the margin `answer_s`."""
     for name in ("timeout_s", "wait_s"):
         time_s = request.arguments.get(name)
         if isinstance(time_s, (int, float)) and time_s > 0:

@@ -169,10 +169,10 @@ class ReconnectingConnection(BlockingConnection):
         return True
 
     def _resubscribe(self, ident: int, subscription: Subscription[Any]) -> bool:
-        """After a reconnect, ask the daemon again for a stream of events that the application had subscribed to.
+        """Renew one of the application's event subscriptions after a reconnect. `ident` is its previous id.
 
-        `ident` is the subscription's id on the old connection. Return False if the daemon is busy and the caller must
-        retry. If the daemon rejects the request, the error is raised later, when the application reads the stream.
+        Return False if the daemon is busy and the caller must retry, otherwise True. If the daemon rejects the
+        subscription, the application gets the error when it reads the events.
         """
         assert subscription.begin is not None
         self._ready = False

@@ -105,7 +105,10 @@ Incoming: TypeAlias = Welcome | Reply | Pushed | Ready
 
 
 def socket_path(path: str | os.PathLike[str] | None, end: ServerInfo = TOTEMD) -> str:
-    """Return the server's socket path: `path` if given, else the environment variable's value, else the default."""
+    """Return the socket path of the server `end`, which is totemd or totemd-files.
+
+    This is `path` if given, else the value of TOTEMD_SOCKET or TOTEMD_FILES_SOCKET, else the server's default.
+    """
     return os.fspath(path) if path is not None else os.environ.get(end.variable) or end.socket
 
 
@@ -298,7 +301,7 @@ def events_at_disconnect(begin: Request[Any]) -> tuple[QuorumStatus, ...]:
 
 def too_many_events() -> ConnectionLost:
     """Return the error that ends a connection because the application has left too many events unread."""
-    return ConnectionLost(f"events were not read: more than {QUEUED_BYTES_MAX} bytes were queued in this client")
+    return ConnectionLost(f"the application has not read its events: more than {QUEUED_BYTES_MAX} bytes were queued")
 
 
 def why_not_connected(path: str, error: OSError, end: ServerInfo = TOTEMD) -> str:

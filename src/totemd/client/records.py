@@ -240,11 +240,10 @@ class FailureTimeout:
 
 @record
 class QuorumLease:
-    """The time limits on the votes that this node counts for quorum.
+    """The status of this node's quorum leases, the short-lived promises by which members let it count their votes.
 
-    A lease is a member's promise that, for a short time, its vote will count only in rings that include this node.
-    Members keep renewing their leases, and a vote stops counting when its lease expires. This keeps two partitions from
-    being quorate at once.
+    While a lease lasts, the member's vote counts only in rings that include this node. Members keep renewing their
+    leases, and a vote stops counting when its lease expires. This keeps two partitions from being quorate at once.
     """
 
     granted_by: tuple[NodeId, ...]

@@ -228,7 +228,10 @@ def pause(seconds: int) -> Request[None]:
 
 
 def witness_report(report: StoreReport) -> Request[StoreView]:
-    """Report the file store's state, and ask whether the witness lets it write without the other replica."""
+    """Tell totemd the state of this node's file replica, and ask whether the replica may accept writes alone.
+
+    In a two-node cluster, that needs the vote of the witness, an external tie-breaker.
+    """
     arguments = {**asdict(report), "state": report.state.value}
     return Request("witness_report", arguments, lambda value: _decoding.decode(StoreView, value))
 
@@ -263,10 +266,11 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
 
 
 def lease_poll(prefix: bytes, instance: str, timeout_s: float) -> Request[LeaseState]:
-    """Ask whether this node holds the quorum lease, and which instances have joined a group that starts with `prefix`.
+    """Ask whether a majority still confirms this node's membership, and which processes compete with this one.
 
-    The connection must have joined the group `prefix` + `instance`. The daemon closes it unless the next poll arrives
-    within `timeout_s`. This needs the daemon feature "lease_poll".
+    Each competitor for a service or an election joins the cpg group `prefix` + `instance`, where `instance` is its
+    unique id. Join that group first. The daemon closes the connection unless the next poll arrives within `timeout_s`.
+    This needs the daemon feature "lease_poll".
     """
     arguments = {"prefix": prefix, "instance": instance, "timeout_ms": round(timeout_s * 1000)}
     return Request("lease_poll", arguments, lambda value: _decoding.decode(LeaseState, value))
@@ -319,7 +323,10 @@ def cluster_remove_witness() -> Request[dict[str, Any]]:
 
 
 def cluster_witness_takeover() -> Request[dict[str, Any]]:
-    """Give this node the witness's vote, and discard what the other node wrote alone. That node must be powered off."""
+    """Force the witness (the tie-breaker of a two-node cluster) to vote for this node.
+
+    The other node must be powered off. Writes that only the other node has are discarded.
+    """
     return Request("cluster_witness_takeover", {}, records.as_map)
 
 
@@ -338,6 +345,8 @@ def cluster_revoke(ticket: str) -> Request[dict[str, Any]]:
 
 def cluster_remove(node: str, *, force: bool = False) -> Request[dict[str, Any]]:
     """Permanently remove another node, given by name or id, from the cluster.
+
+    A running node is removed only with `force`, which stops its daemon first.
 
     Returns a map with its `nodeid` and `name`, and the new configuration `version`.
     """
@@ -376,12 +385,17 @@ def cluster_add_link(addresses: Mapping[str, str], *, force: bool = False) -> Re
 
     `addresses` maps each node's name or id to its address on the new link. Returns a map with the link's `number`, the
     new configuration `version`, and `problems`.
+
+    With `force`, the link is added even if the test finds problems.
     """
     return Request("cluster_add_link", {"addresses": addresses, "force": force}, records.as_map)
 
 
 def cluster_remove_link(number: int, *, force: bool = False) -> Request[dict[str, Any]]:
-    """Remove network link `number` from all nodes. Returns a map with `number` and the new configuration `version`."""
+    """Remove network link `number` from all nodes. Returns a map with `number` and the new configuration `version`.
+
+    With `force`, the link is removed even if a node becomes unreachable.
+    """
     return Request("cluster_remove_link", {"number": number, "force": force}, records.as_map)
 
 

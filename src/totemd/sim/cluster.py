@@ -218,7 +218,10 @@ class Cluster(Simulation):
         return False
 
     def probe_host(self, asker: Incarnation, target: NodeId, *, wants_daemon: bool) -> None:
-        """Simulate the probe with which daemon `asker` tests whether the host of node `target` is up."""
+        """Simulate the daemon `asker` testing whether the host of node `target` is up.
+
+        With `wants_daemon`, also test whether a daemon is listening on that host.
+        """
         # The host's kernel answers. Both the probe and the reply must get past the network cuts and the network faults
         # of the two nodes.
         host, life = self.hosts[target], self.lives.get(target)

@@ -108,7 +108,7 @@ class Impairments:
             IMPAIRMENT_ACTIONS[verb](self.nodes.setdefault(nodeid, Impairment()), now, *arguments)
 
     def ring_delay_s(self, source: NodeId, target: NodeId, now: float, size: int, *, unicast: bool) -> float | None:
-        """Return the extra delay of a packet to the ring's port, or None if the packet is lost."""
+        """Return the delay that injected faults add to a Totem packet, or None if they drop the packet."""
         sender, receiver = self.nodes.get(source, _SOUND), self.nodes.get(target, _SOUND)
         if sender.outbound.filtered or receiver.inbound.filtered or (unicast and receiver.stolen):
             return None

@@ -82,7 +82,10 @@ class Transport(Protocol):
         """Return the node with this address, or None."""
 
     def probe_host(self, asker: "Incarnation", target: NodeId, *, wants_daemon: bool) -> None:
-        """Probe whether the host of node `target` is up, and pass any reply to `asker`."""
+        """Test whether the host of node `target` is up, and pass any reply to the daemon `asker`.
+
+        With `wants_daemon`, also test whether a daemon is listening on that host.
+        """
 
     def drops_leave(self, host: Host, target: NodeId) -> bool:
         """Return whether to drop the next packet from `host` to `target`, to simulate a lost leave message."""

@@ -159,7 +159,10 @@ class Replicated:
             return
 
     def set_witness(self, number: int) -> None:
-        """Propose to add the witness with the id `number`. With 0, remove the witness and give every node one vote."""
+        """Propose a corosync.conf change that adds a witness (an external tie-breaker) with the id `number`.
+
+        If `number` is 0, the change removes the witness and gives every node one vote.
+        """
         node = self.life.node
         assert node.changes is not None
         text = with_witness(node.changes.current().text, number)

@@ -162,8 +162,9 @@ class FileChecker:
             )
 
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
-        """Record a store's reply to a client. If it acknowledges a write, check that the write is replicated and
-        durable.
+        """Record a file replica's reply to a client, and check that an acknowledged write is replicated and on disk.
+
+        `number` identifies the operation. `version` is the resulting file system version or 0, and `code` is any error.
         """
         # If the operation got a `version`, all synchronized replicas must have applied it, and a majority must have it
         # on disk.
@@ -188,7 +189,10 @@ class FileChecker:
                 self._sim.violated("what was answered stays", "FIL-3", text)
 
     def check_witness(self, store: "SimulatedStore") -> None:
-        """Check that every node to which the witness of `store` could give its vote has all acknowledged writes."""
+        """Check that each node that could continue alone has all acknowledged file writes on its disk.
+
+        A node could do so if it is eligible for the vote of the witness, the tie-breaker of a two-node cluster.
+        """
         server, settings = self._witness_server, store.life.node.configuration.quorum.witness
         record = None if server is None or settings is None else server.records.get(settings.ident)
         if record is None or not record.store:
@@ -541,7 +545,10 @@ class SimulatedStore:
             self._sim.at(self._sim.now, self._report, effect, self.replica.witness)
 
     def _report(self, report: StoreReport, sender: WitnessVote) -> None:
-        """Hand a report to the daemon, unless the connection to which `sender` belongs has ended."""
+        """Send this simulated file replica's state to its daemon, which claims or releases the witness's vote.
+
+        The report is dropped if the replica has lost its connection to the daemon since `sender` created the report.
+        """
         life, service = self.life, self.life.node.witness
 
         def handle() -> None:
@@ -627,9 +634,9 @@ class SimulatedStore:
         self._set_timer()
 
     def ended(self, *, survives: bool) -> None:
-        """Complete the disk write in progress if `survives` is true, when this simulated totemd-files process dies.
+        """Handle the death of this simulated totemd-files process.
 
-        The write is always lost if the process had already been killed earlier.
+        Its unfinished disk write completes only if `survives` is true and the process had not been killed earlier.
         """
         if survives and not self._is_killed:
             self._disk.write(self._writing)
@@ -686,7 +693,11 @@ class SimulatedStore:
         return number
 
     def change(self, change: Change, done: Callable[[int], None]) -> None:
-        """Submit a client's write. Unless the store dies, `done` gets the new version, or 0 if not acknowledged."""
+        """Submit a simulated client's file transaction.
+
+        The callback `done` gets the new file system version, or 0 if the write was not acknowledged. There is no
+        callback if this totemd-files process dies first.
+        """
 
         def arrive() -> None:
             if number := self.submit(change):

@@ -32,7 +32,10 @@ def crash(world: Cluster, life: Incarnation, survives: float) -> None:
 
 
 def off(world: Cluster, life: Incarnation, survives: float) -> None:
-    """Power a simulated host off. Its kernel stops replying, and the other nodes get no crash notice."""
+    """Power a simulated host off. Its kernel stops replying, and the other nodes get no crash notice.
+
+    `survives` says whether the disk writes in progress complete.
+    """
     life.host.is_on = False
     crash(world, life, survives)
 
@@ -60,7 +63,7 @@ def reload(world: Cluster, life: Incarnation, token_ms: float) -> None:
 
 
 def rekey(world: Cluster, life: Incarnation, which: float) -> None:
-    """Change the encryption options in all configuration files, and request a cluster-wide reload."""
+    """Switch every node's corosync.conf to the encryption options `PROTECTIONS[which]`, and reload on all nodes."""
     for nodeid in world.hosts:
         for key, value in PROTECTIONS[int(which)].items():
             world.set_totem(nodeid, key, value)

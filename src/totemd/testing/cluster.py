@@ -190,7 +190,10 @@ class Cluster:
             time.sleep(POLL_S)
 
     def _unsettled(self, node: ClusterNode) -> str:
-        """Readmit a node's reachable peers. Return how its state differs from the expected one, or ""."""
+        """Return what is still wrong with a node's ring, quorum or shared files, or "" if all are as expected.
+
+        As a side effect, end the quarantine of any reachable peer that the node has excluded for network faults.
+        """
         side = self._sides[node.nodeid - 1]
         peers = [peer for peer in self.nodes if peer.daemon.wanted and self._sides[peer.nodeid - 1] == side]
         with blocking.connect(node.socket, name="testing") as client:

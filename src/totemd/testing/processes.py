@@ -97,7 +97,7 @@ class Process:
 
 
 def daemon_arguments(name: str, config: Path, directory: Path) -> list[str | Path]:
-    """Return the arguments for `Process` that run node `name`, with its state and socket below `directory`."""
+    """Return the `python -m` arguments that start totemd as node `name`, with state and socket below `directory`."""
     paths: list[str | Path] = ["-c", config, "--state-dir", directory / "state", "--run-dir", directory / "run"]
     return ["totemd.cli.daemon", "--node", name, *paths]
 
@@ -105,7 +105,10 @@ def daemon_arguments(name: str, config: Path, directory: Path) -> list[str | Pat
 def configuration_text(
     addresses: Mapping[str, str], totem: Mapping[str, object], interface: Mapping[str, object]
 ) -> str:
-    """Return a corosync.conf for daemons without root. `addresses` maps node names to addresses, in node id order."""
+    """Return a corosync.conf for daemons that run without root privileges.
+
+    `addresses` maps node names to addresses, in node id order. `totem` and `interface` hold those sections' options.
+    """
     nodes = [
         _section("node", {"ring0_addr": address, "name": name, "nodeid": nodeid})
         for nodeid, (name, address) in enumerate(addresses.items(), 1)

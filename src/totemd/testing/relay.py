@@ -40,7 +40,10 @@ def _choose_endpoints(count: int) -> list[Endpoint]:
 
 
 def _bind(nodes: list[Endpoint]) -> dict[Endpoint, socket.socket]:
-    """Bind every combination of the nodes' addresses and ports, and leave each node's own endpoint free."""
+    """Open the UDP sockets on which the relay intercepts the nodes' traffic, and return them by (address, port).
+
+    Every combination of the nodes' addresses and ports is bound, except those on which the daemons themselves listen.
+    """
     sockets = {}
     with ExitStack() as opened:
         for (address, _), (_, port), offset in product(nodes, nodes, (0, PROBE_PORT_OFFSET)):

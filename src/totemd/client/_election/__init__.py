@@ -1,1 +1,4 @@
-"""Leader election for Python programs, by the rules of `totemd.ha.core.ownership`."""
+"""Leader election: lets Python processes across the cluster choose one of themselves as the leader.
+
+The algorithm is in `totemd.ha.core.ownership`.
+"""

@@ -151,7 +151,10 @@ class Election(_BaseElection):
 
 @contextmanager
 def _in_thread(manager: AbstractAsyncContextManager[T]) -> Iterator[tuple[BlockingPortal, T]]:
-    """Keep an async context manager entered in a new thread, and cancel it when the caller's block ends."""
+    """Let blocking code use the async context manager `manager`, by running an event loop in a new thread.
+
+    Yield (an anyio portal to that loop, the manager's value). The manager is cancelled when the `with` block ends.
+    """
 
     # The caller's exceptions stay in its own thread: KeyboardInterrupt or SystemExit would abort the event loop.
     async def hold(task_status: TaskStatus[T]) -> None:

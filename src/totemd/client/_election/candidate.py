@@ -51,7 +51,11 @@ class Leadership:
         self._lost = ""
 
     def is_held(self) -> bool:
-        """Return whether this process is the leader. If so, no other can be for at least `stop_s` from now."""
+        """Return whether this process is still the leader.
+
+        If so, no other process can become the leader within the election's `stop_s`, the time allowed for stopping
+        work.
+        """
         if clock() >= self._until:
             self._end(f"quorum was not confirmed for {self._grace_s:g} s (node cut off or down, or process stalled)")
         return not self._lost
@@ -66,7 +70,10 @@ class Leadership:
 
 
 class Candidate:
-    """Connects `Ownership` to the daemon and the file store for one campaign."""
+    """One attempt by this process to become the leader of an election, and to remain the leader.
+
+    This class does the IO with totemd and totemd-files. The state machine `Ownership` makes the decisions.
+    """
 
     def __init__(self, state: ElectionState, nodeid: NodeId, terms: Terms, value: str) -> None:
         self._state = state
@@ -84,7 +91,10 @@ class Candidate:
 
     @asynccontextmanager
     async def campaign(self, timeout_s: float | None, *, cancels: bool) -> AsyncIterator[Leadership]:
-        """Enter the block as the leader, and resign at its end. With `cancels`, losing the role cancels the block."""
+        """Wait up to `timeout_s` to become the leader, run the `async with` block, and then resign.
+
+        If `cancels` is true, the block is cancelled when this process loses the leadership.
+        """
         leadership = self._leadership
         try:
             async with in_background(self._run, until=self._ended.wait if cancels else anyio.sleep_forever):
@@ -185,7 +195,10 @@ class Candidate:
         self._follower.write(self._state.path, encode(wanted), wanted.previous, written)
 
     async def _resign(self) -> bool:
-        """Clear the record if it names this candidate, so that the next need not wait. Return False after an error."""
+        """Remove this process as the leader from the election's shared file, so that a successor need not wait.
+
+        Return True if the file no longer names this process, and False if a request failed.
+        """
         # A cancellation has already closed the campaign's own connection, possibly with a claim still under way.
         with suppress(TotemdClientError):
             async with open_files_async(self._state.files_socket, name=CLIENT_NAME) as store:
@@ -198,7 +211,8 @@ class Candidate:
         return False
 
     def _needs_administrator(self) -> bool:
-        """Return whether the leader is absent and may not be replaced automatically (OWN-8)."""
+        """Return whether the election's leader has disconnected, and only an administrator may allow a successor."""
+        # The rule is OWN-8 in the specification.
         found, lease = self._ownership.record, self._lease
         if found is None or lease.present is None or found.owner.instance in ("", *lease.present):
             return False

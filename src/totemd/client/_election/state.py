@@ -1,4 +1,4 @@
-"""An election's shared file and process groups, as candidates and observers find them."""
+"""Access to the state of a leader election: a shared file that names the leader, and one cpg group per candidate."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -23,7 +23,7 @@ CLIENT_NAME: Final = "election"
 
 
 class ElectionState:
-    """Locates and reads the state of the election whose owner record is the shared file `path`."""
+    """Reads who leads an election from the shared file `path`, and derives the candidates' cpg group names."""
 
     def __init__(self, path: str, socket: Socket, files_socket: Socket) -> None:
         # All spellings of a path must give the same prefix, or candidates would take a live leader for absent.
@@ -35,7 +35,10 @@ class ElectionState:
         self.files_socket = socket_path(files_socket, TOTEMD_FILES)
 
     async def probe(self) -> tuple[NodeId, OwnerRecord | None, int]:
-        """Check that this process may use the election. Return the local node id, the record and its version."""
+        """Check that this process can reach totemd and read the shared file that names the election's leader.
+
+        Return (the local node id, the file's decoded content or None if there is no file, the file's version).
+        """
         with anyio.move_on_after(ANSWER_S):
             async with (
                 open_client(self.socket, name=CLIENT_NAME) as client,
@@ -46,7 +49,10 @@ class ElectionState:
         raise ConnectionLost(f"totemd or totemd-files did not answer within {ANSWER_S:g} s")
 
     async def read(self, store: AsyncFiles) -> tuple[OwnerRecord | None, int]:
-        """Return the record and its version. Raises Refused if the file has other content."""
+        """Read the shared file that names the election's leader, and return (decoded content, file version).
+
+        Return (None, 0) if the file does not exist. Raise Refused if its content is not that of an election.
+        """
         try:
             entry = await store.get(self.path)
         except Refused as error:
@@ -59,12 +65,15 @@ class ElectionState:
         return found, version
 
     def parse(self, files: Mapping[str, tuple[int, bytes]]) -> tuple[OwnerRecord | None, int]:
-        """Return the record (None if missing or invalid) and its version, from the files that a Follower has read."""
+        """Decode the shared file that names the election's leader, and return (decoded content, file version).
+
+        `files` maps paths to (version, bytes). The content is None if the file is missing or invalid.
+        """
         version, data = files.get(self.path, (0, b""))
         with suppress(InvalidDocument):
             return decode(OwnerRecord, data), version
         return None, version
 
     def foreign_file(self) -> Refused:
-        """Return the error for a file that an election must not overwrite."""
+        """Return the error that reports an unrelated file at the path where the election stores its leader."""
         return Refused("invalid", f"{self.path} is not an election's file: remove it, or choose another path")

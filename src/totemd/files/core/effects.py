@@ -83,9 +83,9 @@ class Store:
 
 @record
 class Promise:
-    """A request to save to disk that this replica now rejects all epochs below `epoch`.
+    """A request to save this replica's promise to reject all ballot numbers below `epoch`, as in Paxos.
 
-    An epoch is like a ballot number in Paxos. Call `Replica.promised` once the write is durable.
+    Call `Replica.promised` once the promise is on disk.
     """
 
     epoch: int

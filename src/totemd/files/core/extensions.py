@@ -75,19 +75,19 @@ class Extensions:
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Note that a local client is about to request a lock that expires after `lease_s` seconds.
+        """Record that a local client is about to request a lock that expires after `lease_s` seconds.
 
-        totemd disconnects this process if it hangs for `timeout_s`. That timeout is shortened if necessary, so that a
-        hang is noticed before the lock expires.
+        This may shorten the watchdog timeout (`timeout_s`), so that totemd detects a hang of this process before the
+        lock expires.
         """
         # The daemon must detect a hang of this process within the shortest lease, so the lease can shorten `timeout_s`.
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget expired locks, and recompute how long this process may hang before totemd disconnects it.
+        """Forget expired locks, and recompute the timeout after which totemd considers this process hung.
 
-        That time, `timeout_s`, depends on the shortest lease among the locks that local clients still hold or wait for.
-        Call this once per heartbeat to totemd, which is every `timeout_s / POLLS` seconds.
+        The timeout (`timeout_s`) depends on the shortest lease that a local client holds or waits for. Call this once
+        per heartbeat to totemd, which is every `timeout_s / POLLS` seconds.
         """
         # The shortest lease determines `timeout_s`, after which the daemon disconnects this process if it hangs.
         self._held_locks = {name: hold for name, hold in self._held_locks.items() if now < hold.until}
@@ -98,11 +98,10 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record totemd's answer to whether a majority still counts this node as a member.
+        """Record totemd's answer to whether this node is still in a majority, which it must be to renew locks locally.
 
-        Only then may this node renew its clients' locks without asking the others. `nodes` are the nodes that count it
-        (each has granted it a quorum lease). `term` is a number that stays the same as long as that majority never
-        lapses. It is 0 if totemd cannot confirm that this process is part of a majority now.
+        `nodes` are the nodes that confirm this node's membership. `term` identifies the current unbroken period in a
+        majority; 0 means that totemd cannot confirm one.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
         replicas = self._state.copies.values()
@@ -111,11 +110,10 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted or renewed a client's lock. Further renewals then need no multicast.
+        """Record that the cluster has granted or renewed a client's lock, so that this node may now renew it locally.
 
-        That holds only as long as this node stays in a majority without interruption. The counter `self.term` changes
-        at each interruption; `term` is its value from before the lock request was submitted. `token` is the lock's
-        fencing token.
+        `token` is the lock's fencing token. Local renewals are allowed only while this node stays in a majority without
+        interruption. `term` identifies that period: pass the value that `self.term` had before the lock was requested.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
@@ -136,8 +134,8 @@ class Extensions:
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
         """Extend the lease of a client's lock without asking the other nodes, and return whether that was possible.
 
-        The new lease starts at the time `asked_at`. First ask the daemon, at or after that time, whether this node has
-        quorum, and pass its reply to `confirmed()`.
+        The new lease starts at the time `asked_at`. The caller must have asked totemd about quorum at or after that
+        time, and passed the reply to `confirmed`.
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False

@@ -26,7 +26,10 @@ _HEADER: Final = Struct(">II")
 
 
 def split(begin: bytes, rest: bytes = b"") -> Iterator[bytes]:
-    """Yield the fragments of the message `begin + rest`, in sending order."""
+    """Split a message into fragments that each fit in one multicast, and yield them in order.
+
+    The message is the concatenation of `begin` and `rest`.
+    """
     length = len(begin) + len(rest)
     size = SHORT_BYTES if PART_BYTES < length <= PARTS_MAX * SHORT_BYTES else PART_BYTES
     count = max(1, -(-length // size))

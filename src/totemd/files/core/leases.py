@@ -106,10 +106,9 @@ class Leases:
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
-        """Return whether a given lock server (a totemd-files process) might still be renewing its clients' locks.
+        """Return whether the totemd-files process with the id `incarnation` might still be renewing its clients' locks.
 
-        A server may renew locks without telling the other nodes, so its silence does not prove that they have expired.
-        `incarnation` identifies the server: it is the random id that the process chose at startup.
+        Such renewals send no message, so silence does not prove that the locks have expired.
         """
         # A process can do so while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member
         # that has not announced its incarnation yet could be the process in question, and so counts too.

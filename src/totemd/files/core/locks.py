@@ -115,6 +115,9 @@ class Locks:
     def acquire(self, life: bytes, wanted: Acquire, version: int) -> Lock:
         """Grant a lock to a client or add the client to the wait queue, and return the lock's new state.
 
+        `wanted` is the request, and `life` is the id of the totemd-files process that sent it. If the lock is granted,
+        `version` becomes its fencing token.
+
         Raise FileError if the request is invalid, a limit is reached, or the lock is held and the client cannot wait
         for it.
         """
@@ -155,9 +158,10 @@ class Locks:
         self._hand_over(wanted.name, self._held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
-        """Remove a client from the wait queue of the named lock, or from all wait queues if no name is given.
+        """Cancel a client's wait for the lock `wanted.name`, or for all locks if that name is empty.
 
-        If the client already holds the named lock, return the lock without releasing it.
+        `life` is the id of the client's totemd-files process. Return the lock if the client already holds it, otherwise
+        None. The lock is not released.
         """
         # Held locks are never released here: a client that has exited may have left child processes that rely on them.
         session = Session(life, wanted.session)

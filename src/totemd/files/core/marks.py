@@ -26,8 +26,9 @@ class Marks:
         return self._versions.get(copy, 0)
 
     def raise_to(self, copy: bytes, version: int) -> None:
-        """Record that the replica with id `copy` has saved the file system up to `version`, unless more is known
-        already.
+        """Record that the replica with the id `copy` has the file system version `version` on disk.
+
+        Only the highest version is kept for each replica.
         """
         if version > self._versions.get(copy, 0):
             self._versions[copy] = version

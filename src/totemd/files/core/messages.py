@@ -444,7 +444,10 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
 
 
 def _hello_witness(replica_ids: list[object]) -> WitnessView:
-    """Return the optional field `witness` of a replica's `Hello` message."""
+    """Decode what a replica's state report (`Hello`) says about the witness, the tie-breaker of a two-node cluster.
+
+    This optional data is appended to the report's list `replica_ids`. Raise BadPacket if it is malformed.
+    """
     last = replica_ids[-1] if replica_ids else None
     match last.get("witness") if isinstance(last, dict) else None:
         case None:

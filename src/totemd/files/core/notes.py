@@ -100,8 +100,9 @@ class Notes:
     # Events from the group
 
     def view(self, me: Member, members: Collection[Member]) -> None:
-        """Handle a cpg membership change: start comparing logs, and resend this node's key-value pairs if anyone
-        joined.
+        """Resynchronize the cluster log and the nodes' status values after a cpg membership change.
+
+        `me` is this process. Its status values are resent only if a member has joined.
         """
         joined = frozenset(members) - self._members
         self._members = frozenset(members)
@@ -114,7 +115,7 @@ class Notes:
                 self._send(Values(dict(self._own), whole=True))
 
     def received(self, sender: Member, note: Note) -> None:
-        """Handle a message from a totemd-files process: log entries, a checksum of its log, or its key-value pairs.
+        """Update this node's copy of the cluster log, or of the nodes' status values, from the multicast `note`.
 
         Messages must be passed in the ring's total order.
         """

@@ -91,10 +91,10 @@ class Expire:
 
 @record
 class AddReplica:
-    """The operation that starts counting a replica towards the majority that writes need. `copy` is the replica's id.
+    """The operation that adds the replica with the id `copy` to those that count towards a write majority.
 
-    `since` is the sender's version of the replica list (`State.copies_since`). The request is rejected unless that
-    version is still current, so only one of two concurrent additions or removals succeeds.
+    `since` is the version of the replica list that the sender saw. The operation is rejected if the list has changed,
+    so only one of two concurrent additions or removals succeeds.
     """
 
     copy: bytes
@@ -105,10 +105,10 @@ class AddReplica:
 
 @record
 class RemoveReplica:
-    """The operation that stops counting a replica towards the majority that writes need. `copy` is the replica's id.
+    """The operation that removes the replica with the id `copy` from those that count towards a write majority.
 
-    `Replica.submit` sets `since` to the version of the replica list (`State.copies_since`). The request is rejected
-    unless that version is still current, so only one of two concurrent additions or removals succeeds.
+    `since` is the version of the replica list that the sender saw; `Replica.submit` sets it. The operation is rejected
+    if the list has changed, so only one of two concurrent additions or removals succeeds.
     """
 
     copy: bytes

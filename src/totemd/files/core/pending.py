@@ -76,7 +76,11 @@ class PendingOperations:
         return self._internal_count > 0
 
     def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
-        """Queue an operation for replication, and return its sequence number. Raise FileError if the queue is full."""
+        """Queue an operation for replication, and return its sequence number. Raise FileError if the queue is full.
+
+        `is_own` marks an operation that no client requested, such as a lock expiry. It is accepted even by a full
+        queue.
+        """
         if not is_own and (len(self._pending) >= PENDING_MAX or self._bytes + len(encoded) > PENDING_BYTES_MAX):
             raise FileError("busy", "too many changes are pending on this node: try again later")
         self._last_number += 1
@@ -168,10 +172,10 @@ class PendingOperations:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Fail the operations that have timed out, and check for overdue writes.
+        """Fail the operations that have timed out, and find writes that other replicas are slow to acknowledge.
 
-        A write is overdue if this node has applied it, but it has waited SLOW_S for other replicas. Return the file
-        system version after the newest overdue write, or 0 if there is none.
+        Return the file system version of the newest write that is applied locally but has waited SLOW_S seconds for
+        other replicas; 0 if there is none.
         """
         # The caller declares a replica slow if the replica has not applied the returned version.
         late = 0

@@ -349,7 +349,11 @@ class Replica:
         self._update_replica_set()
 
     def set_without_votes(self, nodeids: Collection[int], now: float) -> None:
-        """Record which nodes have no quorum vote. With a witness, their replicas do not count towards a majority."""
+        """Record which nodes have no quorum vote.
+
+        In a cluster with a witness (an external tie-breaker), their file replicas do not count towards a write
+        majority.
+        """
         self.now = now
         self._without_votes, self._replica_set_checked = frozenset(nodeids), -1
         self._update_replica_set()
@@ -361,7 +365,10 @@ class Replica:
         self._report_to_witness()
 
     def witness_replied(self, reply: StoreView, now: float) -> None:
-        """Handle the daemon's reply to a `StoreReport`, which says whether this replica has the witness's vote."""
+        """Handle totemd's reply to whether this replica may accept writes without the other node.
+
+        That needs the vote of the witness, the tie-breaker of a two-node cluster.
+        """
         self.now = now
         before = self.witness.view
         self.witness.replied(reply, self.store, now)
@@ -472,9 +479,9 @@ class Replica:
             self._commit()
 
     def promised(self, epoch: int, now: float) -> None:
-        """Handle the completed disk write of `epoch`: promise the other replicas never to return to a lower one.
+        """Tell the other replicas that this one rejects all ballot numbers below `epoch`, as in a Paxos promise.
 
-        An epoch numbers a period of replication between two resynchronizations, like a Paxos ballot.
+        Call this when `epoch` has been saved to disk.
         """
         self.now = now
         if self._decision is not None and epoch == self._decision.epoch:

@@ -110,9 +110,10 @@ def _is_majority(present: set[bytes], replicas: frozenset[bytes]) -> bool:
 
 
 def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
-    """Decide from the replicas' state reports how to resume replication after a change of membership or quorum.
+    """Decide how file replication resumes after a change of membership or quorum.
 
-    If replication cannot resume, return a reason code such as "no_majority" instead.
+    `peers` holds each replica's state report, and `round_` is the id of this exchange of reports. Return the
+    `Decision`, or a reason code such as "no_majority" if replication cannot resume.
     """
     hellos = {member: peer.hello for member, peer in sorted(peers.items())}
     if any(hello.protocol != PROTOCOL for hello in hellos.values()):
@@ -157,9 +158,10 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
 
 
 def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replicas: frozenset[bytes]) -> str:
-    """Check that the replicas in `present` together are sure to have every acknowledged write.
+    """Return why file writes cannot resume with only the replicas in `present`, or "" if they can.
 
-    Return an empty string if so. Otherwise return the reason code "no_majority" or "damaged".
+    They can if every acknowledged write is sure to be on one of those replicas. The reasons are "no_majority" and
+    "damaged" (too many replicas are absent or have lost data).
     """
     if not _is_majority(present, replicas):
         return "no_majority"
@@ -171,10 +173,12 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
 def _with_witness(
     hellos: Mapping[Member, Hello], replicas: frozenset[bytes], floor: int, obstacle: str
 ) -> tuple[str, frozenset[bytes]]:
-    """Decide whether file writes can resume in a cluster with a witness.
+    """Decide whether file writes can resume in a cluster that has a witness (an external tie-breaker).
 
-    Return (why writes stay blocked or "", the replicas that must agree to resume). `obstacle` is the reason that would
-    block writes without a witness.
+    `hellos` are the replicas' state reports. `floor` is a file system version that the witness knows to be committed.
+    `obstacle` is the reason that would block writes without a witness.
+
+    Return (why writes stay blocked or "", the replicas that must agree to resume).
     """
     newest, is_pair = max(hello.version for hello in hellos.values()), len(replicas) == WITNESSED_REPLICAS
     if newest < floor and not (is_pair and is_takeover(floor)):
@@ -194,9 +198,9 @@ def _with_witness(
 
 
 def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:
-    """Return {replica id: its node's id and name} for the totemd-files processes `members`, at most REPLICAS_MAX.
+    """Build the table of replicas that count towards a write majority, with one for each process in `members`.
 
-    These replicas will count towards the write majority. `hellos` holds the state that each process has reported.
+    The ids and node names come from `hellos`, the processes' state reports. At most REPLICAS_MAX replicas are included.
     """
     return {hellos[one].copy: VotingReplica(one[0], hellos[one].name) for one in islice(members, REPLICAS_MAX)}
 

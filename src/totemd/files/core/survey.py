@@ -110,7 +110,7 @@ class Survey:
             self._send(encode_report(self._measure(), asks=asks), asks)
 
     def results(self, now: float) -> dict[str, object]:
-        """Return each replica's latest health report and how long its answer is overdue, for `files_survey`."""
+        """Return each replica's latest health report, and how long any new report is overdue, for a client."""
         return {
             "undelivered_s": None if self._sent_at is None else now - self._sent_at,
             "stores": [self._result(member, report, now) for member, report in self._reports.items()],

@@ -1,7 +1,7 @@
-"""Lets one of two replicas commit writes alone, with the vote of the cluster's witness.
+"""Lets one node of a two-node cluster commit file writes alone, with the vote of a tie-breaker (the witness).
 
-The store never talks to the witness. It sends reports to its daemon, which claims and releases the witness's vote. The
-rules and the safety argument are in protocol/20-files.md, "Two replicas and a witness".
+totemd-files never contacts the witness. It reports its state to totemd, which claims and releases the vote. The rules
+and the safety argument are in protocol/20-files.md, "Two replicas and a witness".
 """
 
 from collections.abc import Mapping
@@ -30,7 +30,10 @@ PEER_STUCK_S: Final = 2.0
 
 
 class WitnessVote:
-    """Decides when this replica asks for the witness's vote, may use it, and gives it back."""
+    """Tracks whether this file replica needs and holds the vote of a two-node cluster's tie-breaker (the witness).
+
+    With that vote, the replica may commit writes without the other node.
+    """
 
     def __init__(self, life: bytes) -> None:
         self._incarnation = life
@@ -48,7 +51,11 @@ class WitnessVote:
 
     @property
     def status(self) -> str:
-        """The value of `witness` in the reply to `files_status`."""
+        """Whether this replica can rely on the witness (a two-node cluster's tie-breaker), as a word for status output.
+
+        The values are "ready", "pending" (not ready yet), "alone" (writing with the witness's vote), "upgrade" (another
+        replica's release is too old) and "" (no witness).
+        """
         if not self.view.ident:
             return ""
         if self.view.has_vote:
@@ -63,21 +70,25 @@ class WitnessVote:
         self._goal = 0
 
     def blocked(self, now: float) -> None:
-        """Record that writes cannot resume without the witness's vote."""
+        """Record that writes are blocked until the witness (a two-node cluster's tie-breaker) votes for this node."""
         self.blocked_since = now
         self.report_soon(now)
 
     def report_soon(self, now: float) -> None:
-        """Schedule an immediate report of this replica's state to totemd, unless the last report is unanswered."""
+        """Schedule an immediate report of this replica's state to totemd.
+
+        Do nothing if totemd has not answered the previous report yet.
+        """
         if not self._awaits_reply:
             self.deadline = min(self.deadline, now)
 
     def report(
         self, me: Member, peers: Mapping[Member, Peer], store: bytes, state: State, committed: int, now: float
     ) -> StoreReport:
-        """Return the replica state to report to totemd, which claims or releases the witness's vote accordingly.
+        """Build the report that tells totemd whether this file replica needs to write without the other one.
 
-        If the other replica has caught up, stop using the witness's vote for writes.
+        totemd claims or releases the tie-breaking vote of the witness accordingly. If the other replica has caught up,
+        this replica stops using the vote at once.
         """
         # With one report in flight, a reply always answers `_reported`.
         assert not self._awaits_reply
@@ -91,9 +102,10 @@ class WitnessVote:
         return StoreReport(view.ident, 1, self._reported, store, committed, has_locks)
 
     def _assess(self, me: Member, peers: Mapping[Member, Peer], state: State, committed: int, now: float) -> StoreState:
-        """Return the replication state that tells totemd whether this replica needs the witness's vote.
+        """Classify file replication between the two nodes, by how well the other replica keeps up with writes.
 
-        It depends on whether the other replica keeps up with saving writes.
+        Return SETTLED if both have all committed writes on disk, ALONE if this replica needs the witness's tie-breaking
+        vote to continue, and SYNCING while neither is established.
         """
         needs_vote = self.view.has_vote or self.blocked_since <= now
         own = peers.get(me)
@@ -114,7 +126,7 @@ class WitnessVote:
         return StoreState.ALONE if needs_vote and self.view.covers else StoreState.SYNCING
 
     def replied(self, reply: StoreView, store: bytes, now: float) -> None:
-        """Handle totemd's reply, which says whether this replica may write alone with the witness's vote.
+        """Record from totemd's reply whether this replica has the tie-breaking vote that lets it write alone.
 
         `store` is the id of this replica's file system.
         """

@@ -90,7 +90,7 @@ class StoreCalls:
     def confirm_writable(self, within_s: float = 0.0) -> None:
         """Raise OSError (EROFS) if the cluster does not accept writes.
 
-        The check is skipped for a short time after each successful write: at least `within_s` seconds.
+        The check is skipped if a write has succeeded very recently, or in the last `within_s` seconds.
         """
         # The check commits an empty transaction, because a status query would not yet show a network failure that has
         # only just happened.

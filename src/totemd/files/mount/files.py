@@ -388,10 +388,10 @@ class SharedFile:
                 self._commit_or_rescue(draft)
 
     def discard(self, handle: Handle) -> None:
-        """Give up sending the writes made through the open file `handle` to the cluster, after a failure.
+        """Abandon the buffered writes of the open file `handle`, after they could not be saved to the cluster.
 
-        All handles of a file on this node share one write buffer. It is dropped only if no other handle has written to
-        it.
+        A file's handles on this node share one write buffer. The buffer is kept if another handle has also written
+        data.
         """
         # The process that uses `handle` has already been told of the failure.
         with self._write_lock:

@@ -113,10 +113,10 @@ class Inodes:
             del self._by_ident[inode.ident]
 
     def resize(self, inode: Inode, size: int) -> None:
-        """Record that another node has set the size of the file behind `inode` to `size` bytes.
+        """Record that another node has set a file's size to `size` bytes.
 
-        If that is a change, the next FUSE lookup of the file creates a new inode, because the kernel caches one size
-        per inode. Only processes that already have the file open keep the old one.
+        If the size differs, the file gets a new inode at its next FUSE lookup, because the kernel caches one size per
+        inode. Processes that already have the file open keep `inode`.
         """
         if size != inode.size:
             inode.size, inode.is_resized = size, True

@@ -270,10 +270,10 @@ class Operations:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
     def _retry_lookup(self, inode: Inode) -> Snapshot | None:
-        """Handle a file that has changed between the two FUSE requests of one open(2), LOOKUP and OPEN.
+        """Make the kernel retry an open(2), because the file changed between the FUSE requests LOOKUP and OPEN.
 
-        The first time, raise OSError (ESTALE), which makes the kernel repeat both. The repeated LOOKUP also fetches the
-        file's content. The second time, return that content, or None if it is not available.
+        This is done by raising OSError (ESTALE). If the open is already a retry, return the content that its LOOKUP
+        fetched instead, or None if that content is not available.
         """
         # The kernel retries only once, so a second ESTALE would reach the application.
         if self._is_retrying():

@@ -37,7 +37,10 @@ class Budget:
         self._lock = Lock()
 
     def take(self, more_bytes: int, *, writes: bool) -> bool:
-        """Reserve `more_bytes` of memory, or release memory if it is negative. Return False if not enough is free."""
+        """Reserve `more_bytes` of memory for file contents, and return whether enough was free.
+
+        A negative amount releases memory. `writes` allows using the share that is set aside for write buffers.
+        """
         with self._lock:
             if more_bytes > max(0, self.free_bytes - (0 if writes else self._for_writers)):
                 return False
@@ -62,7 +65,10 @@ class Snapshot:
         self._mark: Fingerprint | None = None
 
     def retain(self) -> None:
-        """Add a reference to this cached file content. If it exceeds the mount's memory limit, keep only its hash."""
+        """Increment the reference count of this cached file content.
+
+        If the content does not fit within the mount's memory limit, only its size and hash are kept.
+        """
         self._users += 1
         data = self.data
         if data is not None and not self._is_counted:

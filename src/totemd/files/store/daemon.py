@@ -184,10 +184,10 @@ class Daemon:
     # Requests
 
     async def ask(self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
-        """Send a request and return its result, retrying while the daemon is busy.
+        """Send a request to totemd and return the result, retrying while totemd is busy.
 
-        Events that follow the reply may be handled before this method returns. To see the result ahead of them, pass
-        the callback `heed`.
+        The optional callback `heed` gets the result before any later event is handled. The caller itself may resume
+        only after such events.
         """
         while True:
             ready = self._ready

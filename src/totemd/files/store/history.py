@@ -151,7 +151,7 @@ class History:
     def write(self, new: Unwritten, version: int, digest_of: Callable[[bytes], bytes]) -> None:
         """Append the changes in `new` to the undo log, and save the ctimes of the changed files.
 
-        `version` is the value of the file system's change counter after these changes.
+        `version` is the file system's change counter after these changes. `digest_of` hashes a file's content.
         """
         run_all = self._connection.executemany
         if new.dropped is not None:
@@ -202,9 +202,10 @@ class History:
             run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (PRUNED, *last))
 
     def since(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
-        """Return one page of the undo log's records for changes after `time_ns`, starting with the oldest changes.
+        """Return up to `limit` undo log records for the file changes made after `time_ns`, starting with the oldest.
 
-        The page also lists the unrecorded periods that would make a restore to that time inexact.
+        `after` is the cursor from the previous page, or 0. The page also lists the gaps in the log that would make a
+        restore to `time_ns` inexact.
         """
         run = self._connection.execute
         # An absence that began later does not matter: the state before it is recorded.

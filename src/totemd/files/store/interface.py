@@ -346,12 +346,11 @@ class Interface(LockRequests, HistoryRequests):
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
-        """Validate a client's file operation on the root-only directory /private, and return the one to replicate.
+        """Validate a client's file operation on the root-only directory /private, and return it ready for replication.
 
-        Raise FileError if the ring is not encrypted, because /private exists only in encrypted rings. A chmod or chown
-        gets the flag `in_private`, without which replicas reject it, if all nodes support that flag. A mkdir of
-        /private itself gets `may_exist`.
+        Raise FileError if the ring is not encrypted, because /private exists only in encrypted rings.
         """
+        # Replicas reject a chmod or chown here without the flag `in_private`, which is set if all nodes support it.
         # The operation may be adjusted for compatibility with older releases.
         if not self._store.sealed:
             text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or crypto_cipher on knet"

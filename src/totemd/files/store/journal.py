@@ -171,9 +171,9 @@ class Journal:
                 self._sizes[number] = os.fstat(file).st_size
 
     def needs(self, settled: int) -> bool:
-        """Return whether crash recovery still needs the older of the two journal files.
+        """Return whether the older of the two journal files has changes that are not in the database yet.
 
-        It does if that file has changes after number `settled`, the last change that is in the database.
+        `settled` is the sequence number of the last change in the database.
         """
         # Such a file must not be overwritten until the database has been updated.
         return self._last_versions[1 - self._active] >= settled

@@ -55,7 +55,10 @@ class MarksFile:
             self.saved = marks
 
     async def keep_saved(self, current: Callable[[], MarkItems]) -> None:
-        """Write the result of `current()` to the file periodically, and once more when this task is cancelled."""
+        """Save each replica's highest known on-disk version periodically, and once more when this task is cancelled.
+
+        The callback `current` returns the (replica id, file system version) pairs to save.
+        """
         try:
             while True:
                 await trio.sleep(SAVE_EVERY_S)

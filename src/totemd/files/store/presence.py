@@ -18,8 +18,8 @@ from totemd.files.store.readiness import Readiness
 class Presence:
     """Polls the local totemd to learn whether totemd-files may renew its clients' locks without a multicast.
 
-    It may as long as two things hold without interruption: this process is connected to totemd, and a majority keeps
-    confirming this node's membership (the quorum lease). Being quorate is not enough.
+    Such renewals need an unbroken connection to totemd, and a majority that has confirmed this node's membership
+    without interruption. Being quorate is not enough.
     """
 
     # Concurrent renewals share one poll. Each connection to the daemon gets a new instance.

@@ -80,9 +80,9 @@ class Verification:
         store.followers.append(self._follow)
 
     def _follow(self, changes: Stored) -> None:
-        """Snapshot this node's files for a corruption check, if the just-applied `changes` show that one was requested.
+        """Take a snapshot of this node's files if some node has just requested a corruption check.
 
-        A node requests the check on all replicas by acquiring a cluster lock that is reserved for this purpose.
+        `changes` are the replicated changes that were just applied.
         """
         # The start signal is the grant of a reserved cluster lock. All replicas apply that grant at the same version,
         # so their snapshots are comparable.
@@ -113,7 +113,11 @@ class Verification:
             self._store.notes.set(VALUE, finding.encode())
 
     async def _check_memory(self, buckets: Sequence[tuple[Entry, ...]], digests: Sequence[int]) -> tuple[int, str]:
-        """Check and repair the entries in memory. Return the number repaired and any remaining problem."""
+        """Find corrupt files and directories in memory, and repair them from disk.
+
+        `buckets` are groups of files, and `digests` are the groups' expected checksums. Return (the number repaired, a
+        description of any remaining problem).
+        """
         repaired = checked = 0
         for bucket, (entries, digest) in enumerate(zip(buckets, digests, strict=True)):
             if digest_of(entries) != digest:
@@ -132,7 +136,10 @@ class Verification:
         return repaired, ""
 
     async def _check_disk(self, entries: Sequence[Entry]) -> tuple[int, str]:
-        """Check and repair the entries on disk. Return the number repaired and any remaining problem."""
+        """Find corrupt files and directories in the database, and repair them from the in-memory copies `entries`.
+
+        Return (the number repaired, a description of any remaining problem).
+        """
         repaired = 0
         for part in _parts(entries):
             try:
@@ -148,10 +155,9 @@ class Verification:
         return repaired, ""
 
     async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return those of the in-memory files and directories `entries` that differ or are missing in the database.
+        """Compare the in-memory files and directories `entries` with the database, and return the mismatches.
 
-        `entries` come from a snapshot taken at the start of the corruption check. Those that have changed since, or
-        that have not been written to disk yet, are skipped.
+        An entry is skipped if it has changed since the corruption check began, or has not been written to disk yet.
         """
         tree = self._store.state.tree
         version, stored = await self._store.disk.ask(Database.entries, [one.ident for one in entries])

@@ -74,10 +74,9 @@ class Piece:
     """
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return the index in this test client's received messages at which it saw another client join the CPG group.
+        """Return the position in this test client's received messages at which another client joined the CPG group.
 
-        `other` is the other client's record, which starts with that join. Return None if the recording does not show
-        the join.
+        `other` holds the other client's events from that join on. Return None if the join was not recorded.
         """
         # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
         # count cannot be trusted.
@@ -92,9 +91,7 @@ class Piece:
 
 @dataclass(slots=True, eq=False)
 class Span:
-    """The time that one daemon process spent in one ring, with the events that it recorded until the next ring
-    formed.
-    """
+    """The events that one daemon process recorded while it was in one ring."""
 
     story: "IncarnationLog"
     index: int
@@ -122,7 +119,7 @@ class Span:
 
     @property
     def last_piece(self) -> Piece | None:
-        """The record of what the daemon's test client received in this ring since it last joined the CPG group.
+        """The messages that the daemon's test client received in this ring, since its latest join of the CPG group.
 
         None if the client was not in the group when the ring ended.
         """
@@ -206,10 +203,9 @@ class IndexedHistory:
 
 
 def common_begin(one: Piece, two: Piece) -> tuple[int, int] | None:
-    """Find the point from which two test clients in one ring should have received the same CPG messages.
+    """Align two test clients' message logs, `one` and `two`, at the point where both had joined the CPG group.
 
-    That point is when both had joined the group. `one` and `two` hold the messages that each client received. Return
-    the point as an index into each client's messages, or None if the recording does not show it.
+    From that point on, the logs should match. Return an index into each log, or None if the point was not recorded.
     """
     if one is two or (one.from_start and two.from_start):
         return 0, 0

@@ -141,8 +141,9 @@ class _SameViews:
         self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], IncarnationLog]] = {}
 
     def check(self, span: Span) -> Iterator[Finding]:
-        """Compare the group memberships that one daemon saw with those of the daemons checked so far; yield
-        mismatches.
+        """Yield a violation wherever one daemon saw other CPG memberships than the daemons checked before.
+
+        `span` holds the daemon's events in the ring that is being checked.
         """
         story = span.story
         view = span.view

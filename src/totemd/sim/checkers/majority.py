@@ -97,10 +97,10 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 
 
 def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
-    """Return when the simulated network's silent dropping of oversized packets began to delay messages; inf if never.
+    """Return when an MTU black hole (silent loss of large packets) began to delay messages; inf if it never did.
 
-    This fault is called an MTU black hole. Packets dropped before the time `since` are ignored. `late` holds the send
-    times of the messages that missed their delivery deadline.
+    Packets lost before the time `since` are ignored. `late` holds the send times of the messages that missed their
+    delivery deadline.
     """
     # Drops that delayed no message are ignored: until the ring stalls, it has no reason to evict the faulty node.
     begin = previous = -inf
@@ -116,8 +116,7 @@ def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
 def _with_majority(
     chronicle: IndexedHistory, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Go through a test run's events in time order, and yield each with the set of nodes that must have quorum after
-    it.
+    """Yield (event, the nodes that must have quorum after the event) for a test run, in time order.
 
     Fault-free nodes that hold a majority of the votes must keep quorum once they have gained it in one ring. The events
     are daemon exits and changes of membership, quorum or node health.
@@ -152,10 +151,10 @@ def _with_majority(
 
 
 def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
-    """Yield the periods of a test run in which fault-free nodes hold a majority, and so must deliver messages promptly.
+    """Yield the periods of a test run in which healthy nodes hold a majority, and so must deliver messages promptly.
 
-    Each item is (those nodes, the time from which delivery is checked, the period's end, the period's start). Checking
-    may begin after the start, because the nodes get time to recover from a fault elsewhere in the cluster.
+    Each item is (nodes, start of checking, end of period, start of period). Checking may start late, to let the nodes
+    recover from another node's fault.
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0

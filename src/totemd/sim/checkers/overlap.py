@@ -33,9 +33,9 @@ def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether one node's report of having quorum, `claim`, makes another node's report, `other`, outdated.
+    """Return whether the quorum report `claim` makes another node's quorum report, `other`, outdated.
 
-    It does if the ring in `claim` excludes that other node, and is at least as new as the ring in `other`.
+    This is the case if the ring in `claim` excludes that node, and is at least as new as that node's ring.
     """
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 

@@ -94,9 +94,9 @@ def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span],
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Return the event with which a daemon first installed a ring newer than a given ring, or None.
+    """Search a daemon's event log `story` for the first ring that is newer than `configured.ring`.
 
-    `story` holds the daemon's recorded events. The given ring is the one in the membership event `configured`.
+    Return the event that installed the newer ring, or None.
     """
     # None is returned if there is no newer ring, or if the daemon's recording began too late to show whether the daemon
     # skipped the ring in `configured`.

@@ -73,7 +73,10 @@ def _log_normal(median: float, p99: float, chance: Random) -> float:
 
 
 def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int) -> Disturbance:
-    """Pick a random stall or network outage that is short enough for the affected node to stay in the ring."""
+    """Pick a random stall or network outage that is short enough for the affected node to stay in the ring.
+
+    `chance` is the random number generator, and `silence_s` is the failure detection timeout.
+    """
     # An outage of the whole host stays below the failure timeout `silence_s`. A stall of only the daemon stays below
     # the token timeout plus the consensus timeout.
     # In a two-node cluster, neither node keeps quorum without the other's lease grants.

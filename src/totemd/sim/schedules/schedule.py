@@ -163,7 +163,11 @@ class Schedule:
 
     @property
     def has_witness(self) -> bool:
-        """Whether a witness is simulated. With `quorum witness 0` it exists, but the cluster has not added it yet."""
+        """Whether the simulation includes a witness, the tie-breaker of a two-node cluster.
+
+        This is also true for the schedule line `quorum witness 0`, which means that the cluster has not added the
+        witness yet.
+        """
         return "witness" in dict(self.quorum)
 
     @property

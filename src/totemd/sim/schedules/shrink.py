@@ -18,8 +18,10 @@ RUNS_MAX = 400
 
 
 def shrink(schedule: Schedule, fails: Fails, runs: int = RUNS_MAX) -> tuple[Schedule, int]:
-    """Minimize a failing `schedule`. Return the smallest one found that still fails, and the number
-    of simulations used."""
+    """Remove as much as possible from a failing simulation's `schedule`, using at most `runs` simulations.
+
+    The callback `fails` tests a candidate. Return (the smallest schedule that still fails, the simulations used).
+    """
     shrinker = _Shrinker(schedule, fails, runs)
     shrinker.work()
     return shrinker.best, runs - shrinker.runs_left

@@ -1,4 +1,7 @@
-"""Generates schedules for two nodes and a witness: single failures with a deadline, or all faults at once."""
+"""Generates random fault schedules for simulations of two nodes and a witness (an external tie-breaker).
+
+A schedule either injects one failure at a time and checks how fast the cluster recovers, or mixes all kinds of fault.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -25,7 +28,10 @@ _IMPAIRMENTS: Final[dict[str, tuple[float, ...]]] = {
 
 
 class WitnessRun(Generator):
-    """The generator for the fault set `witness`. Some runs have a third node, which starts without a vote."""
+    """Generates a random fault schedule for two nodes and a witness (an external tie-breaker).
+
+    Some schedules have a third node, which starts without a vote.
+    """
 
     def __init__(self, seed: int, faults: Faults) -> None:
         count = 3 if seed % 4 == 3 else 2
@@ -35,7 +41,7 @@ class WitnessRun(Generator):
         self.tight = True
 
     def schedule(self) -> Schedule:
-        """Return the schedule. Every fourth seed has single failures."""
+        """Generate the simulation's faults: one at a time for every fourth seed, and overlapping for all others."""
         self._boot()
         path = NetworkPath(delay_s=0.001)
         if self.seed % 4 == 0:
@@ -104,7 +110,10 @@ class WitnessRun(Generator):
                 self._add(at_s, "witness_lag", self._victim(), 2 * seconds, random.choice((1.0, 4.0, 10.0)))
 
     def _alternate(self, at_s: float) -> None:
-        """Let each node in turn try to work without the other. They meet only briefly in between, or not at all."""
+        """Schedule a power loss of each voting node in turn, while the other proposes a configuration change.
+
+        Between the two outages, both nodes are up only briefly or not at all.
+        """
         random = self.random
         voters = random.sample([nodeid for nodeid, votes in enumerate(self.votes, 1) if votes], 2)
         for failing, working in (voters, voters[::-1]):

@@ -21,7 +21,10 @@ RELEASE_S: Final = 15.0
 
 
 class SimulatedWitness:
-    """The witness's records and its links to the nodes. It checks the protocol's invariants after every request."""
+    """A simulated witness (the tie-breaker of a two-node cluster), with its stored state and its network faults.
+
+    The witness protocol's invariants are checked after every request.
+    """
 
     def __init__(self, sim: Simulation, lives: Mapping[NodeId, Daemon]) -> None:
         self._sim = sim
@@ -142,7 +145,10 @@ class SimulatedWitness:
             self._sim.violated("one node continues", "WIT-2", text)
 
     def check_released(self, settled: Callable[[], bool]) -> None:
-        """Require that a recovered cluster can again survive the failure of either node."""
+        """Check that the witness's tie-breaking vote is again available to either node after the cluster has recovered.
+
+        `settled` is a function that says whether the cluster is stable and idle.
+        """
         sim = self._sim
         if not sim.run_until(sim.now + RELEASE_S, lambda: not self._not_ready() and settled()):
             sim.violated("the vote is released", "WIT-2", f"after recovery: {'; '.join(self._not_ready())}")
