@@ -1,0 +1,115 @@
+"""The watchdog driver, against a stand-in that behaves like the kernel's device."""
+
+import errno
+import os
+import struct
+
+import pytest
+
+from totemd.ha.runner import watchdog
+from totemd.ha.runner.watchdog import Watchdog
+
+
+class StandIn:
+    """Replaces the modules os and fcntl, so that no real device can be opened."""
+
+    O_WRONLY = os.O_WRONLY
+
+    def __init__(self, directory):
+        self.path, self.attributes = directory / "watchdog0", directory / "class/watchdog/watchdog0"
+        self.path.touch()
+        self.attributes.mkdir(parents=True)
+        (self.attributes / "nowayout").write_text("0\n")
+        self.options, self.step_s, self.timeout_s, self.feeds = watchdog.WDIOF_MAGICCLOSE, 1, 60, 0
+        self.is_open = self.may_disarm = False
+        self.arm(False)
+
+    def driver(self):
+        return Watchdog(self.path, self.path.parent, self.path.parent)
+
+    def arm(self, armed):
+        self.armed = armed
+        self.feeds += armed
+        (self.attributes / "state").write_text("active\n" if armed else "inactive\n")
+
+    def open(self, path, flags):
+        if self.is_open:
+            raise OSError(errno.EBUSY, "busy")
+        self.is_open, self.may_disarm = True, False
+        self.arm(True)
+        return -1
+
+    def write(self, descriptor, data):
+        assert self.is_open
+        self.may_disarm = b"V" in data
+        self.feeds += 1
+
+    def close(self, descriptor=-1):
+        self.is_open = False
+        self.arm(bool(self.options) and not self.may_disarm)
+
+    def ioctl(self, descriptor, request, argument):
+        if request == watchdog.WDIOC_GETSUPPORT:
+            return struct.pack("II32s", self.options, 0, b"stand-in")
+        (wanted_s,) = struct.unpack("i", argument)
+        if wanted_s > 100:
+            raise OSError(errno.EINVAL, "Invalid argument")
+        self.timeout_s = wanted_s + -wanted_s % self.step_s
+        return struct.pack("i", self.timeout_s)
+
+
+@pytest.fixture
+def device(tmp_path, monkeypatch):
+    made = StandIn(tmp_path)
+    monkeypatch.setattr(watchdog, "os", made)
+    monkeypatch.setattr(watchdog, "fcntl", made)
+    return made
+
+
+def test_it_is_armed_only_while_needed(device):
+    driver = device.driver()
+    assert (driver.problem(), driver.feed(0), device.feeds) == ("", "", 0)
+    for timeout_s in (5, 5, 3, 9):
+        feeds = device.feeds
+        assert (driver.feed(timeout_s), driver.problem(), device.armed, device.timeout_s) == ("", "", True, timeout_s)
+        assert device.feeds > feeds
+    assert (driver.feed(0), device.armed) == ("", False)
+
+
+def test_a_crash_leaves_it_armed_until_the_next_runner_disarms_it(device):
+    device.driver().feed(5)
+    device.close()
+    successor, feeds = device.driver(), device.feeds
+    assert (successor.problem(), device.armed, device.feeds) == ("", True, feeds)
+    assert (successor.feed(0), device.armed) == ("", False)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "message"),
+    [
+        (lambda device: device.path.unlink(), "there is no watchdog device"),
+        (lambda device: (device.attributes / "nowayout").write_text("1\n"), "nowayout=0"),
+        (lambda device: setattr(device, "options", 0), "magic close"),
+        (lambda device: setattr(device, "step_s", 60), "supports is 60 s"),
+        (lambda device: setattr(device, "is_open", True), "another program"),
+    ],
+)
+def test_an_unsuitable_device_is_reported_and_not_left_armed(device, spoil, message):
+    spoil(device)
+    assert message in device.driver().feed(5)
+    assert not device.armed
+
+
+def test_a_device_that_another_program_has_armed_is_not_touched(device):
+    device.arm(True)
+    assert "another program" in device.driver().feed(5)
+    assert (device.driver().feed(0), device.armed, device.feeds) == ("", True, 1)
+
+
+@pytest.mark.parametrize("unsupported_s", [3, 11, 200])
+def test_a_failed_change_keeps_the_old_timeout_in_force(device, unsupported_s):
+    driver, device.step_s = device.driver(), 10
+    assert not driver.feed(10)
+    feeds = device.feeds
+    assert f"to {unsupported_s} s" in driver.feed(unsupported_s)
+    assert (device.armed, device.timeout_s, device.feeds) == (True, 10, feeds + 1)
