@@ -1,6 +1,7 @@
 """The parts of the service runner that need no systemd: checks, address lifetimes, drop-ins and trusted files."""
 
 import socket
+from contextlib import suppress
 from math import inf
 
 import pytest
@@ -113,17 +114,20 @@ def test_nothing_at_or_below_an_entry_that_others_can_write_is_trusted(rights, e
 
 
 @pytest.mark.trio
-async def test_queries_are_merged_but_never_answered_by_an_earlier_one(nursery, autojump_clock):
+async def test_queries_are_merged_but_share_neither_old_results_nor_errors(nursery, autojump_clock):
     async def query(units):
         await trio.sleep(1)
+        if "bad" in units:
+            raise OSError
         return "".join(sorted(units))
 
     async def ask(unit, delay_s):
         await trio.sleep(delay_s)
-        results[unit] = await batched([unit])
+        with suppress(OSError):
+            results[unit] = await batched([unit])
 
     batched, results = Batched(nursery, query), {}
     async with trio.open_nursery() as callers:
-        for unit, delay_s in {"a": 0, "b": 0, "c": 0.3, "d": 0.6}.items():
+        for unit, delay_s in {"a": 0, "b": 0, "c": 0.3, "d": 0.6, "bad": 5, "e": 5}.items():
             callers.start_soon(ask, unit, delay_s)
-    assert results == {"a": "ab", "b": "ab", "c": "cd", "d": "cd"}
+    assert results == {"a": "ab", "b": "ab", "c": "cd", "d": "cd", "e": "e"}

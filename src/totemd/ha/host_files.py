@@ -3,6 +3,7 @@
 /etc/systemd/system/UNIT.d/zz-totemd-service.conf   lets the unit start only while NAME.owner exists
 /run/totemd-services/NAME.owner                     this node may start the service
 /run/totemd-services/NAME.env                       the environment of its units
+/run/totemd-services/NAME.resources                 what was started, in case the definition has changed since
 /run/totemd-services/NAME.kill                      a script that ends it, which systemd runs when the runner exits
 /run/totemd-services/NAME.kill.frozen               maintenance mode: systemd skips that script
 /run/totemd-services/IP.address                     the runner has added this address, so it may remove it
@@ -18,6 +19,22 @@ RUN: Final = Path("/run/totemd-services")
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-totemd-service.conf"
 """This name sorts after an administrator's override.conf, so its settings take precedence."""
+
+_KILL_ALL_BUT_STOP_COMMAND: Final = """\
+kill_all_but_stop_command() {
+    systemctl show --property=SubState,ControlPID,ControlGroup "$1" | sort | cut -d= -f2- | {
+        read -r cgroup; read -r control; read -r state
+        case $state:$cgroup in
+        stop:/?* | stop-post:/?* | unmounting:/?*)
+            # Each command of a unit has its own session.
+            find "/sys/fs/cgroup$cgroup" "/sys/fs/cgroup/systemd$cgroup" -name cgroup.procs -exec cat {} + |
+                xargs -r ps -o pid=,sid= | while read -r pid session; do
+                [ "$session" = "$control" ] || kill -KILL "$pid"
+            done ;;
+        *) systemctl kill --signal=KILL "$1" ;;
+        esac
+    }
+}"""
 
 
 def update(path: Path, text: str) -> bool:
@@ -66,17 +83,18 @@ def remove_drop_ins(keep_units: Collection[str] = (), keep_services: Collection[
     return changed
 
 
-def kill_script(name: str, units: Sequence[str], ips: Sequence[str]) -> str:
-    """Return shell commands that end a service at once. Starting Python would take too long for that."""
-    lines = ["unset NOTIFY_SOCKET", f"rm -f {RUN}/{name}.owner"]
+def kill_script(name: str, units: Sequence[str], need_stop_command: Collection[str], ips: Sequence[str]) -> str:
+    """Return shell commands that end a service at once. Starting Python would take too long for that.
+
+    A running stop command is killed too, except for the units in `need_stop_command`.
+    """
+    lines = [_KILL_ALL_BUT_STOP_COMMAND, "unset NOTIFY_SOCKET", "exec 2>/dev/null", f"rm -f {RUN}/{name}.owner"]
     lines += (f"[ ! -e {RUN}/{ip}.address ] || ip address flush to {ip} &" for ip in ips)
-    if units:
-        commands = (
-            "kill --signal=KILL",
-            # This also stops mounts and runs the stop commands of oneshot units.
-            "stop --no-block",
-            # A unit that was starting may have launched its main process since the first signal.
-            "kill --signal=KILL --kill-who=main",
-        )
-        lines += (f"systemctl {command} {shlex.join(reversed(units))} 2>/dev/null" for command in commands)
-    return "\n".join([*lines, "wait\n"])
+    lines += (f"kill_all_but_stop_command {shlex.quote(unit)} &" for unit in need_stop_command)
+    if others := [unit for unit in units if unit not in need_stop_command]:
+        lines.append(f"systemctl kill --signal=KILL {shlex.join(others)}")
+    lines.append("wait")
+    if listed := shlex.join(reversed(units)):
+        # A unit that was starting may have launched its main process since the first signal.
+        lines += f"systemctl stop --no-block {listed}", f"systemctl kill --signal=KILL --kill-who=main {listed}"
+    return "\n".join([*lines, ""])

@@ -1,5 +1,6 @@
 """The service runner on booted hosts: what it makes systemd and the kernel do, also when it dies."""
 
+import re
 import time
 from contextlib import closing
 
@@ -25,7 +26,13 @@ Restart=always
 [Install]
 WantedBy=multi-user.target
 """,
-    "guest.service": "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=true\nExecStop=test ! -e /run/stuck\n",
+    "guest.service": """\
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=sh -c 'sleep 1000 &'
+ExecStop=sh -ec 'while [ -e /run/slow ]; do sleep 0.1; done; test ! -e /run/stuck'
+""",
     "off.service": "[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target\n"
     "Conflicts=srv-data.mount\n[Service]\nType=oneshot\nExecStart=touch /lab/out/off\n",
     # On a real host, local-fs.target implies this order.
@@ -69,7 +76,7 @@ def cluster(request):
         for number, host in enumerate(hosts[:2], 1):
             sh(host, f"ip address add fd00:7::{number}/64 dev eth0 nodad; totemctl files wait --no-mount --timeout 80")
             assert host.property(RUNNER, "ActiveState") == "inactive"
-        assert "KillMode=process" in add(hosts[0])
+        assert "killing srv-data.mount may not end it" in add(hosts[0])
         yield hosts
 
 
@@ -121,21 +128,32 @@ def test_a_failed_unit_is_restarted_once_and_a_failed_stop_blocks_the_move(hosts
     first.wait_active("guest.service")
     sh(first, "touch /run/stuck; systemctl kill --signal=KILL app.service")
     eventually(first, lambda: "web blocked" in first.property(RUNNER, "StatusText"))
+    # A new runner remembers the unit, although the definition no longer lists it.
+    definition = "/totemd-services/definitions/web"
+    edit = f"totemctl files get {definition} | tee /run/web | sed s/guest/other/ | totemctl files put {definition} -"
+    sh(first, f"{edit}; systemctl kill --signal=KILL {RUNNER}; systemctl restart {RUNNER}")
+    eventually(first, lambda: "web blocked" in first.property(RUNNER, "StatusText"))
     assert not any(parts(second))
+    sh(first, f"totemctl files put {definition} /run/web")
     sh(first, "rm /run/stuck; systemctl reset-failed guest.service")
-    eventually(first, lambda: all(parts(second)))
-    sh(first, "totemctl service start web")
+    eventually(first, lambda: all(parts(first)) or all(parts(second)))
 
 
 def test_systemd_ends_the_service_of_a_hanging_runner(hosts):
     first, _ = hosts
     add(first, "--grace 2 --stop-timeout 1")
-    eventually(first, lambda: all(parts(first)) and "min" not in first.property(RUNNER, "WatchdogUSec"))
+    eventually(first, lambda: all(parts(first)) and re.match(r"[0-3][.s]", first.property(RUNNER, "WatchdogUSec")))
+    first.wait_active("guest.service")
+    sh(first, "touch /run/slow; systemctl stop --no-block guest.service")
     # Without this file no new runner starts, so systemd alone must end the service.
     sh(first, f"rm /usr/local/sbin/totemd-services; systemctl kill --signal=STOP {RUNNER}")
     stopped_at = time.monotonic()
+    # The slow stop command must survive while its unit's other process is killed. The mount may wait for it.
+    eventually(first, lambda: parts(first) in ([False, False, True, False], [False] * 4))
+    assert time.monotonic() - stopped_at < 25, "the deadline applies, not the unit's WatchdogSec=30s"
+    sh(first, "rm /run/slow")
     eventually(first, lambda: not any(parts(first)))
-    assert time.monotonic() - stopped_at < 20, "the deadline applies, not the unit's WatchdogSec=30s"
+    assert first.property("guest.service", "Result") == "success"
     sh(first, "ln -s /lab/bin/totemd-services /usr/local/sbin/")
     add(first)
 

@@ -26,7 +26,7 @@ NODES: Final = f"{ROOT}/nodes"
 POLICY: Final = f"{ROOT}/policy"
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
-_UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+)?\.(service|mount|socket|timer|path)", re.ASCII)
+_UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+(?!\.mount$))?\.(service|mount|socket|timer|path)", re.ASCII)
 _UNIT_LENGTH_MAX: Final = 250
 _CLUSTER_UNIT: Final = re.compile(r"(totemd|corosync)[.@-]")
 _INTERFACE: Final = re.compile(r"(\w[\w.-]{0,14})?", re.ASCII)

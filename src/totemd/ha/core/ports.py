@@ -61,7 +61,10 @@ class Host(Protocol):
     """The runner's access to systemd, the shared files, the watchdog and the event history."""
 
     def workload(self, name: str, resources: Resources) -> Workload:
-        """Begin to manage a service's units and addresses. The condition is UNKNOWN at first."""
+        """Begin to manage a service's units and addresses. The condition is UNKNOWN at first.
+
+        If an earlier runner has started other resources and not verified their stop, the workload has those instead.
+        """
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         """Write a shared file, call `done` exactly once, and then read the files again for `Runner.observe`."""

@@ -226,10 +226,11 @@ class RunnerProcess:
     # The interface `Host`
 
     def workload(self, name: str, resources: Resources) -> SystemdWorkload:
-        def fencing_problem() -> str:
-            return self._watchdog.problem() if self._runner.services[name].definition.terms.watchdog_s else ""
+        def watchdog() -> Watchdog | None:
+            service = self._runner.services.get(name)
+            return self._watchdog if service and service.definition.terms.watchdog_s else None
 
-        self._workloads[name] = SystemdWorkload(name, resources, self._systemd, self._wake, fencing_problem)
+        self._workloads[name] = SystemdWorkload(name, resources, self._systemd, self._wake, watchdog)
         self._tasks.start_soon(self._workloads[name].run)
         return self._workloads[name]
 

@@ -1,7 +1,7 @@
 """Queries and controls systemd units through systemctl."""
 
 import os
-import subprocess
+import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +13,11 @@ T = TypeVar("T")
 
 BATCH_S: Final = 0.002
 """How long a request waits for others that can share its systemctl process."""
+CONNECT_ATTEMPTS: Final = 25
+RECONNECT_S: Final = 0.2
 
+_DISCONNECTED: Final = re.compile(rb"Failed to connect|onnection (reset|terminated|refused)|not connected|disconnected")
+"""The errors of systemctl while systemd re-executes itself, for example during its upgrade."""
 _PROPERTIES: Final = (
     "Id,LoadState,ActiveState,Job,Result,Type,RemainAfterExit,KillMode,ControlGroup,UnitFileState,DropInPaths,"
     "Triggers,CanStart,CanStop,ActiveEnterTimestampMonotonic,InactiveExitTimestampMonotonic"
@@ -29,6 +33,8 @@ class Unit:
         self.name = name
         self._properties = dict(line.partition("=")[::2] for line in shown.splitlines())
         self.has_job = self["Job"] not in ("", "0")
+        self.survives_kill = self["RemainAfterExit"] == "yes" or name.endswith(".mount")
+        """Whether the unit may control something outside its cgroup, which only its stop command ends."""
 
     def __getitem__(self, key: str) -> str:
         return self._properties.get(key, "")
@@ -40,7 +46,7 @@ class Unit:
             return f"{self.name} {causes.get(self['LoadState'], 'has an invalid unit file')}"
         return f"{self.name} refuses manual starts or stops" if "no" in (self["CanStart"], self["CanStop"]) else ""
 
-    def warning(self, listed: Sequence[str]) -> str:
+    def warning(self, listed: Sequence[str], *, has_watchdog: bool) -> str:
         """Return a setting that the administrator should change, or "". `listed` are all units of the service."""
         if self["Type"] == "oneshot" and self["RemainAfterExit"] == "no":
             return f"{self.name} counts as failed when its command ends: set RemainAfterExit=yes"
@@ -48,6 +54,8 @@ class Unit:
             return f"{self.name} has KillMode={self['KillMode']}: processes that it leaves behind will be killed"
         if unlisted := [name for name in self["Triggers"].split() if name not in listed]:
             return f"{self.name} activates {unlisted[0]}, which is not part of the service and is not stopped with it"
+        if self.survives_kill and not has_watchdog:
+            return f"killing {self.name} may not end it, so a slow stop can overlap with a takeover: use --watchdog"
         if self["UnitFileState"] == "enabled":
             return f"{self.name} is enabled, but only the cluster starts it now: systemctl disable {self.name}"
         return ""
@@ -66,10 +74,9 @@ class Unit:
             return f"{self.name} is still {self['ActiveState']}"
         if self["ControlGroup"] and _has_processes(self["ControlGroup"]):
             return f"{self.name} has left processes behind"
-        # A oneshot unit controls something outside its cgroup. Once it has started, only its stop can make it fail.
         started = int(self["ActiveEnterTimestampMonotonic"] or 0) >= int(self["InactiveExitTimestampMonotonic"] or 0)
-        if (self["Type"], self["ActiveState"]) == ("oneshot", "failed") and started:
-            return f"the stop command of {self.name} failed; clean up, then run: systemctl reset-failed {self.name}"
+        if (self["RemainAfterExit"], self["ActiveState"]) == ("yes", "failed") and started:
+            return f"{self.name} did not stop cleanly; clean up, then run: systemctl reset-failed {self.name}"
         return ""
 
 
@@ -84,15 +91,14 @@ def _has_processes(cgroup: str) -> bool:
 
 async def systemctl(*words: str) -> str:
     """Run systemctl and return its output. Raise OSError with its message if it fails."""
-    environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
-    done = await trio.run_process(
-        ["systemctl", *words],
-        stdin=subprocess.DEVNULL,
-        capture_stdout=True,
-        capture_stderr=True,
-        check=False,
-        env=environment,
-    )
+    environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"} | {"LC_ALL": "C"}
+    for _ in range(CONNECT_ATTEMPTS):
+        done = await trio.run_process(
+            ["systemctl", *words], capture_stdout=True, capture_stderr=True, check=False, env=environment
+        )
+        if not (done.returncode and _DISCONNECTED.search(done.stderr)):
+            break
+        await trio.sleep(RECONNECT_S)
     if done.returncode:
         lines = done.stderr.decode(errors="replace").splitlines()
         lines = [line for line in lines if not line.startswith("Warning:")]
@@ -124,12 +130,17 @@ class Batched(Generic[T]):
         await trio.sleep(BATCH_S)
         async with self._running:
             waiting, self._waiting = self._waiting, []
-            try:
-                result: T | OSError = await self._operation([unit for units, _ in waiting for unit in units])
-            except OSError as error:
-                result = error
-        for _, sender in waiting:
-            sender.send_nowait(result)
+            result = await self._attempt(unit for units, _ in waiting for unit in units)
+            # One caller's bad unit must not fail the others.
+            separately = isinstance(result, OSError) and len(waiting) > 1
+            for units, sender in waiting:
+                sender.send_nowait(await self._attempt(units) if separately else result)
+
+    async def _attempt(self, units: Iterable[str]) -> T | OSError:
+        try:
+            return await self._operation(list(units))
+        except OSError as error:
+            return error
 
 
 class Systemd:

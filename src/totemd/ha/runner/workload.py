@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from totemd.client._plans import clock
+from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import Resources
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.service import REASON_LENGTH_MAX
@@ -16,6 +17,7 @@ from totemd.ha.host_files import DROP_IN, RUN, install_drop_ins, kill_script, up
 from totemd.ha.runner.addresses import FloatingAddress
 from totemd.ha.runner.checks import check
 from totemd.ha.runner.systemd import Systemd, Unit, systemctl
+from totemd.ha.runner.watchdog import Watchdog
 
 MONITOR_S: Final = 1.0
 STANDBY_MONITOR_S: Final = 3.0
@@ -41,8 +43,13 @@ class SystemdWorkload:
         resources: Resources,
         systemd: Systemd,
         changed: Callable[[], object],
-        fencing_problem: Callable[[], str],
+        watchdog: Callable[[], Watchdog | None],
     ) -> None:
+        """`watchdog` returns the device if the service's definition asks for one."""
+        self._started = RUN / f"{name}.resources"
+        # What an earlier runner has started must be stopped first. The core then replaces this workload.
+        with suppress(FileNotFoundError, InvalidDocument):
+            resources = decode(Resources, self._started.read_bytes())
         self.resources = resources
         self.condition = Condition.UNKNOWN
         self.detail = self._problem = self.warning = ""
@@ -50,11 +57,11 @@ class SystemdWorkload:
         self._name = name
         self._systemd = systemd
         self._changed = changed
-        self._fencing_problem = fencing_problem
+        self._watchdog = watchdog
         self._owner, self._environment, self._script, self._frozen = (
             RUN / f"{name}.{suffix}" for suffix in ("owner", "env", "kill", "kill.frozen")
         )
-        self._kill_commands = kill_script(name, resources.units, [str(address.ip) for address in self.addresses])
+        self._kill_commands = ""
         self._killer: subprocess.Popen[bytes] | None = None
         self._deadline = inf
         self._token = self._check_failures = 0
@@ -64,7 +71,8 @@ class SystemdWorkload:
 
     @property
     def problem(self) -> str:
-        return self._problem or self._fencing_problem()
+        watchdog = self._watchdog()
+        return self._problem or (watchdog.problem() if watchdog else "")
 
     @property
     def deadline(self) -> float:
@@ -113,7 +121,7 @@ class SystemdWorkload:
                 try:
                     await activities.get(self.condition, self._monitor)()
                 except OSError as error:
-                    # For example, systemd is re-executing. That says nothing about the service, so try again.
+                    # A failed query says nothing about the service, so try again.
                     self._problem = _first([f"cannot examine the service: {error}"])
                     self._changed()
                 # All services wake at the same moments, so that they share one query.
@@ -126,7 +134,7 @@ class SystemdWorkload:
         if condition is Condition.STOPPED and self.condition is not condition:
             self._killer = None
             self._remove_addresses()
-            for file in (self._owner, self._environment, self._script, self._frozen):
+            for file in (self._owner, self._environment, self._script, self._frozen, self._started):
                 file.unlink(missing_ok=True)
         self.condition, self.detail = condition, _first([detail])
         self._changed()
@@ -158,7 +166,10 @@ class SystemdWorkload:
         except OSError as error:
             problem = f"cannot install the systemd drop-ins: {error}"
         self._problem = _first([*map(Unit.problem, units), *map(FloatingAddress.problem, self.addresses), problem])
-        self.warning = _first(unit.warning(self.resources.units) for unit in units)
+        self.warning = _first(unit.warning(self.resources.units, has_watchdog=bool(self._watchdog())) for unit in units)
+        surviving = [unit.name for unit in units if unit.survives_kill]
+        ips = [str(address.ip) for address in self.addresses]
+        self._kill_commands = kill_script(self._name, self.resources.units, surviving, ips)
         return units
 
     async def _monitor(self) -> None:
@@ -185,6 +196,7 @@ class SystemdWorkload:
         self._check_failures = 0
         try:
             update(self._script, self._kill_commands)
+            update(self._started, encode(self.resources).decode())
             update(self._environment, f"TOTEMD_SERVICE={self._name}\nTOTEMD_FENCING_TOKEN={self._token}\n")
             update(self._owner, "")
             for address in self.addresses:
@@ -207,6 +219,10 @@ class SystemdWorkload:
 
     async def _stop(self) -> None:
         for unit in reversed(await self._units()):
+            if unit.survives_kill and unit["ActiveState"] == "activating" and self._killer is None:
+                # systemd skips the stop command after an interrupted start, so wait for the start to end.
+                with suppress(OSError), trio.move_on_after(STARTUP_S):
+                    await systemctl("start", "--job-mode=fail", unit.name)
             # The state afterwards decides whether the stop has worked, not the exit status.
             with suppress(OSError):
                 # At a host shutdown, the queued stop job of a mount or socket waits for the runner itself to exit.
