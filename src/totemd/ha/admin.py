@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
+from itertools import permutations
 from typing import Final, TypeAlias
 
 from totemd.client import Files
@@ -358,6 +359,16 @@ def _validate(view: View, name: str, settings: Definition) -> None:
         raise Refused("invalid", f"preferred nodes must be allowed: add {view.label(*sorted(banned))} to --allow")
     if settings.failback and not settings.prefer:
         raise Refused("invalid", "--failback needs --prefer, which names the nodes to return to")
+    fenced = {
+        key: one.terms for key, one in {**view.snapshot.definitions, name: settings}.items() if one.terms.watchdog_s
+    }
+    for (short, terms), (slow, other) in permutations(fenced.items(), 2):
+        if name in (short, slow) and terms.watchdog_s < other.stop_s + 1:
+            raise Refused(
+                "invalid",
+                f"services share a host's watchdog: the --watchdog of {short} ({terms.watchdog_s} s) must be "
+                f"at least 1 s longer than the --stop-timeout of {slow} ({other.stop_s:g} s)",
+            )
     for node in view.nodes:
         for address in (node.address, *(link.address for link in node.links)):
             with suppress(ValueError):

@@ -123,6 +123,13 @@ def test_a_ring_address_is_refused(site, monkeypatch, ring, given):
     assert "is a ring address of hake" in site.ctl(f"service add web --address {given}", 1).err
 
 
+def test_a_watchdog_timeout_must_outlast_the_stops_of_other_services(site):
+    site.ctl("service add a --unit a --stop-timeout 5 --watchdog 10 --no-wait")
+    assert "--watchdog of b (5 s)" in site.ctl("service add b --unit b --watchdog 5", 1).err
+    assert "--watchdog of a (10 s)" in site.ctl("service add b --unit b --stop-timeout 9.5 --watchdog 20", 1).err
+    assert site.changes("service add b --unit b --stop-timeout 9 --watchdog 10 --no-wait")
+
+
 def test_add_and_status_say_when_quorum_can_overlap(site, monkeypatch):
     real = blocking.BlockingClient.status
     monkeypatch.setattr(blocking.BlockingClient, "status", lambda me: replace(real(me), quorum_overlap="of two_node"))

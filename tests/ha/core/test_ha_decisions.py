@@ -9,7 +9,7 @@ from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, Definition,
 from totemd.ha.core.ownership import Contender, LeaseState, Terms
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.runner import Runner
-from totemd.ha.core.service import FAILBACK_S, FAILURE_EXPIRY_S
+from totemd.ha.core.service import FAILBACK_S, FAILURE_EXPIRY_S, LAST_RESORT_S
 
 
 class Node:
@@ -90,12 +90,22 @@ class Cluster:
 
 
 def test_a_failing_service_is_restarted_once_and_then_moved_until_the_failures_expire():
-    cluster = Cluster(prefer=(3, 1), allow=(2, 3))
-    for nodeid in (3, 3, 2, 2):
+    cluster = Cluster(prefer=(3, 1), allow=(2, 3), failback=True)
+    for _ in range(2):
+        assert cluster.run() == [3]
+        cluster.nodes[3].condition = Condition.FAILED
+    assert cluster.run() + cluster.run(FAILURE_EXPIRY_S - 10) == [2]
+    assert cluster.run(FAILBACK_S) + cluster.run(15) == [3]
+
+
+@pytest.mark.parametrize("allow", [(2,), (1, 3), (1, 2, 3)])
+def test_a_service_that_has_failed_on_every_node_is_retried_soon(allow):
+    cluster = Cluster(allow=allow)
+    for nodeid in sorted(allow * 2):
         assert cluster.run() == [nodeid]
         cluster.nodes[nodeid].condition = Condition.FAILED
-    assert cluster.run() + cluster.run(FAILURE_EXPIRY_S - 10) == []
-    assert cluster.run(10) == [3]
+    assert cluster.run() + cluster.run(LAST_RESORT_S / 2) == []
+    assert cluster.run(LAST_RESORT_S) == [allow[0]]
 
 
 @pytest.mark.parametrize("failback", [False, True])

@@ -23,6 +23,8 @@ from totemd.record import record, replace
 FAILURES_MAX: Final = 2
 """A service leaves a node after this many recent failures there. So it is restarted once, and then moved."""
 FAILURE_EXPIRY_S: Final = 600.0
+LAST_RESORT_S: Final = 30.0
+"""If no node can run a service, a node on which it has failed repeatedly tries again after this long."""
 TURN_S: Final = 1.0
 """How long each candidate node waits for the one before it to claim a service."""
 MOVE_TURNS: Final = 3
@@ -169,6 +171,9 @@ class Service:
     def _expire_failures(self, now: float) -> None:
         is_reset, self._request = self._request != self.definition.request, self.definition.request
         self._failures = [] if is_reset else [one for one in self._failures if now < one[0] + FAILURE_EXPIRY_S]
+        is_banned = len(self._failures) >= FAILURES_MAX
+        if is_banned and not self.placement.candidates and now >= self._failures[-1][0] + LAST_RESORT_S:
+            del self._failures[0]
 
     def _stop(self, reason: str) -> None:
         if self.workload.condition in _ACTIVE:
