@@ -380,7 +380,7 @@ def describe(node: NodeEntry) -> str:
 
 
 def address_advice(node: NodeEntry, link: int = 0) -> str:
-    """Return what to do if the host of a managed cluster's `node` no longer has its address on `link`."""
+    """Return a hint for the operator on how to change the address of `node` on `link` in a managed cluster."""
     # A name from a hand-written file may contain characters that a shell would interpret.
     name = node.name if node.name and re.fullmatch(r"\w[\w.-]*", node.name) else node.nodeid
     option = f" --link {link}" if link else ""

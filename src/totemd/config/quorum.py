@@ -155,7 +155,7 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
     elif (count := sum(not node.votes_later for node in nodes)) > 2:
         text = f"ignored: the nodelist has {count} nodes, and two_node with more than two could cause split brain"
         if quorum.number("wait_for_all") is None and not _is_managed(nodes):
-            text += "; two_node still makes all nodes wait for each other after a start (wait_for_all). Remove it"
+            text += ". Remove two_node: it still enables wait_for_all, so quorum needs all nodes after a start"
     else:
         return True
     document.warn(quorum.warning("two_node", text))

@@ -145,7 +145,7 @@ def _reload(key: str) -> Reload:
 
 
 def _may_move(old: Configuration, new: Configuration) -> bool:
-    """Return whether nodes may have other addresses in `new` than in the running configuration `old`."""
+    """Return whether a reload from the configuration `old` to `new` is allowed to change node addresses."""
     same_family = all((":" in address) == old.transport.ipv6 for _, address in new.local.links)
     return old.allows_address_changes and same_family
 
@@ -166,10 +166,7 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """Return the udp or udpu links of a reloaded corosync.conf (`new`), with the ports that they use until a restart.
-
-    The ports are computed from the running daemon's mcastport (`old`), even if the file has a new one.
-    """
+    """Return the links of the reloaded configuration `new`, with UDP ports based on the mcastport of `old`."""
     # Each link's port derives from mcastport. A new mcastport needs a restart, so the old one is used here.
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 

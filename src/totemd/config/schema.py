@@ -17,7 +17,7 @@ class Status(Enum):
 
     OBEYED = "obeyed"
     BY_KNET = "obeyed with transport knet; ignored with other transports"
-    IGNORED = "ignored, with a warning unless the value would have no effect anyway"
+    IGNORED = "totemd ignores the setting, and warns if its value asks for an effect"
     REFUSED = "an error, because ignoring the setting would be unsafe; values that have no effect are accepted"
 
 

@@ -67,9 +67,10 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return how long a node may be unreachable before it is declared failed, if totem.silence does not set that time.
+    """Return the default for totem.silence: how long a node may be unreachable before it is declared failed.
 
-    The result is (seconds, source), where the source says whether the value is totem.token or a built-in default.
+    The result is (seconds, source), where the source is totem.token or the built-in timeout that `default` selects.
+    `raw` holds the totem settings in corosync.conf, and `values` the effective ones.
     """
     # Used if totem.silence is unset. The default is normally the token timeout, as in corosync. A managed cluster that
     # does not set totem.token gets the built-in timeout that `default` selects.

@@ -68,7 +68,11 @@ def _check_voters(document: Document, voters: Sequence[NodeEntry]) -> None:
 
 
 def check_witness_ring(document: Document, totem: TotemParameters) -> None:
-    """Raise ConfigError unless the ring has a replicated configuration and a quorum lease, which a witness needs."""
+    """Check that the section `totem` allows a witness, and raise ConfigError if it does not.
+
+    A witness needs a replicated corosync.conf (cluster_id is set) and failure detection by heartbeats (silence is not
+    0).
+    """
     section = document.table("totem")
     if section.text("cluster_id") is None:
         raise section.error("cluster_id", "missing; a witness requires a managed cluster (totemctl cluster adopt)")

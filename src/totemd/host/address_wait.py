@@ -45,8 +45,9 @@ def wait_for_own_address(
 ) -> Found:
     """Block, without a timeout, until this host has the node's IP address.
 
-    Call `find` repeatedly to get (address, result), and return `result` once that address can be bound. Progress
-    messages are passed to `tell`. `start_search` is called once if the address is missing.
+    - `find` is polled for (address, result). The result is returned once the address can be bound.
+    - `tell` receives progress messages.
+    - `start_search` is called once if the address is missing, to ask the other nodes whether it has changed.
     """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S

@@ -237,9 +237,10 @@ def hardware_addresses() -> dict[str, str]:
 
 
 def add_address(index: int, packed: bytes, prefix: int, lifetime_s: int, *, route: bool) -> None:
-    """Add an address to an interface or renew its lifetime, with a route to its subnet if `route`. Raises OSError.
+    """Add an IP address to the interface `index`, or renew the address's lifetime. Raises OSError.
 
-    An IPv6 address is usable at once. It is marked as deprecated, so that it is not chosen as a source address.
+    `packed` is the address in binary form, and `prefix` is its prefix length. With `route`, also add a route to the
+    subnet. An IPv6 address is usable at once, and is marked as deprecated so that it is not chosen as a source address.
     """
     is_ipv6 = len(packed) == 16
     attributes = {
@@ -267,7 +268,7 @@ def _dump(request: int, request_size: int, wanted: int) -> Iterator[bytes]:
 
 
 def _exchange(request: int, flags: int, payload: bytes) -> Iterator[tuple[int, bytes]]:
-    """Send a request, and yield the type and body of each reply up to the end mark or the acknowledgement."""
+    """Send a netlink request to the kernel, and yield the type and body of each reply."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as netlink:
         netlink.settimeout(_TIMEOUT_S)
         header = _HEADER.pack(_HEADER.size + len(payload), request, NLM_F_REQUEST | flags, 1, 0)

@@ -54,7 +54,7 @@ class Pressure:
                 os.close(descriptor)
 
     def look(self) -> float:
-        """Return how many seconds the daemon has waited for a CPU each time it ran, on average since the last call.
+        """Return the daemon's average scheduling delay since the last call, in seconds.
 
         Call this regularly: it also resets the counters from which `Pressure.during` explains a stall.
         """

@@ -73,7 +73,7 @@ class Completion:
 
     @property
     def what(self) -> str:
-        """A one-line description of this join or departure step, for the configuration history."""
+        """A line for the configuration history, such as "node 3 (gamma) has left"."""
         label = f"node {self.nodeid} ({self.name})"
         if self.kind == "count":
             verb = "joins" if self.joins else "has joined"

@@ -58,12 +58,12 @@ def plan_removal(
     node = find_listed(configuration, wanted)
     name = node.name or node.address
     if node.nodeid == me:
-        raise OperatorError(f"{name} is this node. Run totemctl cluster leave here, or remove it from another node")
+        raise OperatorError(f"{name} is this node. Run `totemctl cluster leave` here, or remove it from another node")
     runs = node.nodeid in members
     if runs and not force:
         raise NodeRuns(
-            f"{name} is currently a member. Stop its daemon first, or run totemctl cluster leave there, or use --force "
-            "to stop and remove it"
+            f"{name} is currently a member. Stop its daemon first, or run `totemctl cluster leave` there, or use "
+            "--force to stop and remove it"
         )
     return Removal(node.nodeid, name, runs)
 

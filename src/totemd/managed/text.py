@@ -82,10 +82,11 @@ def dropped_tombstones(old: str, new: str) -> list[str]:
 
 
 def undone_replacements(old: str, new: str) -> list[str]:
-    """Return the names or ids of the nodes whose host replacement would be undone by changing `old` to `new`.
+    """Find the nodes that were moved to a new host, and whose move an edit of corosync.conf would undo.
 
-    That is the case if `new` changes such a node's identity or its `replaced_in` key. Both arguments are corosync.conf
-    texts. Raises ConfigError if either does not parse or has a non-numeric node id.
+    `old` and `new` are the texts before and after the edit. A move is undone if the node's identity or `replaced_in`
+    key changes. Return the nodes' names or ids. Raise ConfigError if a text does not parse or has a non-numeric node
+    id.
     """
     after = {_nodeid(section): section for section in _listed(new)}
     return [

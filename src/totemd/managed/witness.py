@@ -15,9 +15,11 @@ HOLDER_ACTIVE_S: Final = 5.0
 
 
 def decide(record: WitnessRecord | None, sender: bytes, request: Request, *, holder_is_active: bool = False) -> Reply:
-    """Answer a request from the node with the authenticated public key `sender`.
+    """Compute the witness server's reply to a node's request, such as a request for the witness's vote.
 
-    If the reply has a record that differs from `record`, the caller must make it durable before sending the reply.
+    `record` is the cluster's stored voting state, and `sender` is the node's authenticated public key.
+    `holder_is_active` means that the node that has the vote was in contact recently. If the reply contains a changed
+    record, the caller must save that record durably before sending the reply.
     """
     if record is None or sender not in record.nodes:
         return Reply(request.serial, Result.UNKNOWN, None)
@@ -55,7 +57,10 @@ def _apply(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRec
 
 
 def _raise_versions(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRecord:
-    """Record newer versions of the configuration and the shared files. Only the holder can replace the other node."""
+    """Return the witness's `record`, updated with any newer versions of corosync.conf and shared files in `request`.
+
+    The list of nodes is updated only if `sender` has the witness's vote.
+    """
     if request.config_version > record.config_version:
         replaces_nodes = record.holder == sender and sender in request.nodes
         nodes = request.nodes if replaces_nodes else record.nodes

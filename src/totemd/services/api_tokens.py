@@ -53,7 +53,7 @@ def sha256(data: bytes) -> bytes:
 
 
 def encode_table(tokens: Iterable[StoredToken]) -> bytes:
-    """Encode tokens for the ring or the state file."""
+    """Serialize API tokens, for a multicast or for the state file."""
     return b"".join(
         _ENTRY.pack(
             each.digest, each.name.encode(), each.created, each.expires, API_ROLES.index(each.role), each.revoked
@@ -63,7 +63,7 @@ def encode_table(tokens: Iterable[StoredToken]) -> bytes:
 
 
 def decode_table(data: bytes) -> list[StoredToken]:
-    """Decode a table of tokens. Raise BadPacket if it is malformed."""
+    """Decode a list of API tokens. Raise BadPacket if it is malformed."""
     if len(data) % _ENTRY.size:
         raise BadPacket("token table damaged", f"{len(data)} bytes, expected a multiple of {_ENTRY.size}")
     tokens = []
@@ -106,7 +106,7 @@ class ApiTokens:
         return "revoked" if token.revoked else "expired" if 0 < token.expires <= self._unix_time() else "valid"
 
     def verify(self, digest: bytes) -> StoredToken:
-        """Return the valid token with this digest. Raise ServiceError (SECURITY) if there is none."""
+        """Look up an API token by the hash of its secret. Raise ServiceError (SECURITY) unless the token is valid."""
         token = self._tokens.get(digest) or self._sessions.get(digest)
         if token is None or self.state(token) != "valid":
             state = "unknown" if token is None else self.state(token)
@@ -114,12 +114,18 @@ class ApiTokens:
         return token
 
     def check_quorum(self, token: StoredToken) -> None:
-        """Raise ServiceError (BUSY) if this node lacks quorum, and so might have missed the token's revocation."""
+        """Check that this node has quorum, without which it might not know that the API `token` was revoked.
+
+        Raise ServiceError (BUSY) otherwise. Session tokens are local to this node, and always pass.
+        """
         if not token.session and not self._host.has_quorum:
             raise ServiceError(Code.BUSY, "this node has no quorum, so API tokens are read-only here: use totemctl")
 
     def create(self, digest: bytes, name: str, role: str, ttl_s: int | None, done: Done, *, session: bool) -> None:
-        """Add a token, and call `done` once all members accept it. Raise ServiceError if it cannot be added."""
+        """Create an API token, and call `done` once all members accept it. May raise ServiceError.
+
+        `digest` is the hash of the token's secret. A `session` token is kept only in this node's memory.
+        """
         now = int(self._unix_time())
         token = StoredToken(digest, name, role, now, now + ttl_s if ttl_s else 0, False, session)
         if session:
@@ -137,7 +143,7 @@ class ApiTokens:
         self._change([token], done)
 
     def revoke(self, name: str, done: Done) -> None:
-        """Revoke all tokens with this name, and call `done` once all members know. May raise ServiceError."""
+        """Revoke the API tokens named `name`, and call `done` once all members know. May raise ServiceError."""
         revoked = [replace(each, revoked=True) for each in self.all() if each.name == name]
         if not revoked:
             raise ServiceError(Code.NOT_EXIST, f"there is no token named {name}: see totemctl token list")
@@ -149,12 +155,15 @@ class ApiTokens:
         self._host.log("notice", printable(text))
 
     def watch(self, digest: bytes, close: Callable[[str], None]) -> None:
-        """Call `close` with the reason when the token is revoked or has expired."""
+        """Register the callback `close`, to be called with the reason when an API token is revoked or expires.
+
+        `digest` is the hash of the token's secret.
+        """
         self._users[close] = digest
         self._check_users()
 
     def unwatch(self, close: Callable[[str], None]) -> None:
-        """Remove a callback that was passed to `watch`."""
+        """Cancel the callback `close`, which `watch` registered for an API token's revocation or expiry."""
         self._users.pop(close, None)
 
     def _check_users(self) -> None:

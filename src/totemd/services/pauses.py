@@ -29,7 +29,7 @@ _SECONDS: Final = Struct("<H")
 
 
 class PausableRing(Protocol):
-    """The interface through which `Pauses` makes the ring tolerate a node's planned stall."""
+    """The ring operations that keep a node from being declared failed during a planned pause, such as a VM snapshot."""
 
     @property
     def notices_silence(self) -> bool:
@@ -42,9 +42,9 @@ class PausableRing(Protocol):
         """Extend the failure timeout for a node that has announced a pause of `seconds`."""
 
     def pause_is_granted(self) -> bool:
-        """Return whether the members have agreed to wait for this node during the host stall that it has announced.
+        """Return whether the other members have agreed to wait during this node's planned pause.
 
-        Their agreement lets the node keep quorum during the stall, for example a VM snapshot.
+        If so, this node keeps quorum while its host is stalled, for example for a VM snapshot.
         """
 
 

@@ -55,7 +55,10 @@ class ReloadResults:
         self._unsent: list[bytes] = []
 
     def begin(self, cookie: int, done: OutcomeDone) -> None:
-        """Register a reload request from this node. `done` gets the results of all members."""
+        """Start tracking a cluster-wide reload that this node has requested.
+
+        `cookie` is the request's id. The callback `done` gets the results of all members.
+        """
         self._rounds[cookie] = _Request(done)
 
     def ordered(self, cookie: int) -> None:

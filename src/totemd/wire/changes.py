@@ -160,9 +160,10 @@ class Confirm:
 
 @record
 class Revert:
-    """Announces a rollback, because the cluster did not regain quorum with revision `version` of corosync.conf.
+    """A message that tells the members to go back to the previous corosync.conf.
 
-    The nodes use the revision before it until quorum returns.
+    It is sent when the cluster has had no quorum for too long after applying the file with config_version `version`.
+    The rollback is provisional until quorum returns.
     """
 
     ring: RingId

@@ -205,7 +205,7 @@ def encode_down_list(down: DownList) -> bytes:
 
 
 def decode_down_list(data: bytes) -> DownList:
-    """Decode a down list. Raise BadPacket if it is malformed."""
+    """Decode cpg's list of the nodes that have left the ring. Raise BadPacket if it is malformed."""
     if len(data) < _DOWN_LIST_SIZE:
         raise BadPacket("cpg down list truncated", f"{len(data)} bytes, expected at least {_DOWN_LIST_SIZE}")
     _, _, old_members, count = _DOWN_LIST_HEADER.unpack_from(data)

@@ -32,13 +32,13 @@ class Echo:
 
 
 def pack_echo(echo: Echo) -> bytes:
-    """Encode the body of an echo."""
+    """Encode the body of a diagnostic ping or its reply."""
     body = _BODY.pack(echo.target, echo.round, echo.slot, echo.is_reply, echo.instance, echo.side_port, echo.stall_ms)
     return body + incompressible(echo.padding)
 
 
 def unpack_echo(sender: NodeId, body: bytes) -> Echo:
-    """Decode the body of an echo. Raise BadPacket if it is truncated."""
+    """Decode the body of a diagnostic ping or its reply. Raise BadPacket if it is truncated."""
     if len(body) < ECHO_SIZE:
         raise BadPacket(
             "echo truncated", f"the diagnostic ping's body has {len(body)} bytes, expected at least {ECHO_SIZE}"

@@ -108,10 +108,10 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """Return the fragment number of a packet that carries only a middle fragment of a large message; otherwise 0.
+    """Return the fragment number if `payload` holds only the next middle fragment of a large message, or else 0.
 
-    `continuation` is the number of the sender's previous fragment. A packet that does not follow it also gives 0. The
-    fragment's data starts at offset PART_OVERHEAD.
+    `continuation` is the number of the sender's previous fragment. A middle fragment is neither the first nor the last.
+    Its data starts at offset PART_OVERHEAD.
     """
     size = len(payload) - PART_OVERHEAD
     # Compiled code reads single bytes without allocating an object.
@@ -127,7 +127,10 @@ def continued_as(payload: bytes, continuation: int) -> int:
 
 
 def encode_part(fragmented: int, continuation: int, piece: Buffer) -> bytes:
-    """Encode a packet payload that holds a single message or fragment."""
+    """Encode a packet payload that holds a single message or fragment, `piece`.
+
+    `continuation` is nonzero if the piece continues the previous packet, and `fragmented` if more of it follows.
+    """
     return b"".join((_ONE.pack(0, 0, fragmented, continuation, 1, len(piece)), piece))
 
 

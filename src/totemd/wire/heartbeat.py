@@ -161,12 +161,12 @@ def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
 
 
 def pack_probe(probe: Probe) -> bytes:
-    """Encode the body of a probe. The padding is incompressible, so that knet sends it at full size."""
+    """Encode the body of a link test packet. The padding is incompressible, so that knet sends it at full size."""
     return _PROBE.pack(probe.number) + incompressible(probe.padding)
 
 
 def unpack_probe(sender: NodeId, body: bytes) -> Probe:
-    """Decode the body of a probe. Raise BadPacket if it is truncated."""
+    """Decode the body of a link test packet. Raise BadPacket if it is truncated."""
     if len(body) < _PROBE.size:
         raise BadPacket(
             "probe truncated", f"a link test packet has a body of {len(body)} bytes, expected at least {_PROBE.size}"

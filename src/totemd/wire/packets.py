@@ -227,7 +227,7 @@ class Join:
 
     @property
     def is_will(self) -> bool:
-        """Whether this is a last will: a leave sent on behalf of a crashed daemon."""
+        """Whether this is a leave message that was sent on behalf of a crashed daemon."""
         return self.sender == LEAVE_SENDER and bool(self.features & FEATURE_LAST_WILL)
 
 
@@ -280,10 +280,10 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """A request for how an idle ring's token should resume rotating: not at all, for one rotation, or continuously.
+    """How far a stopped token should travel around the ring: not at all, once, or continuously.
 
-    On an idle ring, the representative holds the token and lends it to members that want to send. A member makes this
-    request when it gives the token back.
+    On an idle ring, the token stops at the representative. A member that wants to send borrows the token, and returns
+    it together with one of these values.
     """
 
     NONE = 0
@@ -636,7 +636,8 @@ def _decode_commit_token(data: bytes) -> CommitToken:
     if any(a >= b for a, b in pairwise(members)):
         # The order of this list defines the ring, and nodes must never disagree about it.
         raise BadPacket(
-            "commit token members not ascending", "the member list must be sorted by node id, without duplicates"
+            "commit token members not ascending",
+            "the commit token's member list must be sorted by node id, without duplicates",
         )
     entries = tuple(
         CommitEntry(RingId(r, s), aru, high, flag)

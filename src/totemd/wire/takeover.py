@@ -13,9 +13,9 @@ _FLOOR_MAX: Final = 2**63 - 1
 
 
 def takeover_floor(floor: int) -> int:
-    """Return the version of the shared files that the witness records at `totemctl cluster witness takeover`.
+    """Return a version number for the shared files that is higher than any that the absent node can have written.
 
-    `floor` is the version recorded so far. The result is newer than anything that the absent node can have written.
+    `totemctl cluster witness takeover` stores this number on the witness server, in place of the version `floor`.
     """
     return min(_FLOOR_MAX, (floor | _COUNTER_MAX) + _SKIPPED_EPOCHS * (_COUNTER_MAX + 1))
 

@@ -74,7 +74,7 @@ class WitnessRecord:
     """Whether the holder's file store may have accepted writes without the other replica."""
 
     def encode(self) -> bytes:
-        """Serialize the record, for a reply or for the witness's disk."""
+        """Serialize the cluster's voting state, for a reply to a node or for the witness server's disk."""
         versions = self.config_version, self.store, self.floor
         return _pack(self.nodes, self.number, self.holder, *versions, self.files_alone)
 
@@ -84,13 +84,16 @@ class WitnessRecord:
         fields = _Fields(data, "record")
         nodes, number, holder = fields.nodes(), fields.number(), fields.blob(0, KEY_SIZE)
         if holder and holder not in nodes:
-            raise fields.invalid("the holder is not one of the nodes")
+            raise fields.invalid("the witness's vote is assigned to a node that is not in the cluster")
         return WitnessRecord(nodes, number, holder, *fields.versions(), fields.flag())
 
 
 @record
 class Request:
-    """A node's request to the witness. The fields from `nodes` on are proposed values for the `WitnessRecord`."""
+    """A node's request to the witness server, for example for its vote.
+
+    `nodes` and the fields after it are values that the node asks the server to store for the cluster.
+    """
 
     witness: bytes
     """The id under which the witness keeps this cluster's record (quorum.witness.id)."""
@@ -120,7 +123,11 @@ class Request:
 
 @record
 class Reply:
-    """The witness's reply. `record` is the state after the request; it is None only if the result is UNKNOWN."""
+    """The witness server's reply to a node's request.
+
+    `record` is the cluster's voting state after the request. It is None only if the server does not know the cluster or
+    the node (result UNKNOWN).
+    """
 
     serial: int
     result: Result
@@ -140,7 +147,10 @@ class Reply:
 
 @record
 class PeerState:
-    """A voting node's multicast to its ring, repeated whenever a field changes."""
+    """The message in which a node tells the ring whether it counts the witness server's vote.
+
+    It also has the node's stored config_version. Each voting node multicasts it whenever a field changes.
+    """
 
     ring_seq: int
     stored_version: int
@@ -175,7 +185,10 @@ class StoreState(StrEnum):
 
 @record
 class StoreReport:
-    """The file store's report to its daemon, repeated whenever a field changes."""
+    """A message in which totemd-files tells the local daemon the state of its replica of the shared files.
+
+    It is sent whenever a field changes.
+    """
 
     witness: bytes = b""
     """The id of the witness to which the report applies."""
@@ -192,7 +205,7 @@ class StoreReport:
 
 @record
 class StoreView:
-    """The witness's state as the daemon reports it to the local file store."""
+    """A message in which the daemon tells totemd-files whether the witness lets it write without the other node."""
 
     witness: bytes = b""
     """The witness's id; empty if the cluster has no witness."""

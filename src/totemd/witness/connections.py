@@ -29,7 +29,10 @@ class Connections:
         self._open: list[Connection] = []
 
     def add(self, connection: Connection) -> None:
-        """Register a new connection. If too many are unauthenticated, drop the oldest from the busiest address."""
+        """Register a new connection.
+
+        If too many connections are unauthenticated, drop the oldest one from the address that has the most.
+        """
         with self._lock:
             self._open.append(connection)
             pending = [other for other in self._open if other.node is None]
@@ -38,7 +41,7 @@ class Connections:
                 self._drop(max(pending, key=lambda other: counts[other.source]))
 
     def authenticate(self, connection: Connection, witness_id: bytes, public_key: bytes) -> None:
-        """Assign a connection to a node, and drop that node's oldest connection if it has too many."""
+        """Record which node has authenticated on `connection`. Drop the node's oldest connection if it has too many."""
         with self._lock:
             connection.node = (witness_id, public_key)
             cluster = [other for other in self._open if other.node is not None and other.node[0] == witness_id]
@@ -57,7 +60,7 @@ class Connections:
             connection.socket.close()
 
     def sources(self) -> dict[tuple[bytes, bytes], str]:
-        """Return the addresses of the connected nodes, by witness id and public key."""
+        """Return each connected node's IP address, keyed by (its cluster's id on this witness, its public key)."""
         with self._lock:
             return {connection.node: connection.source for connection in self._open if connection.node is not None}
 

@@ -40,8 +40,8 @@ def forget(arguments: Namespace) -> int:
     (cluster,) = found
     label = _label(cluster)
     if any(node["connected_from"] for node in cluster["nodes"]):
-        raise CommandError(f"{label} still uses this witness; first run totemctl cluster witness remove on a node")
-    warning = f"If {label} still needs this witness, neither of its nodes can take over from the other."
+        raise CommandError(f"{label} still uses this witness; first run `totemctl cluster witness remove` on a node")
+    warning = f"If {label} still needs this witness, deleting the record disables failover between its nodes."
     if not arguments.yes and not ask_yes_no(f"{warning}\nDelete its record? [y/N] "):
         raise CommandError(f"the record of {label} was not deleted; confirm with --yes")
     ask_server(arguments.state_dir, "forget", bytes.fromhex(cluster["id"]))

@@ -63,7 +63,7 @@ def _start_service(arguments: Namespace) -> None:
 
 
 class _Enrolment:
-    """A new witness's exchange with the node that issued its ticket. Every step can be repeated after a failure."""
+    """The steps by which this host becomes a cluster's witness. Each can be repeated after a failure."""
 
     def __init__(self, arguments: Namespace, ticket: Ticket) -> None:
         self._arguments = arguments
@@ -102,10 +102,7 @@ class _Enrolment:
         return True
 
     def wait_until_used(self) -> None:
-        """Wait until the witness learns that both nodes have saved the corosync.conf that names it.
-
-        Until then it cannot vote.
-        """
+        """Wait until this witness can vote, which requires both nodes to have saved the new corosync.conf."""
         while True:
             clusters = ask_server(self._arguments.state_dir, "status")["clusters"]
             if any(cluster["id"] == self.witness_id.hex() and cluster["enrolled"] for cluster in clusters):
@@ -113,7 +110,7 @@ class _Enrolment:
             if time.monotonic() >= self._deadline:
                 raise JoinFailed(
                     "this host is in the cluster's configuration, but the nodes have not started to use it; "
-                    "run totemctl cluster witness status on a node"
+                    "run `totemctl cluster witness status` on a node"
                 )
             time.sleep(POLL_S)
 

@@ -1,4 +1,4 @@
-"""The witness's TLS server: it authenticates nodes and passes their requests to their cluster's record.
+"""The witness's TLS server, which authenticates nodes and answers their requests for its vote.
 
 Each connection has a thread, so a slow peer delays no other. Not loading trio saves about 5 MiB.
 """

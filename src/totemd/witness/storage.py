@@ -103,10 +103,10 @@ class _Cluster:
 
 
 class Storage:
-    """The records of all clusters that a witness serves. Thread-safe; clusters do not wait for each other."""
+    """The witness server's stored voting state for all its clusters. Thread-safe, with one lock per cluster."""
 
     def __init__(self, directory: Path, log: Log) -> None:
-        """Load the records in `directory`. A damaged record is logged, and its cluster gets no vote."""
+        """Load each cluster's voting state from `directory`. A damaged file is logged, and its cluster gets no vote."""
         self._directory = directory
         self._log = log
         self._table_lock = threading.Lock()
@@ -121,7 +121,10 @@ class Storage:
                 log(cluster.problem)
 
     def add(self, witness_id: bytes, name: str, ticket: str, record: bytes) -> None:
-        """Store a new cluster's initial voting state (`record`). Existing state is never replaced."""
+        """Register a cluster with this witness, by saving its initial voting state (`record`) under `witness_id`.
+
+        Existing state is never replaced.
+        """
         with self._table_lock:
             if witness_id in self._clusters:
                 return
@@ -152,9 +155,9 @@ class Storage:
         self._log(f"cluster {cluster.name}: deleted record {witness_id.hex()}")
 
     def answer(self, sender: bytes, node_name: str, request: Request) -> Reply:
-        """Apply a request from the node with the public key `sender`, and return the reply once the record is durable.
+        """Process a node's request to the witness, and return the reply once the cluster's voting state is on disk.
 
-        Raises MachineError if the record cannot be written.
+        `sender` is the node's public key. Raises MachineError if the write fails.
         """
         cluster = self._clusters.get(request.witness)
         if cluster is None:
@@ -177,7 +180,10 @@ class Storage:
         return reply
 
     def describe(self, sources: Sources) -> list[dict[str, object]]:
-        """Return the clusters for `totemctl witness status`. This does not wait for the disk."""
+        """Return each cluster's status for `totemctl witness status`, without waiting for the disk.
+
+        `sources` holds the IP addresses of the connected nodes.
+        """
         return [cluster.describe(sources) for cluster in self._clusters.copy().values()]
 
     def freeze(self) -> None:

@@ -53,7 +53,7 @@ def check_plain_majority(configuration: Configuration) -> None:
     if quorum.witness is not None:
         raise OperatorError(
             "votes cannot be changed while the cluster has a witness, which needs one vote per node; "
-            "run totemctl cluster witness remove first"
+            "run `totemctl cluster witness remove` first"
         )
     options = {
         "device": quorum.device_model is not None,

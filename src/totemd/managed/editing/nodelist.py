@@ -169,9 +169,10 @@ def remove_node(text: str, nodeid: NodeId, version: int) -> str:
 
 
 def replace_host(text: str, node: ListedNode, version: int) -> str:
-    """Return `text` with the addresses, identity and votes of a new host in the existing entry of `node.nodeid`.
+    """Return the corosync.conf `text` with a node's entry updated for the new host that replaces it.
 
-    The entry keeps its name, position and other keys. `version` is the config_version of the resulting file.
+    The entry gets the addresses, identity and votes in `node`, and keeps its name, position and other keys. `version`
+    is the config_version of the resulting file.
     """
     file = EditedText(text)
     block = file.node(node.nodeid)

@@ -36,13 +36,16 @@ def written_addresses(text: str) -> dict[tuple[NodeId, int], str]:
 
 
 def applicable(text: str, addresses: Collection[ProvisionalAddress]) -> list[ProvisionalAddress]:
-    """Return the local address overrides that still apply, because the corosync.conf `text` has their old address."""
+    """Return the node address changes whose old address is still in the corosync.conf `text`."""
     written = written_addresses(text)
     return [each for each in addresses if written.get((each.nodeid, each.link)) == each.old]
 
 
 def with_addresses(text: str, addresses: Collection[ProvisionalAddress]) -> str:
-    """Return the corosync.conf `text` with node addresses replaced by the local overrides in `addresses` that apply."""
+    """Return the corosync.conf `text` with the node address changes in `addresses` applied.
+
+    A change is skipped if the node no longer has the old address in `text`.
+    """
     if not addresses:
         return text
     file = EditedText(text)
@@ -52,7 +55,7 @@ def with_addresses(text: str, addresses: Collection[ProvisionalAddress]) -> str:
 
 
 def address_changes(outdated: str, current: str) -> list[ProvisionalAddress]:
-    """Return the node addresses that differ between the `outdated` and `current` corosync.conf, as local overrides."""
+    """Return the node address changes that lead from the corosync.conf text `outdated` to `current`."""
     before, after = written_addresses(outdated), written_addresses(current)
     changes = [ProvisionalAddress(*key, old, after[key]) for key, old in before.items() if after.get(key, old) != old]
     # A node may have taken over the address of a removed node. A nodelist must not have duplicates, so the removed

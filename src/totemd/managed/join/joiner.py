@@ -59,13 +59,15 @@ class Close:
 
 @record
 class Propose:
-    """An instruction to the caller to propose adding the joining node to corosync.conf, or dropping it again.
+    """An instruction to the caller to propose a change of corosync.conf for a joining node.
 
-    It comes from `Sponsor`, the state machine of the member that admits the node. The caller gets the new text from
-    `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or `Sponsor.rejected`.
+    The caller gets the new text from `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or
+    `Sponsor.rejected`. `kind` is one of:
 
-    `kind` is "join" or "abort-join". A host that replaces a dead node needs "withhold-vote" until that node has only
-    one vote, and then "replace".
+    - "join": add the node.
+    - "abort-join": drop the node again.
+    - "withhold-vote": lower the votes of a dead node that is being replaced. This repeats until one vote is left.
+    - "replace": give the dead node's entry to the joining host.
     """
 
     kind: str

@@ -153,9 +153,10 @@ class Welcome:
 
 @record
 class WitnessHello:
-    """A host's request to become the cluster's witness, which the nodes will reach at `address` and `port`.
+    """A host's request to become the cluster's witness, reachable at `address` and `port`.
 
-    It is sent twice: first to get the cluster's initial voting state, then with `stored` set once that is on disk.
+    The host sends this request twice. The first fetches the cluster's initial voting state. The second has `stored`
+    set, to confirm that the state is on the host's disk.
     """
 
     secret: bytes
@@ -168,14 +169,20 @@ class WitnessHello:
 
 @record
 class WitnessOffer:
-    """The inviting node's first reply to a joining witness: the record to store, with the nodes' public keys."""
+    """A node's first reply to a host that asks to become the cluster's witness.
+
+    `record` is the initial voting state that the host must save. It includes the nodes' public keys.
+    """
 
     record: bytes
 
 
 @record
 class WitnessLogin:
-    """A node's first message on a connection to its witness, which answers with `Prove`. `name` is only displayed."""
+    """The message with which a node identifies itself to the witness server after connecting.
+
+    The server answers with an authentication challenge (`Prove`). `name` is the node's name, for display only.
+    """
 
     witness_id: bytes
     public_key: bytes
@@ -348,7 +355,8 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
 def _target(value: object) -> Target:
     if type(value) is not list or len(value) != 3:
         raise BadPacket(
-            "invalid message during cluster join", "invalid member entry: expected node id, name and address"
+            "invalid message during cluster join",
+            "the peer sent an invalid member entry: expected node id, name and address",
         )
     nodeid, name, address = value
     return Target(_number(nodeid, 1, 0xFFFFFFFF), _text(name, 256), _address(address))
@@ -372,7 +380,8 @@ def _report(fields: dict[str, Any]) -> Report:
 def _link(value: object) -> tuple[int, str]:
     if type(value) is not list or len(value) != 2:
         raise BadPacket(
-            "invalid message during cluster join", "invalid link entry: expected a link number and an address"
+            "invalid message during cluster join",
+            "the peer sent an invalid link entry: expected a link number and an address",
         )
     return _number(value[0], 1, LINKS_MAX - 1), _address(value[1])
 
@@ -380,7 +389,8 @@ def _link(value: object) -> tuple[int, str]:
 def _proof(value: object) -> tuple[NodeId, int, bytes]:
     if type(value) is not list or len(value) != 3:
         raise BadPacket(
-            "invalid message during cluster join", "invalid probe result: expected node id, probe kind and reply value"
+            "invalid message during cluster join",
+            "the joining node sent an invalid connectivity test result: expected [node id, datagram kind, HMAC]",
         )
     nodeid, asked, proof = value
     return _number(nodeid, 1, 0xFFFFFFFF), _number(asked, ASK_UNICAST, ASK_ECHO), _octets(proof, ANSWER_PROOF_SIZE)

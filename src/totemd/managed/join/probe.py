@@ -129,10 +129,10 @@ def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
 
 
 def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: ProbePath, address: str) -> bytes:
-    """Compute the receipt, an HMAC, that a member puts in its reply to a joining node's connectivity test.
+    """Compute the HMAC with which a joining node proves that a member answered its test datagram.
 
-    `secret` is the cluster key, `probe_id` identifies the test, and `address` is the joining node's. `way` is (the
-    member's node id, the kind of test datagram).
+    `secret` is the cluster key, `probe_id` identifies the test, and `address` is the joining node's IP address. `way`
+    is (the member's node id, the kind of test datagram).
     """
     # The joining node lacks the cluster's `secret` and cannot compute this value. So by presenting the value, the node
     # proves that it received the reply.
@@ -162,7 +162,10 @@ class Responder:
     """The part of a member that answers the connectivity probes of joining nodes."""
 
     def __init__(self, nodeid: NodeId, cluster_id: bytes, secrets: Callable[[], Iterable[bytes]]) -> None:
-        """Create the probe responder of member `nodeid`. `secrets` returns the currently valid cluster keys."""
+        """Prepare member `nodeid` to answer the test datagrams of joining nodes.
+
+        The callback `secrets` returns the currently valid cluster keys.
+        """
         self._nodeid = nodeid
         self._cluster_id = cluster_id
         self._secrets = secrets
@@ -214,7 +217,7 @@ class Prober:
 
     @property
     def complete(self) -> bool:
-        """Whether every member has answered every kind of probe."""
+        """Whether every member has answered all of the joining node's test datagrams."""
         return not self._missing
 
     def due(self) -> list[tuple[str | None, bytes]]:

@@ -11,9 +11,9 @@ from totemd.record import record
 
 @record
 class ReplacedHost:
-    """The dead host whose place a new host may take with a join ticket.
+    """The identity of a dead host that is to be replaced, as recorded with the new host's join ticket.
 
-    It is identified by uuid, so the ticket cannot replace a later host that has the same node id.
+    The uuid keeps the ticket from being used against a later host with the same node id.
     """
 
     nodeid: NodeId
@@ -28,9 +28,10 @@ def full_votes(configuration: Configuration, node: NodeEntry) -> int:
 def plan_replacement(
     configuration: Configuration, node: NodeEntry, running: Collection[NodeId], outdated: Collection[NodeId]
 ) -> ReplacedHost:
-    """Check that `node` may be replaced now, and return its current host. Raise OperatorError if it may not.
+    """Check that a new host may take the place of the dead `node`, and return the dead host's identity.
 
-    `running` are the nodes that are known to be alive. `outdated` are the members whose release lacks this feature.
+    Raise OperatorError if the check fails. `running` are the nodes that are known to be alive. `outdated` are the
+    members whose totemd release is too old to replace nodes.
     """
     name = node.name or f"node {node.nodeid}"
     if node.nodeid == configuration.local.nodeid:
@@ -42,7 +43,7 @@ def plan_replacement(
     if configuration.seal is None or node.uuid is None:
         cause = "the ring is not encrypted" if configuration.seal is None else "it has no uuid in the nodelist"
         raise OperatorError(
-            f"cannot replace {name}: {cause}, so its old disk could not be kept out. Remove it "
+            f"cannot replace {name}: {cause}, so nothing would stop the old host from rejoining. Remove the node "
             f"(totemctl cluster remove {node.nodeid}) and invite a new node"
         )
     if names := [each.name or f"node {each.nodeid}" for each in configuration.nodes if each.nodeid in outdated]:
@@ -53,7 +54,7 @@ def plan_replacement(
 
 
 def quorum_advice(configuration: Configuration, members: Collection[NodeId]) -> str:
-    """Advise how to regain quorum, which is needed to replace a dead node. `members` are the present nodes."""
+    """Return advice for an operator who cannot replace a dead node because the ring's `members` lack quorum."""
     if configuration.quorum.witness is not None:
         return "This node needs the witness's vote; for the cause and the fix, run: totemctl cluster witness status"
     present = sum(node.quorum_votes for node in configuration.nodes if node.nodeid in members)

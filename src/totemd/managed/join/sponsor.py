@@ -213,7 +213,10 @@ class Sponsor:
         return replace_host(text, node, configuration.config_version + 1)
 
     def _node_to_replace(self) -> NodeEntry | None:
-        """Return the dead node's entry, or None in an ordinary join. Raise OperatorError if it cannot be replaced."""
+        """Return the nodelist entry of the dead node that the joining host replaces, or None if it replaces none.
+
+        Raise OperatorError if the replacement is not allowed.
+        """
         if self._replaces is None:
             return None
         assert self._hello is not None
@@ -249,10 +252,10 @@ class Sponsor:
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
-        """Handle the cluster's acceptance of the corosync.conf change that this member proposed for a joining node.
+        """Continue a node's join, now that the cluster has accepted this member's change to corosync.conf.
 
-        If the change added the node, return the actions that send it the configuration and keys. If it dropped a node
-        that had abandoned its join, make that node's one-time credential (its ticket) usable again.
+        If the change added the node, return the actions that send the configuration and keys. If the change undid an
+        abandoned join, make the node's join ticket usable again.
         """
         assert self._hello is not None
         if self._state is _SponsorState.WITHHOLDING:

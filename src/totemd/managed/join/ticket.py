@@ -116,7 +116,7 @@ def parse_ticket(text: str, *, witness: bool = False) -> Ticket:
 
 
 def parse_any_ticket(text: str, expected_prefix: str = PREFIX) -> Ticket:
-    """Parse a ticket for either a node or a witness. Raises BadTicket."""
+    """Parse the join ticket of a new node or witness. Raise BadTicket if `text` has no valid ticket."""
     if len(text) > 2 * TICKET_SIZE_MAX:
         raise BadTicket(f"invalid ticket: it has {len(text)} characters, but the maximum is {TICKET_SIZE_MAX}")
     prefix = next((known for known in (expected_prefix, PREFIX, WITNESS_PREFIX) if known in text), None)

@@ -52,11 +52,10 @@ class Attempts:
         self.current = None
 
     def synchronized(self, *, spares: bool, without_witness: tuple[NodeId, ...] = ()) -> None:
-        """Record whether a change to corosync.conf may be committed even if some members fail to write it to disk.
+        """Record which features the members of a newly synchronized ring support.
 
-        Pass `spares=True` to allow that, which requires support in every member's totemd release. Call this when a new
-        ring has synchronized.
-        `without_witness` lists the members that are too old for a witness.
+        `spares` means that all members support committing a corosync.conf that some of them failed to write to disk.
+        `without_witness` lists the members whose totemd release is too old for a witness.
         """
         self._tolerates_disk_failure, self._without_witness = spares, without_witness
 

@@ -84,9 +84,10 @@ def _holder_count(states: dict[NodeId, State], ident: bytes) -> int:
 
 
 def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, ...], bool]:
-    """Find the latest change to corosync.conf that was prepared but has no known outcome.
+    """Find the latest change to corosync.conf whose two-phase commit was interrupted.
 
-    Return its id (None if there is none), the members that prepared it, and whether it may be committed elsewhere.
+    `states` holds each member's report of what it has stored. Return (the change's id or None, the members that voted
+    for the change, whether an absent node may have committed it).
     """
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:

@@ -59,20 +59,24 @@ class Confirmation:
         """The nodes that were asked to vote on the committed change and on the latest proposal, by change id."""
 
     def proposed(self, change: Change, members: tuple[NodeId, ...]) -> None:
-        """Record that the ring of `members` has started to vote on `change`."""
+        """Record which `members` take part in the vote on a change to corosync.conf."""
         kept = self._store.ledger.current.ident, change.ident
         self._participants = {ident: self._participants.get(ident, set()) for ident in kept}
         self._participants[change.ident].update(members)
 
     @property
     def awaits_other_rollbacks(self) -> bool:
-        """Whether this node rolled back so recently that the other nodes' rollback timers may still be running."""
+        """Whether this node has just rolled corosync.conf back, and the other nodes may still be about to do so."""
         return self._host.now < self._reverted_at + min(
             self._store.ledger.current.rollback_after_s, ROLLBACK_WAIT_MAX_S
         )
 
     def _witness_hides_split(self, members: tuple[NodeId, ...]) -> bool:
-        """Return whether the new version may have separated the two nodes of a witness, and can be rolled back."""
+        """Return whether a node has left the ring since voting on the new corosync.conf, in a cluster with a witness.
+
+        The new file may have cut that node off, although the witness keeps this node quorate. Return False if the file
+        cannot be rolled back.
+        """
         configuration = self._environment.configuration()
         if configuration.quorum.witness is None:
             return False

@@ -41,7 +41,7 @@ class DryRuns:
 
     @property
     def waiting(self) -> bool:
-        """Whether a dry run is waiting for replies, so that its timeout must be checked."""
+        """Whether a check of a proposed corosync.conf still waits for members' replies, and so could time out."""
         return bool(self._dry_runs)
 
     def ask(self, text: str, done: OutcomeDone) -> None:
@@ -110,7 +110,7 @@ class DryRuns:
             self._finish(answers, done)
 
     def look(self) -> None:
-        """Finish the dry runs that have timed out."""
+        """End the configuration checks that have timed out, and report which members did not answer."""
         for ident, (deadline, answers, done) in list(self._dry_runs.items()):
             if deadline <= self._host.now:
                 del self._dry_runs[ident]

@@ -17,7 +17,10 @@ def lists_node(text: str, nodeid: NodeId) -> bool:
 
 
 def replaces_host(text: str, node: NodeEntry) -> bool:
-    """Return whether `text` has given the id of `node` to a new host. Raise ConfigError if it cannot be parsed."""
+    """Return whether the corosync.conf `text` says that `node` was replaced by another host.
+
+    Raise ConfigError if the text cannot be parsed.
+    """
     return any(
         table.number("nodeid") == node.nodeid and table.number("replaced_in") and read_ident(table, "uuid") != node.uuid
         for table in Document(text, "configuration").nodes

@@ -52,7 +52,10 @@ class Proposals:
         return self._queue[0] if self._queue else None
 
     def add(self, change: Change, done: OutcomeDone, now: float) -> None:
-        """Queue a proposal, or reject it immediately if it is a duplicate or the queue is full."""
+        """Queue a change to corosync.conf. The callback `done` gets the outcome.
+
+        The change is rejected at once if it is a duplicate or the queue is full.
+        """
         if len(self._queue) >= PROPOSALS_MAX:
             done(Outcome(False, why="too many configuration changes are waiting; try again"))
         elif any(known.change.ident == change.ident for known in self._queue):

@@ -109,7 +109,11 @@ class ReplicatedConfiguration:
         self._proceed()
 
     def recommit(self, version: int, what: str, done: OutcomeDone) -> None:
-        """Commit the active text again as `version` or higher, so that it wins over a lost node's later versions."""
+        """Propose the active corosync.conf again, with its config_version raised to at least `version`.
+
+        The higher number overrides any versions that a failed node has committed alone. `what` describes the change in
+        the history, and the callback `done` gets the outcome.
+        """
         highest = self._synchronization.highest = max(self._synchronization.highest, version - 1)
         self._store.skip_versions(highest)
         if len(self._members) > 1:
@@ -144,10 +148,11 @@ class ReplicatedConfiguration:
         return self._store.ledger.active
 
     def possibly_active(self) -> list[Configuration]:
-        """Return the configurations that any member may be running with now.
+        """Return every version of corosync.conf that some member may be running with now, in parsed form.
 
-        Besides the latest version, these are a change that this node has voted for, and the previous version until the
-        latest is confirmed.
+        - The latest committed version.
+        - Any proposed version that this node has voted for.
+        - The previous version, while an automatic rollback is still possible.
         """
         ledger = self._store.ledger
         voted_for = None if ledger.accepted is None else ledger.accepted.change
@@ -172,17 +177,21 @@ class ReplicatedConfiguration:
 
     @property
     def accepted(self) -> Accepted | None:
-        """This node's latest vote on the successor of the committed version, even if it is not on disk yet."""
+        """This node's latest vote on the next change to corosync.conf, or None. The vote may not be on disk yet."""
         return self._store.ledger.accepted
 
     @property
     def stored_version(self) -> int:
-        """The committed version, if it is on this node's disk and no later change is undecided; otherwise 0."""
+        """The config_version of the latest committed corosync.conf.
+
+        It is 0 during synchronization, while a later change is undecided, or if the file is not on this node's disk
+        yet.
+        """
         undecided = self._attempts.current is not None or self._synchronization.in_doubt is not None
         return self.current().version if self._store.is_stored and not (undecided or self._host.sync_in_progress) else 0
 
     def pending(self) -> dict[str, object] | None:
-        """Return the change being decided, with each member's progress; None if there is none."""
+        """Return the corosync.conf change that the members are voting on, with their progress, or None."""
         return self._attempts.pending()
 
     def record_for(self, nodeid: NodeId) -> bytes:
@@ -337,7 +346,10 @@ class ReplicatedConfiguration:
         self._discard_superseded_vote()
 
     def _discard_superseded_vote(self) -> None:
-        """In a cluster with a witness, withdraw this node's vote for a change that the other node knows to be dead."""
+        """Withdraw this node's vote for a corosync.conf change that can no longer be committed.
+
+        This applies only to a cluster with a witness, while both voting nodes are in the ring.
+        """
         # This node may later decide alone, without the node whose higher ballot has superseded the change.
         configuration = self._environment.configuration()
         complete = configuration.quorum.witness is not None and configuration.voter_keys.keys() <= set(self._members)

@@ -96,8 +96,10 @@ class ChangeStore:
         self.examine(change.ident, change.text, on_parsed)
 
     def examine(self, ident: bytes, text: str, then: Callable[[ParseResult], None]) -> None:
-        """Parse a configuration text and call `then` with the result. Concurrent requests with the same id (`ident`)
-        share one parse."""
+        """Parse the corosync.conf `text`, and pass the result to the callback `then`.
+
+        Concurrent requests with the same id (`ident`) share one result.
+        """
         waiting = self._parse_callbacks.get(ident, [])
         if (not waiting and len(self._parse_callbacks) >= PENDING_PARSES_MAX) or len(waiting) >= PENDING_PARSES_MAX:
             then("too many configuration checks are running on this node; try again")
@@ -174,17 +176,21 @@ class ChangeStore:
         self._store_ledger(stored)
 
     def skip_versions(self, highest: int) -> None:
-        """Treat all version numbers up to `highest` as used."""
+        """Make sure that the next corosync.conf gets a config_version above `highest`."""
         self.ledger = replace(self.ledger, highest=max(self.ledger.highest, highest))
 
     def discard_accepted(self, ring_seq: int, members: tuple[NodeId, ...]) -> None:
-        """Replace this node's vote for a change with a vote for no change, in the first ballot of a new ring."""
+        """Withdraw this node's stored vote for an uncommitted corosync.conf change, if there is one.
+
+        The vote is overwritten with a vote to keep the current file. That counts as the first vote in the new ring,
+        which `ring_seq` and `members` describe.
+        """
         if self.remembers:
             self.accept(Accepted(ring_seq, 0, members, False, None), self._retry_on_error)
 
     @property
     def is_stored(self) -> bool:
-        """Whether the committed version is on disk, and no vote for a later change is."""
+        """Whether this node's disk has the latest committed corosync.conf, and no vote for a later change."""
         return self._on_disk[0].current.ident == self.ledger.current.ident and not self.remembers
 
     def _store_ledger(self, done: Callable[[str | None], None]) -> None:
@@ -312,7 +318,10 @@ class ChangeStore:
             self._host.shut_down(f"configuration version {active.version} requires a restart: {error}", status=1)
 
     def end(self, change: Change, *, replaced: bool = False) -> None:
-        """Stop this node, because `change` does not list it or, if `replaced`, lists another host under its id."""
+        """Stop the daemon, because a configuration change has removed this node from the cluster.
+
+        `replaced` means that the change has given this node's id to another host.
+        """
         self.gone = True
         self._environment.taken_out()
         verb = "has left" if change.kind == "leave" else "was taken out of"

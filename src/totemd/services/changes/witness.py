@@ -39,15 +39,18 @@ def witness_problem(old: Configuration, new: Configuration, members: Collection[
 
 
 def witness_terms(configuration: Configuration) -> tuple[bytes, dict[NodeId, bytes]] | None:
-    """Return the witness's id and the nodes that it serves. An automatic rollback must not change either."""
+    """Return the witness server's id and the voting nodes' public keys, or None if there is no witness.
+
+    An automatic rollback of corosync.conf must not change these values.
+    """
     witness = configuration.quorum.witness
     return None if witness is None else (witness.ident, configuration.voter_keys)
 
 
 def suspends_witness(accepted: Accepted | None, peer: NodeId) -> bool:
-    """Return whether this node must stop using the witness, because a change that removes it may be in effect.
+    """Return whether the other node, `peer`, may already have removed the witness from corosync.conf.
 
-    That is so if this node has voted for such a change (`accepted`), and node `peer` may already have committed it.
+    If so, this node must stop using the witness. `accepted` is this node's vote on the pending change, if any.
     """
     if accepted is None or accepted.change is None or peer not in accepted.members:
         return False

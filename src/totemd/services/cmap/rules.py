@@ -115,7 +115,7 @@ def why_missing(key: str) -> str:
 
 
 def check_prefix(prefix: str) -> None:
-    """Raise NAME_TOO_LONG unless the prefix, which may be empty, could be the start of a key."""
+    """Check that `prefix` is empty or a valid start of a cmap key. Otherwise raise ServiceError (NAME_TOO_LONG)."""
     if len(prefix) > CMAP_KEY_MAX:
         raise ServiceError(
             Code.NAME_TOO_LONG, f"a key name may have at most {CMAP_KEY_MAX} characters, not {len(prefix)}"

@@ -112,7 +112,10 @@ class Cmap:
         self._put(key, rules.adjusted(self.get(key), step))
 
     def iterate(self, prefix: str = "") -> list[tuple[str, CmapEntry]]:
-        """Return a snapshot of all keys that start with `prefix`, in ASCII order. ServiceError: NAME_TOO_LONG."""
+        """Return a snapshot of all keys that start with `prefix`, in ASCII order.
+
+        Raise ServiceError (NAME_TOO_LONG) if the prefix is invalid.
+        """
         rules.check_prefix(prefix)
         self._refresh_live(prefix)
         return self._store.with_prefix(prefix)
@@ -135,11 +138,11 @@ class Cmap:
         return handle
 
     def untrack(self, handle: int) -> None:
-        """Remove a tracker. ServiceError: NOT_EXIST."""
+        """Cancel a subscription to cmap changes. Raise ServiceError (NOT_EXIST) if the handle is unknown."""
         self._trackers.remove(handle)
 
     def disconnect(self, listener: Listener) -> None:
-        """Remove all of the listener's trackers."""
+        """Cancel all of a disconnected client's subscriptions to cmap changes."""
         self._trackers.forget(listener)
 
     def check_writable(self, key: str) -> None:

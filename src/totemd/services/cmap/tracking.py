@@ -92,7 +92,7 @@ class Trackers:
             del self._trackers[handle]
 
     def want_any_of(self, prefix: str) -> bool:
-        """Return whether any tracker may cover a key that starts with the prefix."""
+        """Return whether any client's subscription could match a cmap key that starts with `prefix`."""
         return any(tracker.meets(prefix) for tracker in self._trackers.values())
 
     def tell(self, change: CmapChanged) -> None:

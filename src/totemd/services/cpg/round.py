@@ -55,7 +55,7 @@ class Round:
             announced.add((entry.group, entry.pid))
 
     def announcers(self) -> list[NodeId]:
-        """Return the sorted ids of the nodes from which a join list has arrived."""
+        """Return the sorted ids of the nodes that have announced their cpg group members in this synchronization."""
         return sorted(self._announced)
 
     def announced_by(self, nodeid: NodeId) -> set[tuple[bytes, int]]:

@@ -56,10 +56,7 @@ class Store(Protocol):
         """Append received history events to the local copy of `node`'s log. They must follow that log's last event."""
 
     def settle(self) -> None:
-        """Stop waiting to send this node's new history events: treat them as already replicated.
-
-        Called when no other member runs the history service, so that no node could receive them.
-        """
+        """Mark this node's new history events as replicated, because no other member runs the history service."""
         # Members that do not support the history do not count.
 
 

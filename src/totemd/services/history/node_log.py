@@ -57,7 +57,10 @@ class NodeLog:
             self._bytes -= self._entries.popleft().size_bytes
 
     def _trim(self, kinds: tuple[str, ...]) -> None:
-        """Limit these kinds to a quarter of the log, so that a busy API client or a failing service cannot fill it."""
+        """Drop the oldest events of the given `kinds` until they use at most a quarter of the log's size limit.
+
+        This keeps a busy API client or a failing service from filling the log.
+        """
         entries = [entry for entry in self._entries if entry.kind in kinds]
         excess = sum(entry.size_bytes for entry in entries) - HISTORY_BYTES_PER_NODE_MAX // 4
         for entry in entries[:-1]:

@@ -131,7 +131,7 @@ class Electorate:
 
     @property
     def witness_votes(self) -> int:
-        """1 if the witness's vote counts, which requires its holder to be present; otherwise 0."""
+        """The votes that the witness server adds: 1 if it has given its vote to a current member, otherwise 0."""
         holder = None if self.settings.witness is None else self.voter(self.witness_holder)
         return int(holder is not None and holder.state is VoterState.MEMBER)
 

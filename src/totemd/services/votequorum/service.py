@@ -212,7 +212,10 @@ class VoteQuorum:
         return alone.quorate and tally(alone).votes - own_votes >= alone.quorum
 
     def set_witness_holder(self, holder: NodeId) -> None:
-        """Count the witness's vote whenever the vote of member `holder` counts. With 0, stop counting it."""
+        """Record that the witness server has given its vote to node `holder`, or to no node if that is 0.
+
+        The witness's vote counts towards quorum whenever that node's own vote does.
+        """
         self._electorate = replace(self._electorate, witness_holder=holder)
         if not (holder and self._host.sync_in_progress):
             self._recount()
@@ -339,7 +342,7 @@ class VoteQuorum:
             self._set_device_votes(votes)
             return
         if self._listed is not None:
-            text = "the votes of a managed cluster's nodes are those of its configuration: change quorum_votes there"
+            text = "in a managed cluster, a node's votes come from the configuration: change quorum_votes instead"
             raise ServiceError(Code.NOT_SUPPORTED, text)
         voter = self._electorate.voter(nodeid)
         if voter is None:
