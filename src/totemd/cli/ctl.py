@@ -242,7 +242,7 @@ one object per line unless --once is given, or {time, error} while the daemon do
     expected = commands.add(
         "expected",
         "cli.commands_ring:expected",
-        "set expected votes, with no confirmation or time limit",
+        "`cluster expected` without confirmation or time limit",
         "Alias of `totemctl cluster expected` that needs no confirmation and has no time limit: set the expected\n"
         "votes on all members.",
         """\
