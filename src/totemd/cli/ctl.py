@@ -78,7 +78,7 @@ The command receives a fencing token in TOTEMD_LOCK_TOKEN: a number larger than 
 The lock is kept through failures and pauses of other nodes, with any --lease, if the ring has a quorum lease, all
 nodes run 0.2.0 or later, and this node reaches a majority of the votes (without a quorum device) and half of the
 replicas. Otherwise, and to survive a message lost just before the failure, choose a --lease of more than twice the
-failover time (`totemctl status`). In a cluster of two nodes, the lock is lost when the other node is gone.
+failover time (`totemctl status`). With two nodes and no witness, the lock is lost if the other node is gone.
 
 Exit status: that of COMMAND; 75 the lock is taken, 124 the lock was lost and COMMAND was stopped, 126 COMMAND cannot
 be run, 127 COMMAND not found, 1 error, 2 no quorum, 64 usage error.

@@ -71,13 +71,13 @@ class Admin:
         return self.view().overview()
 
     def view(self) -> View:
-        """Read the files about services and the state of the ring."""
+        """Return the current service definitions, owners and node reports, together with membership and quorum."""
         store, snapshot, ring = self._files.status(), self._snapshot(), self._daemon.status()
         present = ring.service_runners or {}
         return View(snapshot, ring, self._daemon.nodes(), present, "" if store["writable"] else store["text"])
 
     def _snapshot(self) -> Snapshot:
-        """Read the files that have changed, until a listing confirms that all contents belong to one moment."""
+        """Return a consistent snapshot of the services' shared files, rereading any that change meanwhile."""
         entries = []
         for _ in range(ATTEMPTS_MAX):
             listed: dict[str, int] = {}
@@ -100,7 +100,7 @@ class Admin:
         return snapshot
 
     def wait(self, operation: Operation, timeout_s: float, report: Callable[[str], None] = lambda _: None) -> View:
-        """Wait until the runners have carried out `operation`. `report` is called with what it still waits for."""
+        """Wait until the nodes have carried out `operation`. `report` receives progress messages."""
         deadline = time.monotonic() + timeout_s
         while True:
             try:
@@ -119,7 +119,7 @@ class Admin:
     # Operations
 
     def add(self, name: str, settings: Definition, *, replaces: bool = False) -> Operation:
-        """Define and start a service. With `replaces`, change an existing one, which stays stopped if it is."""
+        """Define and start a service. `replaces` allows changing an existing one; a stopped service stays stopped."""
 
         def decide(view: View) -> Writes:
             _validate(view, name, settings)
@@ -172,7 +172,7 @@ class Admin:
         return self._settle(name, decide)
 
     def move(self, name: str, nodeid: NodeId = 0) -> Operation:
-        """Move a service to a node, by default to the best other one. No rule is left behind."""
+        """Move a service to a node, by default to the best other one. This does not pin the service to that node."""
         target = nodeid
         self._wait_for_report(name, nodeid)
 
@@ -211,7 +211,7 @@ class Admin:
         return Operation(bool(self._write(decide)))
 
     def takeover(self, name: str, nodeid: NodeId) -> Operation:
-        """Release a service from its absent owner `nodeid`. The caller guarantees that it no longer runs there."""
+        """Let other nodes start a service whose node `nodeid` is gone. The caller guarantees that it has stopped."""
 
         def decide(view: View) -> Writes:
             found, path = view.held(name), f"{OWNERS}/{name}"
@@ -291,12 +291,19 @@ class Admin:
             time.sleep(POLL_S)
 
     def _settle(self, name: str, decide: Callable[[View], Writes]) -> Operation:
-        """Write a request for a service, and return an operation that ends when it runs or is stopped as defined."""
+        """Write the changes that `decide` returns for service `name`.
+
+        The returned operation completes when the service is in its requested state, running or stopped.
+        """
         version = self._write(decide)
         return Operation(bool(version), partial(_unsettled, name, version))
 
     def _write(self, decide: Callable[[View], Writes], *, switches_maintenance: bool = False) -> int:
-        """Write what `decide` returns for the current state, atomically. Return the version, or 0 for no change."""
+        """Call `decide` with the current state, and write the files that it returns in one transaction.
+
+        Returns the new file version, or 0 if nothing changed. In maintenance mode, a write is refused unless
+        `switches_maintenance` is true.
+        """
         if "lease_poll" not in self._daemon.welcome.features:
             raise Refused("invalid", "the running daemon is too old for services: upgrade and restart it")
         for _ in range(ATTEMPTS_MAX):
@@ -378,7 +385,10 @@ def _validate(view: View, name: str, settings: Definition) -> None:
 
 
 def _changeable(view: View, name: str, despite: str = "") -> Definition:
-    """Return a service's definition. Raise Refused if the service is unknown, or needs a repair first."""
+    """Return the definition of a service that is about to be changed.
+
+    Raises Refused if the service is unknown, or in a state that needs repair. The state `despite` is accepted.
+    """
     service = find_service(view, name)
     if service.definition is None or (service.state in _DEAD_ENDS and service.state != despite):
         raise Refused("failed", summary(service))
@@ -412,7 +422,10 @@ def _obstacle(service: ServiceStatus, nodeid: NodeId) -> str:
 
 
 def _unsettled(name: str, written: int, view: View) -> str:
-    """Return why a service is not yet running or stopped as defined, or "". `written` is the request's file version."""
+    """Return why a service has not yet reached its requested state (running or stopped), or "" if it has.
+
+    `written` is the file version at which the request was stored.
+    """
     definition, service, found = _changeable(view, name), view.service(name), view.held(name)
     if not definition.started:
         return "" if service.state == "stopped" else summary(service)

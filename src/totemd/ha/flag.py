@@ -1,4 +1,4 @@
-"""The file by which the store tells totemd-services.path that services are defined, so that it starts the runner."""
+"""A flag file that exists while services are defined. systemd watches it in order to start totemd-services."""
 
 from pathlib import Path
 from typing import Final

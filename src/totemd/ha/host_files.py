@@ -50,7 +50,10 @@ def update(path: Path, text: str) -> bool:
 
 
 def install_drop_ins(name: str, units: Sequence[str]) -> bool:
-    """Put the units under the control of service `name`. Return whether systemd must reload."""
+    """Install systemd drop-ins that let `units` start only while this node owns service `name`.
+
+    Returns whether systemd must reload.
+    """
     changed = False
     for previous, unit in zip(("", *units), units, strict=False):
         text = f"{_heading(name)}[Unit]\nConditionPathExists={RUN}/{name}.owner\nStartLimitIntervalSec=0\n"

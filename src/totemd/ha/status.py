@@ -72,7 +72,7 @@ class Overview:
 
 
 class View:
-    """The files about services together with the ring's state, at one moment."""
+    """A snapshot of the services' shared files, membership and quorum, from which each service's status is derived."""
 
     def __init__(
         self, snapshot: Snapshot, ring: Status, nodes: Sequence[Node], present: Mapping[str, NodeId], read_only: str
@@ -94,7 +94,7 @@ class View:
         return ", ".join(names.get(nodeid) or f"node {nodeid}" for nodeid in nodeids)
 
     def held(self, name: str) -> OwnerRecord | None:
-        """Return a service's owner record if it names an owner."""
+        """Return the record of which node owns service `name`, or None if no node does."""
         found = self.snapshot.owners.get(name)
         return found if found is not None and found.owner.instance else None
 
@@ -193,7 +193,7 @@ class View:
         if self.snapshot.policy.maintenance:
             return "waiting", f"{gone}; the service may still run there, and nothing moves during maintenance"
         if self.ring.quorum_overlap or found.terms.takeover_s == inf:
-            cause = self.ring.quorum_overlap or "quorum could overlap at that time"
+            cause = self.ring.quorum_overlap or "split brain was possible at that time"
             cause = "that happened during maintenance" if found.terms.mode == FROZEN else cause
             cause = "its stop had failed" if found.state == "blocked" else cause
             return "lost", (

@@ -135,9 +135,10 @@ def _change_node(arguments: Namespace, change: Callable[[Admin, NodeId], Operati
 
 @contextmanager
 def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterator[None]:
-    """Look after the services of a node that the `with` block removes from the cluster. None is the local node.
+    """Wrap the removal of `node` (None for the local node), and warn afterwards about the services that it affects.
 
-    With `moves`, the node is drained first. If that fails, the local node stays, but another node is still removed.
+    If `moves` is true, the node's services are moved away first. A failed move aborts the removal only if `node` is
+    None.
     """
     with ExitStack() as stack:
         try:

@@ -165,13 +165,13 @@ def _add_settings(parser: ArgumentParser) -> None:
     )
     parser.add_argument("--failback", action="store_true", help="move back when a more preferred node is available")
     parser.add_argument(
-        "--grace", metavar="TIME", type=seconds, help="how long the service runs on without quorum (default: 3s)"
+        "--grace", metavar="TIME", type=seconds, help="how long the service may run without quorum (default: 3s)"
     )
     parser.add_argument(
         "--stop-timeout",
         metavar="TIME",
         type=seconds,
-        help="how long it may take to stop after the grace period, before it is killed (default: 2s)",
+        help="how long the service may take to stop after the grace period, before it is killed (default: 2s)",
     )
     parser.add_argument(
         "--watchdog",

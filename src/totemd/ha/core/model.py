@@ -34,7 +34,10 @@ _URL: Final = re.compile(r"[!-~]{1,1000}")
 
 
 def is_runtime_state(path: str) -> bool:
-    """Return whether `path` holds owner records or node reports. Restoring those could give a service two owners."""
+    """Return whether `path` records where services run or can run, as opposed to their settings.
+
+    Restoring such files from a backup could start a service on two nodes.
+    """
     return f"{path}/".startswith((f"{OWNERS}/", f"{NODES}/"))
 
 
@@ -146,7 +149,7 @@ class Fitness:
 
 @record
 class NodeReport:
-    """The state that a node's runner publishes. It is valid only while the process `instance` is connected."""
+    """A node's report on which services it can run. Valid only while its author, process `instance`, is connected."""
 
     instance: str
     leaving: bool = False
@@ -192,7 +195,7 @@ class Snapshot:
             self.definitions[name] = definition
 
     def check_room(self, name: str, resources: Resources) -> None:
-        """Raise InvalidDocument if service `name` would be one too many, or share a unit or address with another."""
+        """Raise InvalidDocument if service `name` would exceed the service limit or reuse another's unit or address."""
         if len(self.definitions.keys() - {name}) >= SERVICES_MAX:
             raise InvalidDocument(f"a cluster can have at most {SERVICES_MAX} services")
         for part in sorted(resources.exclusive):

@@ -31,10 +31,10 @@ RETRY_S: Final = 0.1
 
 @record
 class Terms:
-    """The deadlines that an owner promises to keep when it loses quorum.
+    """The deadlines for stopping a service or an elected leader whose node has lost quorum.
 
-    It runs on for `grace_s`, then stops within `stop_s`. `watchdog_s` is the timeout of the watchdog that resets its
-    host if the stop fails, or 0 for no watchdog.
+    It keeps running for `grace_s`, then stops within `stop_s`. `watchdog_s` is the timeout of the watchdog that resets
+    the host if the stop fails, or 0 for no watchdog.
     """
 
     grace_s: float = 3.0
@@ -69,7 +69,10 @@ class Terms:
 
 @record
 class Contender:
-    """A process that can become an owner. `instance` is random for each process, and `machine` identifies its host."""
+    """A process that competes to run a service or to lead an election.
+
+    `instance` is a random id of the process, and `machine` identifies its host.
+    """
 
     instance: str = ""
     nodeid: NodeId = 0
@@ -78,7 +81,10 @@ class Contender:
 
 @record
 class OwnerRecord:
-    """The shared file that names the current owner. If `owner.instance` is empty, the last owner has stopped."""
+    """The shared file that names the owner: the one process that may run a service or lead an election.
+
+    If `owner.instance` is empty, the last owner has stopped.
+    """
 
     owner: Contender
     terms: Terms
@@ -97,7 +103,7 @@ class OwnerRecord:
 
 @record
 class LeaseState:
-    """The daemon's reply to a contender that asks whether it may keep running."""
+    """The quorum state that the daemon reports to a process that runs services or takes part in an election."""
 
     term: str = ""
     """An id that stays the same while the process is connected and its node holds the quorum lease; else empty."""
@@ -114,10 +120,13 @@ Done: TypeAlias = Callable[[int, float], None]
 
 
 class Ownership:
-    """One contender's view of one owner record: when it may take over, and when it must stop."""
+    """Decides when this process may take over one service or leader role, and when it must give that up."""
 
     def __init__(self, me: Contender, write: Callable[[OwnerRecord, Done], None]) -> None:
-        """`write` starts to write a record, provided that the file still has the record's `previous` version."""
+        """`me` is this process. `write` begins a compare-and-swap of the shared file that names the owner.
+
+        The write must fail unless the file still has the version in the record's `previous` field.
+        """
         self._me = me
         self._write = write
         self.record: OwnerRecord | None = None
@@ -137,9 +146,10 @@ class Ownership:
     # Input
 
     def observe(self, found: OwnerRecord | None, version: int, terms: Terms, read_at: float, now: float) -> None:
-        """Handle the owner record as read from a writable replica, by a read that began at `read_at`.
+        """Update who the owner is, after a read of the shared file that names the owner.
 
-        `terms` are assumed for an owner whose record has been deleted or overwritten.
+        `found` and `version` must come from a writable replica, and `read_at` is when the read began. If the file was
+        deleted or overwritten, the unknown owner is assumed to stop within the deadlines in `terms`.
         """
         if read_at < self._written_at:
             return
@@ -165,7 +175,7 @@ class Ownership:
         self.record, self.version, self._seen_at, self._absent_at = found, version, now, inf
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
-        """Handle the daemon's reply to a poll that was sent at `sent_at`. Pass `LeaseState()` after a disconnect."""
+        """Handle the daemon's reply to a quorum query sent at `sent_at`. Pass `LeaseState()` after a disconnect."""
         self._lease, self._polled_at = lease, sent_at
         for terms, (term, _) in self._promises.items():
             if self._confirms(terms, term):
@@ -178,7 +188,11 @@ class Ownership:
             self._absent_at = min(self._absent_at, now)
 
     def _confirms(self, terms: Terms, term: str) -> bool:
-        """Return whether the latest poll extends a promise that was written during lease term `term` (OWN-2)."""
+        """Return whether the daemon's latest reply lets the owner keep running (OWN-2).
+
+        If `terms` allow automatic takeover, the node must still be in `term`, the uninterrupted period of quorum in
+        which it published those terms. Otherwise, having quorum now is enough.
+        """
         return bool(term) and term == self._lease.term if terms.mode == AUTOMATIC else self._lease.quorate
 
     # Queries
@@ -203,11 +217,11 @@ class Ownership:
 
     @property
     def reread(self) -> bool:
-        """Whether the files have been read since this contender's last acknowledged write."""
+        """Whether this process has read the shared files since its last acknowledged write."""
         return self._read_at >= self._written_at
 
     def may_claim(self, now: float) -> bool:
-        """Return whether every other contender is known to have stopped (OWN-5)."""
+        """Return whether this process may take over, because no other owner can still be running (OWN-5)."""
         if self._read_at == -inf or now < self._distrust_until:
             return False
         if self.record is None or not self.record.owner.instance or self.record.owner == self._me:
@@ -215,7 +229,10 @@ class Ownership:
         return not self._lease.overlap and now >= self._absent_at + self.record.terms.takeover_s
 
     def may_inherit(self, now: float) -> bool:
-        """Return whether the record names a process of this host, so that this host can verify what still runs."""
+        """Return whether this process may take over at once because the recorded owner is a process of this host.
+
+        No delay is needed then, because this process can check locally what still runs.
+        """
         owner = self.record.owner if self.record else Contender()
         same_host = (owner.nodeid, owner.machine) == (self._me.nodeid, self._me.machine)
         return bool(owner.instance) and same_host and now >= self._distrust_until
@@ -223,7 +240,7 @@ class Ownership:
     # Writes. The caller repeats them at every step; they do nothing while an earlier one is in progress.
 
     def hold(self, wanted: OwnerRecord, now: float) -> None:
-        """Become or remain the owner, writing `wanted` if the record differs or the quorum lease was interrupted."""
+        """Become or remain the owner. Write the record `wanted` if the stored one differs or quorum was interrupted."""
         assert wanted.owner == self._me
         assert self.token or self.may_claim(now) or self.may_inherit(now), "another owner may still be running"
         terms, term = wanted.terms, self._lease.term
@@ -250,7 +267,7 @@ class Ownership:
             self._submit(OwnerRecord(owner, self.record.terms, reason=reason, request=self.record.request))
 
     def stopped(self) -> None:
-        """Drop the deadlines of a lost ownership, now that nothing runs here any more."""
+        """Record that the service or leader has stopped here. If ownership was lost, this clears the stop deadlines."""
         if not self.token:
             self._promises = {}
 

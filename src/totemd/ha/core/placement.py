@@ -14,7 +14,7 @@ class Placement:
     """The nodes that can run one service now, and why the others cannot."""
 
     def __init__(self, snapshot: Snapshot, present: Mapping[str, NodeId], name: str, definition: Definition) -> None:
-        """`present` maps the instance id of each connected runner to its node."""
+        """`present` maps the random id of each connected totemd-services process to its node id."""
         self._definition = definition
         self._drained = snapshot.policy.drained
         self._reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}

@@ -29,7 +29,7 @@ class Condition(Enum):
 
 
 class Workload(Protocol):
-    """One service's units and addresses on this host. It monitors them and keeps its attributes current."""
+    """Starts, stops and monitors one service's units and addresses on this host."""
 
     resources: Resources
     condition: Condition
@@ -54,16 +54,17 @@ class Workload(Protocol):
         """Make the host end the service at `deadline` even if this process hangs or dies. `inf` cancels that."""
 
     def close(self) -> None:
-        """Stop managing the units, which are stopped."""
+        """Stop managing the units. They must already be stopped."""
 
 
 class Host(Protocol):
     """The runner's access to systemd, the shared files, the watchdog and the event history."""
 
     def workload(self, name: str, resources: Resources) -> Workload:
-        """Begin to manage a service's units and addresses. The condition is UNKNOWN at first.
+        """Return an object that manages a service's units and addresses. Its condition is UNKNOWN at first.
 
-        If an earlier runner has started other resources and not verified their stop, the workload has those instead.
+        If a previous totemd-services process started different resources for this service and they may still be active,
+        the object manages those instead of `resources`.
         """
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:

@@ -40,7 +40,10 @@ class Runner:
         self._watchdog_s = 0
 
     def observe(self, snapshot: Snapshot, read_at: float, now: float) -> None:
-        """Handle the files about services, as read from a writable replica by a read that began at `read_at`."""
+        """Apply a new snapshot of the services' shared files.
+
+        The snapshot must come from a writable replica. `read_at` is the time at which the read began.
+        """
         if POLICY in snapshot.invalid and self._snapshot is not None:
             snapshot.policy = self._snapshot.policy
         self._snapshot = snapshot
@@ -57,7 +60,7 @@ class Runner:
         self._place()
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
-        """Handle the daemon's reply to a poll that was sent at `sent_at`. Pass `LeaseState()` after a disconnect."""
+        """Handle the daemon's reply to a quorum query sent at `sent_at`. Pass `LeaseState()` after a disconnect."""
         self._lease = lease
         for service in self.services.values():
             service.ownership.polled(lease, sent_at, now)
@@ -80,13 +83,13 @@ class Runner:
         return min((service.definition.terms.poll_s for service in self.services.values()), default=POLL_MAX_S)
 
     def owned(self, now: float) -> list[Service]:
-        """Return the services whose owner record names this node, except those that maintenance has frozen."""
+        """Return the services that are recorded as owned by this node, except those frozen by maintenance mode."""
         frozen = self._snapshot is not None and self._snapshot.policy.maintenance
         mine = [service for service in self.services.values() if service.ownership.may_inherit(now)]
         return [one for one in mine if not (frozen and one.left_running(now) and one.ownership.stop_at == inf)]
 
     def step(self, now: float) -> float:
-        """Do whatever is due, and return the time of the next step."""
+        """Start or stop services, publish this node's state and feed the watchdog. Return when to call again."""
         if self._snapshot is None:
             return now + self.poll_s
         situation = self._feed_watchdog(Situation(now, self._lease, self._snapshot.policy.maintenance, self._leaving))
@@ -139,7 +142,10 @@ class Runner:
             self._host.write(path, encode(report), None, done)
 
     def _withdraw_if_useless(self, now: float) -> None:
-        """Let other nodes take over if this one runs nothing and cannot say so, as when its file store is down."""
+        """Disconnect briefly if all of this node's services have stopped but remain recorded as its own.
+
+        This happens when its file store is down, for example. Disconnecting lets other nodes take over.
+        """
         owned = self.owned(now)
         useless = owned and all(service.stopped for service in owned) and self._lease.quorate
         self._unreleased_since = min(self._unreleased_since, now) if useless else inf

@@ -55,7 +55,7 @@ class Situation:
 
 
 class Service:
-    """Drives one service's units on this node from its definition and its owner record."""
+    """Starts and stops one service on this node, according to its definition and to which node owns it."""
 
     def __init__(self, me: Contender, host: Host, name: str, definition: Definition, placement: Placement) -> None:
         self._me = me
@@ -86,7 +86,10 @@ class Service:
         return self.workload.condition is Condition.STOPPED
 
     def left_running(self, now: float) -> bool:
-        """Return whether this node owned the service when maintenance began, so that a new runner may adopt it."""
+        """Return whether this node owned the service when maintenance mode began.
+
+        If so, a restarted totemd-services process may resume managing the service without stopping it.
+        """
         found = self.ownership.record
         return found is not None and found.terms.mode == FROZEN and self.ownership.may_inherit(now)
 
@@ -101,7 +104,7 @@ class Service:
         return bool(self.ownership.watchdog_s) and overdue and not self.stopped
 
     def fitness(self, now: float) -> Fitness | None:
-        """Return this node's report on the service, or None until the host has been examined."""
+        """Return a report on whether this node can run the service, or None if that has not been checked yet."""
         workload = self.workload
         if workload.condition is Condition.UNKNOWN or workload.resources != self.definition.resources:
             return None
@@ -134,7 +137,7 @@ class Service:
     # Decisions
 
     def step(self, situation: Situation) -> None:
-        """Do whatever is due for this service."""
+        """Claim, start, stop or release the service, as the node's current situation requires."""
         now, ownership = situation.now, self.ownership
         self._note_condition()
         self._expire_failures(now)
@@ -226,7 +229,7 @@ class Service:
         return ""
 
     def _publish(self, situation: Situation) -> None:
-        """Keep the owner record up to date, and rewrite it after an interruption of the quorum lease."""
+        """Write the service's state to the shared files if it has changed, or if quorum was interrupted."""
         found, condition = self.ownership.record, self.workload.condition
         assert found is not None
         # OWN-7: the watchdog is armed before other nodes can rely on it.
@@ -246,7 +249,7 @@ class Service:
         self.ownership.hold(wanted, situation.now)
 
     def _contend(self, situation: Situation) -> None:
-        """Stop whatever runs here without ownership, and claim the service when it is this node's turn."""
+        """Handle a service that this process does not own: stop its local parts, and claim it if this node is next."""
         now, ownership, found = situation.now, self.ownership, self.ownership.record
         self._outranked_since = inf
         if self.workload.condition is Condition.UNKNOWN:

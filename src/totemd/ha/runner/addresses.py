@@ -49,7 +49,7 @@ class FloatingAddress:
         return [found for found in interface_addresses() if found[1] == self.ip.packed]
 
     def remains(self) -> str:
-        """Return a message if a runner has added the address and it is still there, otherwise ""."""
+        """Return a message if totemd-services added the address and the host still has it, otherwise ""."""
         return f"{self.ip} is still assigned" if self._marker.exists() and self._assignments() else ""
 
     def problem(self) -> str:
@@ -89,7 +89,7 @@ class FloatingAddress:
         self.maintain(deadline, now)
 
     def announce(self, now: float) -> None:
-        """Schedule a series of announcements, which `maintain` sends."""
+        """Schedule gratuitous ARP packets or IPv6 neighbour advertisements for the address. `maintain` sends them."""
         self._announcements = [now + delay_s for delay_s in ANNOUNCE_AFTER_S]
 
     def maintain(self, deadline: float, now: float) -> None:

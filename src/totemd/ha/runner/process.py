@@ -59,7 +59,10 @@ def _log(text: str) -> None:
 
 
 def _die_in(left_s: float) -> None:
-    """Have this process killed unless it calls again within `left_s`. systemd then runs the services' kill scripts."""
+    """Set a timer that kills this process in `left_s` seconds, replacing the previous timer.
+
+    If the timer fires, systemd runs the scripts that kill this node's services.
+    """
     left_s = max(left_s, 0.001)
     timeout_s = max(left_s - TIMER_SLACK_S, min(left_s, STEP_GAP_S))
     notify_service_manager(f"WATCHDOG_USEC={int(timeout_s * 1e6)}", "WATCHDOG=1", wait_s=0)
@@ -114,7 +117,7 @@ class RunnerProcess:
         self._complaints: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Step the core whenever something has changed or is due, until the runner may exit."""
+        """Run the main loop: call `Runner.step` after each event or timer, until the process may exit."""
         for task in (self._files.run, self._poll, self._wait_for_signal):
             self._tasks.start_soon(task)
         while True:

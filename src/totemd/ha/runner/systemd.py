@@ -47,7 +47,10 @@ class Unit:
         return f"{self.name} refuses manual starts or stops" if "no" in (self["CanStart"], self["CanStop"]) else ""
 
     def warning(self, listed: Sequence[str], *, has_watchdog: bool) -> str:
-        """Return a setting that the administrator should change, or "". `listed` are all units of the service."""
+        """Return a warning about a unit setting that is unsuitable for failover, or "".
+
+        `listed` holds all units of the service.
+        """
         if self["Type"] == "oneshot" and self["RemainAfterExit"] == "no":
             return f"{self.name} counts as failed when its command ends: set RemainAfterExit=yes"
         if self["KillMode"] in ("none", "process"):
@@ -107,7 +110,10 @@ async def systemctl(*words: str) -> str:
 
 
 class Batched(Generic[T]):
-    """Merges concurrent calls of an operation on units. Each caller gets a result that was begun after its call."""
+    """Merges concurrent calls of an operation on systemd units into one run.
+
+    A caller never gets the result of a run that began before its call.
+    """
 
     def __init__(self, nursery: trio.Nursery, operation: Callable[[list[str]], Awaitable[T]]) -> None:
         self._nursery = nursery
@@ -144,7 +150,7 @@ class Batched(Generic[T]):
 
 
 class Systemd:
-    """The requests that all services share, so that their cost is one systemctl process."""
+    """Batches the systemd requests of all services, so that concurrent requests share one systemctl process."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.show = Batched(nursery, _show)

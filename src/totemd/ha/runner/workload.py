@@ -35,7 +35,7 @@ def _first(messages: Iterable[str]) -> str:
 
 
 class SystemdWorkload:
-    """The implementation of `totemd.ha.core.ports.Workload`. Its task `run` does whatever the condition calls for."""
+    """Starts, stops and monitors one service through systemd. Implements `totemd.ha.core.ports.Workload`."""
 
     def __init__(
         self,

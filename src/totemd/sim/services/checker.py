@@ -1,4 +1,4 @@
-"""Checks that a service never runs on two hosts, that its fencing tokens rise, and that bystanders do not stop it."""
+"""Checks that a service never runs twice, that its fencing tokens rise, and that other hosts' faults do not stop it."""
 
 from math import inf
 
@@ -40,7 +40,7 @@ class OwnerChecker:
         """The longest wait before a takeover that any owner has asked for."""
 
     def read_clocks(self) -> None:
-        """Note wrong clocks. A slow one makes its own host stop late, and a fast one can replace any owner early."""
+        """Record which hosts have faulty clocks. A slow clock delays a stop; a fast one allows an early takeover."""
         now = self._sim.now
         for nodeid, host in self._sim.hosts.items():
             then, reading = self._readings[nodeid]
@@ -54,7 +54,7 @@ class OwnerChecker:
         return self._sim.now <= self._wrong_at[nodeid] + self._lease_s + self.takeover_s
 
     def submitted(self, name: str, old: OwnerRecord | None, new: OwnerRecord) -> None:
-        """Note a runner's attempt to replace an owner record."""
+        """Record an attempt to change the file that names the owner of service `name`, from `old` to `new`."""
         terms = new.terms
         self.takeover_s = max(self.takeover_s, Terms(terms.grace_s, terms.stop_s, terms.watchdog_s).takeover_s)
         if old is None or not old.owner.instance or old.owner.nodeid == new.owner.nodeid:
@@ -63,12 +63,12 @@ class OwnerChecker:
             self._presumed_dead |= {(name, old.owner.nodeid)} & (self._active - self._blocked)
 
     def acknowledged(self, name: str, new: OwnerRecord) -> None:
-        """Note that an owner record was written."""
+        """Record that `new` was successfully written to the file that names the owner of service `name`."""
         if new.state == Condition.BLOCKED.value:
             self._blocked |= {(name, new.owner.nodeid)} & self._active
 
     def changed(self, nodeid: NodeId, name: str, token: int) -> None:
-        """Check the start of a service's processes with a fencing token, or their end if it is 0."""
+        """Check the guarantees when a service starts or stops. `token` is the fencing token, or 0 for a stop."""
         sim = self._sim
         text = f"service {name} {f'started with fencing token {token}' if token else 'stopped'} on node {nodeid}"
         if sim.trace is not None:

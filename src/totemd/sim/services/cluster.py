@@ -102,7 +102,7 @@ class ServiceCluster:
             sim.at(back_at, self._act, Action(back_at, "start", nodeid))
 
     def perform(self, action: Action) -> None:
-        """Carry out one of the actions that this module's description lists, or adapt to the effects of another."""
+        """Start or end the runners to match their hosts' state, then carry out `action` if it concerns services."""
         sim = self._sim
         self._review()
         if action.verb not in SERVICE_VERBS:
@@ -155,7 +155,7 @@ class ServiceCluster:
             self._sim.violated("a service fails over", "OWN-5", f"service {missing[0]} has no new owner {when}")
 
     def finish(self) -> None:
-        """Require that all services can be started in the settled cluster, and then end the runners."""
+        """At the end of a simulation, check that all services can be started, and then end the service runners."""
         sim, admin = self._sim, self._admin
         for systemd in self._hosts.values():
             systemd.stop_s = JOB_S

@@ -101,7 +101,7 @@ class Administrator:
         self._change(plan)
 
     def erase(self, name: str) -> None:
-        """Delete the owner record of a running service, as if by mistake."""
+        """Delete the file that names a running service's owner, as an administrator might by mistake."""
         self._change(lambda snapshot: [Remove(f"{OWNERS}/{name}")] if name in snapshot.owners else [])
 
     def take_over(self, name: str) -> None:

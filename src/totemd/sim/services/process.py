@@ -58,7 +58,7 @@ class SimulatedRunner:
         self._watch()
 
     def _later(self, seconds: float, action: Callable[[], None], *, steps: bool = True) -> None:
-        """Run `action` in this process after `seconds` or at the end of a hang, and then let the core act."""
+        """Run `action` after `seconds`, or later if this process hangs. If `steps` is true, then call `Runner.step`."""
 
         def run() -> None:
             if self.alive and self._sim.now < self.hangs_until:

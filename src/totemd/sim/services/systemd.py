@@ -27,10 +27,13 @@ class Units:
 
 
 class Systemd:
-    """One host's service manager and watchdog. All its times are by the host's clock, except those of faults."""
+    """One simulated host's systemd and watchdog. Timers use the host's clock; injected faults use simulation time."""
 
     def __init__(self, sim: Simulation, host: Host, changed: Callable[[str, int], None], reset: Callable[[], None]):
-        """`changed(name, token)` reports a service's start, or with 0 its end. The watchdog calls `reset`."""
+        """`changed(name, token)` is called when a service starts (with its fencing token) or stops (with 0).
+
+        `reset` is called when the watchdog expires.
+        """
         self.sim = sim
         self.host = host
         self._changed = changed
@@ -61,14 +64,14 @@ class Systemd:
         wait()
 
     def set_token(self, name: str, token: int) -> None:
-        """Start the processes of a service with this fencing token, or end them for 0."""
+        """Start a service's processes with the fencing token `token`, or stop them if `token` is 0."""
         units = self.units[name]
         if units.token != token:
             units.token, units.killed = token, False
             self._changed(name, token)
 
     def kill(self, name: str) -> None:
-        """Kill the processes of a service. They end as soon as the host is not jammed."""
+        """Kill the processes of a service. If an injected fault makes them unkillable, they exit when it ends."""
         units = self.units[name]
 
         def reap() -> None:
@@ -88,7 +91,10 @@ class Systemd:
             self.after(timeout_s, lambda: self._reset() if self.now >= self._reset_at else None)
 
     def runner_ended(self, *, had_watchdog: bool) -> None:
-        """Kill the services that have a deadline. Closing the watchdog device feeds it once more."""
+        """Simulate the exit of totemd-services: kill the services that have a stop deadline.
+
+        If the process had the watchdog open, the watchdog is fed once more, as Linux does when the device is closed.
+        """
         for name, units in self.units.items():
             if units.deadline != inf:
                 self.kill(name)
