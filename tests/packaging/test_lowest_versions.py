@@ -40,6 +40,8 @@ def test_tests_pass_with_the_oldest_libraries(tmp_path):
     tests = [name for name in THEIR_USERS if (ROOT / name).exists()]
     # What a library lacks shows in the first examples.
     options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=quick"]
+    # The slow tests of elections wait for failovers, and use no library that the other ones do not.
+    options += ["-k", "not (slow and test_client_election)"]
     command = [sys.executable, "-m", "pytest", *options, *tests]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False, timeout=400)
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-1000:]

@@ -46,7 +46,7 @@ from totemd.sim.witness.configuration import identity_of
 from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
-from totemd.wire.witness import StoreReport, StoreView
+from totemd.wire.witness import StoreReport, StoreView, WitnessRecord
 
 PID: Final = 2_000_000
 """Simulated file stores get pids from this number upwards, so that they do not collide with other simulated clients."""
@@ -181,20 +181,30 @@ class FileChecker:
             copies = store.replica.state.copies
             durable = [disk for disk in self.disks.values() if disk.copy in copies and disk.version >= version]
             self.check_witness(store)
-            if len(copies) == 2 and durable == [self.disk(store.life.host)] and store.replica.witness.view.has_vote:
+            if len(copies) == 2 and durable == [self.disk(store.life.host)] and self._may_write_alone(store):
                 self.answers_alone += 1
             elif 2 * len(durable) <= len(copies):
                 text = f"node {store.nodeid} acknowledged version {version} "
                 text += f"while only {len(durable)} of {len(copies)} replicas had it on disk"
                 self._sim.violated("what was answered stays", "FIL-3", text)
 
+    def _witness_record(self, store: "SimulatedStore") -> WitnessRecord | None:
+        server, settings = self._witness_server, store.life.node.configuration.quorum.witness
+        return None if server is None or settings is None else server.records.get(settings.ident)
+
+    def _may_write_alone(self, store: "SimulatedStore") -> bool:
+        """Return whether the witness keeps the other node from continuing without this store's replica."""
+        # A write that was committed with the vote may be acknowledged after the store has stopped using the vote.
+        record = self._witness_record(store)
+        reserved = record is not None and record.files_alone and record.holder == identity_of(store.nodeid).public_key
+        return reserved or store.replica.witness.view.has_vote
+
     def check_witness(self, store: "SimulatedStore") -> None:
         """Check that each node that could continue alone has all acknowledged file writes on its disk.
 
         A node could do so if it is eligible for the vote of the witness, the tie-breaker of a two-node cluster.
         """
-        server, settings = self._witness_server, store.life.node.configuration.quorum.witness
-        record = None if server is None or settings is None else server.records.get(settings.ident)
+        record, settings = self._witness_record(store), store.life.node.configuration.quorum.witness
         if record is None or not record.store:
             return
         configured = [one.life.node.configuration.quorum.witness for one in self.stores.values()]
