@@ -34,9 +34,11 @@ COPYING = ("tests/integration/test_copies.py", "tests/integration/managed/test_m
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _ordinary_process() -> None:
+def _ordinary_process(pytestconfig: pytest.Config) -> None:
     """Do not let the tests depend on how pytest was started."""
     inherited.reset()
+    if hasattr(pytestconfig, "workerinput"):
+        inherited.leave_process_group()
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -18,3 +18,15 @@ def reset() -> None:
             signal.signal(number, signal.default_int_handler if number == signal.SIGINT else lambda *_: None)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     os.umask(0o022)
+
+
+def leave_process_group() -> None:
+    """Give a worker that has no terminal its own process group, which cannot be orphaned while pytest runs.
+
+    The group of a detached job can be. The kernel then sends SIGHUP and SIGCONT, which end or wake the processes that
+    a test has paused. With a terminal the worker stays in its group, so that Ctrl-C reaches it.
+    """
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY))
+    except OSError:
+        os.setpgid(0, 0)
