@@ -33,7 +33,7 @@ from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.state import State, Stored
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import bucket_of
-from totemd.files.core.witness import WITNESS_KEYS, WitnessVote
+from totemd.files.core.witness import PEER_STUCK_S, WITNESS_KEYS, WitnessVote
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.services.cmap.tracking import CmapChanged
@@ -485,7 +485,11 @@ class SimulatedStore:
             sim.at(self._stalled_until, self._read_inbox)
             return
         if self._random.random() < STALL_PROBABILITY and not sim.is_calm and not sim.schedule.locks:
-            self._stalled_until = sim.now + self._random.uniform(*STALL_RANGE_S)
+            stall_s = self._random.uniform(*STALL_RANGE_S)
+            if any(action.verb == "survivor" for action in sim.schedule.actions):
+                # Such a run has one fault at a time. A longer stall would give the other node the witness's vote.
+                stall_s = min(stall_s, PEER_STUCK_S / 4)
+            self._stalled_until = sim.now + stall_s
             sim.at(self._stalled_until, self._read_inbox)
             return
         while self._inbox and self._inbox[0][0] <= sim.now:
@@ -781,7 +785,9 @@ class SimulatedStore:
         expiries.
         """
         replica = self.replica
-        idle = not (self._pending or self._outbox or self._writing or self._unwritten or self._inbox)
+        # With a witness, an idle store keeps polling its daemon.
+        unread = any(not isinstance(event, StoreView) for _, event in self._inbox)
+        idle = not (self._pending or self._outbox or self._writing or self._unwritten or unread)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):
             return False
         if replica.reason == "no_quorum" and self.life.node.ring.core.detector.lease.withheld:

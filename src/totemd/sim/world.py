@@ -107,14 +107,14 @@ class World(Cluster):
                 self.services.finish()
                 self.run_until(self.now + LINGER_S)
                 self.run_until(self.now + settle_s, self.settled)
+            if self.witness_server is not None and not self.apart:
+                self.witness_server.check_released(self.settled)
             self.run_until(self.now + LINGER_S)
             if self.apart:
                 self._check_rings_stable()
             if not self.settled():
                 self.instability = self.unfinished()
             elif not self.apart:
-                if self.witness_server is not None:
-                    self.witness_server.check_released(self.settled)
                 self._check_group()
                 if self.schedule.history:
                     self._check_histories()
