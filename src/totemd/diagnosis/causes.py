@@ -95,7 +95,7 @@ RULES: Final = (
         "duplicate_address",
         lambda path: _only_sends(path) and path.new_hardware_address,
         "another host ({path.new_hardware_address}) has taken the IP address of {who}, whose daemon is still sending",
-        "find the conflicting MAC address on the switch, and give its host another IP address",
+        "find the second host by its MAC address on the switch, and give it another IP address",
         members=True,
     ),
     Rule(

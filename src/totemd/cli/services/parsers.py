@@ -76,7 +76,7 @@ example:
         commands,
         "remove",
         "stop a service and delete its definition",
-        "Stop a service, then delete its definition. Its units become ordinary units again. If the command ends "
+        "Stop a service, then delete its definition. totemd no longer controls its units. If the command ends "
         "before the service has stopped, run it again.",
         "service remove web",
         must_wait=True,

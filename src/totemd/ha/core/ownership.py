@@ -209,7 +209,7 @@ class Ownership:
 
     @property
     def watchdog_s(self) -> int:
-        """The shortest watchdog timeout that other nodes may be relying on; 0 if there is none."""
+        """The timeout that this host's watchdog must have, because other nodes time a takeover by it; 0 for none."""
         return min((terms.watchdog_s for terms, _ in self._binding() if terms.watchdog_s), default=0)
 
     def _binding(self) -> list[tuple[Terms, float]]:

@@ -152,7 +152,7 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Handle the completion of a disk write that saved how long peers may be allowed to count this node's vote.
+    """Record that the disk now holds the time for which this node must withhold its vote after a restart.
 
     `seconds` is the saved value: the failure timeout plus any planned pause (`totemctl pause`).
     """

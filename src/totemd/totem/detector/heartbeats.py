@@ -57,7 +57,8 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
 def renounce_all(core: Core) -> None:
     """Stop counting the other members' votes towards quorum until the next ring, and tell them so in a heartbeat.
 
-    They can then have quorum without this node at once, instead of first waiting for a timeout to rule out split brain.
+    A vote must not count in two rings at once. Without this notice, the others would have to wait until this node's
+    right to count their votes has expired, before they could have quorum without it.
     """
     if core.detector.guards:
         for nodeid in core.detector.lease.members:
