@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import time
 from dataclasses import replace
 
 import pytest
@@ -11,6 +12,7 @@ from store_process import stores
 from totemd.managed.editing.nodelist import add_node
 from totemd.managed.editing.witness import drop_witness
 from totemd.managed.join.ticket import parse_ticket
+from totemd.managed.witness import ANSWER_TIMEOUT_S
 from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
 from totemd_lab.witness import Witness, wait_for_state
 
@@ -62,6 +64,8 @@ def test_enrolment_removal_and_retirement(machines, witness):
     assert "(used)" in witness.ctl("join", text=invitation, status=1)
     assert "was removed earlier" in hake.run("config", "rollback", str(version - 1), status=1)
     assert "confirm with --yes" in witness.ctl("forget", "sea", status=1)
+    # A node whose removal notice was lost would reconnect within this time.
+    time.sleep(ANSWER_TIMEOUT_S)
     witness.ctl("forget", "sea", "--yes")
 
     witness.enrol(ling.socket, hake.socket)
@@ -70,6 +74,7 @@ def test_enrolment_removal_and_retirement(machines, witness):
     assert "has joined with 1 vote; the witness is retired" in hake.run("config", "history")
     assert "has no witness" in hake.run("witness", "status", status=1)
     assert "exactly two voting nodes" in hake.run("invite", "--witness", status=1)
+    witness.ctl("forget", "sea", "--yes")
     assert witness.stop() == 0
 
 

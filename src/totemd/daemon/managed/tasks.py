@@ -134,8 +134,6 @@ class Managed:
         def take() -> None:
             self._configuration = node.configuration
             self._end_joining(logger)
-            if self._witness is not None and node.configuration.quorum.witness is None:
-                self._witness.disconnect()
             changed()
             self._warn_of_forbidden_log_file(logger)
             self._cluster.notice()

@@ -37,6 +37,7 @@ class _Connection:
         self._prover = Prover(Identity(settings.ident, identity.private_key), settings.fingerprint)
         self._queue, self._queued = trio.open_memory_channel[Request](QUEUE_MAX)
         self._unanswered = 0
+        self._unused_timeout_s = UNUSED_TIMEOUT_S
         self._scope = trio.CancelScope()
 
     def send(self, request: Request) -> None:
@@ -89,6 +90,8 @@ class _Connection:
             if not self._unanswered:
                 self._set_timeout(ANSWER_TIMEOUT_S)
             self._unanswered += 1
+            # A removal notice is the last request, and `totemctl witness forget` refuses while a node is connected.
+            self._unused_timeout_s = 0.0 if request.action is Action.RETIRE else UNUSED_TIMEOUT_S
             await stream.send_all(framed(request.encode()))
 
     async def _receive(self, reader: FrameReader, answered: Callable[[Reply], None]) -> None:
@@ -97,7 +100,7 @@ class _Connection:
             if not self._unanswered:
                 raise BadPacket("unsolicited reply")
             self._unanswered -= 1
-            self._set_timeout(ANSWER_TIMEOUT_S if self._unanswered else UNUSED_TIMEOUT_S)
+            self._set_timeout(ANSWER_TIMEOUT_S if self._unanswered else self._unused_timeout_s)
             answered(reply)
 
     def _set_timeout(self, seconds: float) -> None:
