@@ -35,7 +35,7 @@ from totemd.record import record, replace
 
 POLL_S: Final = 0.1
 ATTEMPTS_MAX: Final = 20
-"""How often a read or write is tried while other clients keep changing the same files."""
+"""Maximum number of attempts for a read or write that conflicts with other clients' changes."""
 REPORTS_S: Final = 10.0
 """How long to wait for all ring members to examine a new service. Their runners may have to start first."""
 

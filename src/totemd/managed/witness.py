@@ -11,7 +11,7 @@ POLL_INTERVAL_S: Final = 1.0
 ANSWER_TIMEOUT_S: Final = 3.0
 """How long a node waits for a reply before it considers the witness unreachable."""
 HOLDER_ACTIVE_S: Final = 5.0
-"""How long after the holder's last request the witness refuses a takeover, because the holder is evidently running."""
+"""The witness refuses a forced takeover if the node that has its vote sent a request within this many seconds."""
 
 
 def decide(record: WitnessRecord | None, sender: bytes, request: Request, *, holder_is_active: bool = False) -> Reply:

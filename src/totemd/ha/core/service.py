@@ -30,7 +30,7 @@ TURN_S: Final = 1.0
 MOVE_TURNS: Final = 3
 """The extra turns for which other nodes wait when an administrator has named the target of a move."""
 WARM_UP_S: Final = 5.0
-"""How long a new service, or one after a cold start, waits for the runners of all ring members to report."""
+"""Maximum delay of a service's first start, while ring members have yet to report whether they can run it."""
 FAILBACK_S: Final = 30.0
 """How long a more preferred node must be available before a service with failback returns to it."""
 KILL_LEAD_S: Final = 0.1

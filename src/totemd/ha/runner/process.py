@@ -41,7 +41,7 @@ NOTE_TIMEOUT_S: Final = 2.0
 HANG_S: Final = 30.0
 """systemd restarts a runner that hangs for this long while no service has a deadline."""
 TIMER_SLACK_S: Final = 0.25
-"""How late systemd's watchdog timer may fire."""
+"""The accuracy of systemd's WatchdogSec= timer, which can fire this many seconds late."""
 STEP_GAP_S: Final = 0.4
 """The time between two steps that the allowance for that slack must leave."""
 LOG_REPEAT_S: Final = 60.0

@@ -27,7 +27,7 @@ STARTUP_S: Final = 120.0
 CHECK_FAILURES: Final = 3
 """A service has failed after this many consecutive failures of its health check or its network interface."""
 KILL_WAIT_S: Final = 3.0
-"""How long the remains of a stopped service get to disappear after SIGKILL, before the stop counts as failed."""
+"""Seconds to wait after SIGKILL for a service's processes and units to end. After that, the stop has failed."""
 
 
 def _first(messages: Iterable[str]) -> str:

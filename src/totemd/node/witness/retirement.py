@@ -12,7 +12,7 @@ from totemd.node.effects import AskWitness
 from totemd.wire.witness import Action, Reply, Request
 
 ATTEMPTS: Final = 20
-"""How often a removed witness is tried. It may have been removed because it is gone."""
+"""Maximum number of times to send the removal notice. The witness's host may be down permanently."""
 
 _TIMER: Final = "witness retirement"
 

@@ -35,7 +35,7 @@ HEAD_START_S: Final = 0.3
 """How much earlier a node with lock holders claims the vote, so that it wins a partition."""
 
 TAKEOVER_VERSIONS: Final = 1000
-"""How many configuration versions a takeover skips, to pass any that the old holder has not reported."""
+"""A forced takeover raises config_version by this much, above any version that the other node committed alone."""
 
 _TIMER: Final = "witness"
 

@@ -12,7 +12,7 @@ from totemd.sim.simulation import Simulation
 JOB_S: Final = 0.05
 """The time that systemd needs to examine, start or kill a unit."""
 STOP_TIMEOUT_S: Final = 1.0
-"""How long after a stop or kill should have ended it is reported as failed."""
+"""A simulated stop or kill is reported as failed when it is overdue by this many seconds."""
 
 
 class Units:

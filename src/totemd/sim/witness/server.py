@@ -17,7 +17,7 @@ from totemd.wire.witness import IDENT_SIZE, Reply, Request, WitnessRecord
 LATENCIES_S: Final = (0.001, 0.02, 0.1, 0.2)
 """The possible one-way delays between the nodes and the witness. Each run draws one."""
 RELEASE_S: Final = 15.0
-"""How long after the cluster has recovered the holder may keep the vote."""
+"""The deadline for a node to give the witness's vote back, in seconds after the cluster has recovered."""
 
 
 class SimulatedWitness:
