@@ -198,3 +198,16 @@ def test_a_report_that_reads_back_as_invalid_is_not_rewritten_in_a_loop():
     version = cluster.version
     cluster.run()
     assert cluster.version == version
+
+
+@pytest.mark.parametrize(("unseen_s", "starts"), [(0.05, [3]), (0.5, [3]), (3.0, [])])
+def test_a_move_waits_briefly_for_a_target_that_the_owner_has_not_seen_yet(unseen_s, starts):
+    cluster = Cluster()
+    assert cluster.run() == [1]
+    target = cluster.nodes.pop(3)
+    cluster.run()
+    cluster.put(f"{DEFINITIONS}/web", encode(Definition(Resources(("a.service",)), request=1, target=3)))
+    assert cluster.run(unseen_s) == []
+    cluster.nodes[3] = target
+    assert cluster.run() == starts
+    assert Snapshot(cluster.files).owners["web"].request == 1

@@ -70,7 +70,7 @@ class Service:
         self._stop_reason = ""
         self._placed_reason = ""
         self._failures: list[tuple[float, str]] = []
-        self._request = definition.request
+        self._request, self._requested_at = definition.request, -inf
         self._quorate_since = self._claimable_since = self._outranked_since = inf
 
     def _write(self, new: OwnerRecord, done: Done) -> None:
@@ -140,6 +140,8 @@ class Service:
         """Claim, start, stop or release the service, as the node's current situation requires."""
         now, ownership = situation.now, self.ownership
         self._note_condition()
+        if self._request != self.definition.request:
+            self._request, self._requested_at, self._failures = self.definition.request, now, []
         self._expire_failures(now)
         if self.stopped:
             ownership.stopped()
@@ -172,8 +174,7 @@ class Service:
             self._host.note(self._name, "stopped", self._stop_reason)
 
     def _expire_failures(self, now: float) -> None:
-        is_reset, self._request = self._request != self.definition.request, self.definition.request
-        self._failures = [] if is_reset else [one for one in self._failures if now < one[0] + FAILURE_EXPIRY_S]
+        self._failures = [one for one in self._failures if now < one[0] + FAILURE_EXPIRY_S]
         is_banned = len(self._failures) >= FAILURES_MAX
         if is_banned and not self.placement.candidates and now >= self._failures[-1][0] + LAST_RESORT_S:
             del self._failures[0]
@@ -234,7 +235,9 @@ class Service:
         assert found is not None
         # OWN-7: the watchdog is armed before other nodes can rely on it.
         terms = self._terms(situation) if self._is_fenced(situation) else found.terms
-        moving = self.placement.target not in (0, self._me.nodeid)
+        # The list of runners is up to one poll old, so a target that seems absent may just have connected.
+        is_recent = situation.now < self._requested_at + TURN_S
+        moving = (self.definition if is_recent else self.placement).target not in (0, self._me.nodeid)
         request = found.request if moving else self.definition.request
         state, reason = condition.value, self._placed_reason
         if condition in (Condition.FAILED, Condition.BLOCKED):
