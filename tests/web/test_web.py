@@ -305,5 +305,5 @@ def test_commands_about_a_node_say_what_becomes_of_quorum():
     status, (_, other, *_) = decode_status(STATUS), decode_nodes(NODES)
     (kill, remove) = node_actions(ctl.build_parser(), other, status)
     assert kill.command == "totemctl kill n2"
-    assert "2 votes present, 2 needed; quorum is kept" in kill.risk
+    assert "has 2 votes and needs 2, so quorum is kept" in kill.risk
     assert "never accepted again" in remove.what

@@ -468,7 +468,10 @@ def _serve(
 
 
 def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
-    """Install handlers that ignore SIGTERM and SIGHUP once the daemon has shut down. Return both signal numbers."""
+    """Install handlers that ignore SIGTERM and SIGHUP after shutdown, so that they cannot spoil a clean exit.
+
+    Return the two signal numbers.
+    """
 
     def handle(number: int, frame: FrameType | None) -> None:
         # During startup, the signal must still terminate the process. After shutdown, it would only turn a clean exit

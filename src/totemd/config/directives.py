@@ -157,7 +157,7 @@ _TOTEM = (
     _text("totem", "keyfile", "/etc/corosync/authkey", _RESTART),
     _knet("totem", "key", "none", note="the key is read only from totem.keyfile; remove it"),
     _text("totem", "cluster_id", "none: configured by hand", _TOGETHER, by_commands=True),
-    _text("totem", "cluster_uuid", "none; used only by pcs", _EFFECTIVE, by_commands=True),
+    _text("totem", "cluster_uuid", "none; only the pcs tool uses this setting", _EFFECTIVE, by_commands=True),
     _integer("totem", "join_port", "5406", _EFFECTIVE, CmapType.U16, (1, 65535)),
     _text("totem", "ip_version", "ipv4 (udp), ipv6-4 (else)", _TOGETHER, ("ipv4", "ipv6", "ipv4-6", "ipv6-4")),
     _knet("totem", "link_mode", "passive", choices=("passive", "active", "rr"), harmless=("passive",)),
@@ -244,7 +244,7 @@ _NODELIST = (
         "0, which derives the id from the IPv4 address; knet requires an id from 1 to 65535",
         _EFFECTIVE,
     ),
-    _text("nodelist.node", "name", "none; required with several links", _EFFECTIVE),
+    _text("nodelist.node", "name", "none; a name is required if there are several links", _EFFECTIVE),
     _integer("nodelist.node", "quorum_votes", "1", _EFFECTIVE),
     _text("nodelist.node", "uuid", "none", _EFFECTIVE, by_commands=True),
     _text("nodelist.node", "public_key", "none", _EFFECTIVE, by_commands=True),
@@ -272,7 +272,9 @@ _QUORUM = (
     _text("quorum", "auto_tie_breaker_node", "lowest", _TOGETHER),
     _flag("allow_downscale", _RESTART),
     _flag("expected_votes_tracking", _RESTART),
-    _ignored("quorum", "leaving_timeout", "0", "corosync does not use it either; remove it", CmapType.U32),
+    _ignored(
+        "quorum", "leaving_timeout", "0", "neither totemd nor corosync uses this setting; remove it", CmapType.U32
+    ),
     _text("quorum.device", "model", "none: no quorum device", _EFFECTIVE),
     _integer("quorum.device", "votes", "nodes - 1", _EFFECTIVE),
     _integer("quorum.device", "timeout", "10000 ms", _EFFECTIVE, span=(1, 2**32 - 1)),
@@ -357,7 +359,7 @@ IGNORED_SECTIONS = {
     "pload": "totemd does not include corosync's pload load generator",
     "amf": "only corosync 1 used this section; remove it",
     "aisexec": "only corosync 1 used this section, to set the daemon's user; remove it",
-    "service": "corosync 1 used it to start programs; start pacemaker with its own unit and remove this",
-    "logging.logging_daemon": "totemd does not read it; use logging.logger_subsys",
+    "service": "corosync 1 used this section to start programs; remove it, and start pacemaker with its own unit",
+    "logging.logging_daemon": "totemd does not read this section; use logging.logger_subsys",
 }
 """The sections of corosync.conf that totemd ignores, each with the text of the warning to show."""

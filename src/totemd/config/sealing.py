@@ -24,8 +24,8 @@ def read_seal(document: Document) -> SealSettings | None:
             "crypto_cipher", 'found "none", but secauth is on, which needs a cipher; remove one of the two settings'
         )
     if suite is None and managed and secauth in ("off", "no"):
-        text = f'found "{secauth}", but a cluster with a cluster_id is encrypted'
-        text += "; remove it, or disable encryption with crypto_cipher: none"
+        text = f'found "{secauth}", but a cluster with a cluster_id is encrypted by default'
+        text += "; remove secauth, or disable encryption with crypto_cipher: none"
         raise totem.error("secauth", text)
     if suite is None and (managed or secauth == "on"):
         suite = DEFAULT_SUITE

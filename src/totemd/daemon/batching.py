@@ -1,9 +1,10 @@
-"""Batched reading of ring messages on a host that is short of CPU time, like a network card's interrupt moderation.
+"""Reads ring messages in batches when the host is short of CPU time, like a network card's interrupt moderation.
 
-Waking the daemon costs several times as much as delivering a message. The daemon outranks its clients, so waking for
-every message would starve them, and delay them far more than batching does. After each small batch the daemon therefore
-ignores new messages for a few milliseconds. That interval grows while the daemon has to wait for a CPU and the host
-has none to spare. Otherwise it shrinks to zero.
+Waking the daemon costs several times as much as delivering a message. The daemon has a higher scheduling priority than
+its clients, so waking for every message would starve them. That would delay them far more than batching does.
+
+After each small batch, the daemon therefore leaves new messages in the socket for a few milliseconds. This delay grows
+while the daemon has to wait for a CPU and the host has none to spare. Otherwise it shrinks to zero.
 """
 
 from collections.abc import Callable
@@ -15,25 +16,43 @@ BATCH_MIN_S: Final = 0.002
 BATCH_S: Final = 0.012
 """The longest time that received ring messages may wait in the socket while the daemon reads them in batches."""
 BATCH_BYTES: Final = 16 * 1024
-"""A batch of this size is already worth a wake-up, so the next one is not delayed."""
+"""If one read from the ring sockets yields at least this many bytes, the daemon does not delay the next read.
+
+A batch of this size already justifies the cost of waking up.
+"""
 
 SAMPLE_INTERVAL_S: Final = 0.03
-"""The shortest period over which the daemon's CPU wait time is measured."""
+"""Minimum seconds between two measurements of how long the daemon has had to wait for a CPU."""
 SAMPLE_DATAGRAMS: Final = 16
-"""The fewest datagrams between two measurements of the CPU wait time. Each measurement reads two files in /proc."""
+"""Minimum number of received datagrams between two measurements of how long the daemon has waited for a CPU.
+
+This limits the overhead, because each measurement reads two files in /proc.
+"""
 BATCHING_DURATION_S: Final = 0.05
-"""Batching ends unless SAMPLE_DATAGRAMS arrive within this time. At a lower rate it would save few wake-ups."""
+"""The daemon stops reading in batches if fewer than SAMPLE_DATAGRAMS datagrams arrive in this many seconds.
+
+At such a low rate, batching would save few wake-ups.
+"""
 
 CONTENTION_THRESHOLD: Final = 0.1
 """On a fully loaded host, the daemon starts to read in batches if it waits for a CPU this fraction of the time."""
 CONTENTION_NEGLIGIBLE: Final = 0.002
-"""If the daemon waits for a CPU less than this fraction of the time, its batches shrink even on a fully loaded host."""
+"""The fraction of time spent waiting for a CPU below which the daemon reduces its batching of messages.
+
+This applies even on a fully loaded host.
+"""
 IDLE_CPUS_MIN: Final = 0.1
 """A host with fewer idle CPUs than this, on average, counts as fully loaded."""
 IDLE_CPUS_TARGET: Final = 0.7
-"""The number of CPUs that batching tries to leave idle. The aim falls to IDLE_CPUS_MIN as the delay nears BATCH_S."""
+"""How many CPUs the daemon tries to leave idle, on average, by reading messages in batches.
+
+The target is lowered as the delay between batches grows, down to IDLE_CPUS_MIN at the longest delay.
+"""
 ADJUSTMENT_GAIN: Final = 0.6
-"""The relative change of the interval between batches, per measurement and per CPU of deviation from the target."""
+"""The gain of the feedback loop that adjusts the delay between batched socket reads.
+
+After each measurement, the delay is multiplied by 1 + gain * (desired idle CPUs - measured idle CPUs).
+"""
 
 
 class Batching:

@@ -51,9 +51,10 @@ def python_receive_many(receiver: socket.socket, into: list[tuple[bytes, str]], 
 
 
 def python_send_to_many(sender: socket.socket, data: bytes, segment_size: int, targets: list[tuple[str, int]]) -> int:
-    """Send `data` to each (numeric address, port), stopping at the first failure. Return how many were served.
+    """Send `data` to each (IP address, port) in `targets`, and return the number of successful sends.
 
-    Unless `segment_size` is 0, the kernel splits `data` into datagrams of that size.
+    Sending stops at the first failure. Unless `segment_size` is 0, the kernel splits `data` into datagrams of that
+    size.
     """
     control = segmentation(segment_size) if segment_size else []
     for index, target in enumerate(targets):

@@ -75,7 +75,10 @@ class Packer:
         return 1 - (-size // largest_piece)
 
     def add(self, head: bytes, data: Buffer, safe: bool) -> list[Payload]:
-        """Pack the non-empty message `head` + `data`, and return the packets that are now complete."""
+        """Pack the non-empty message `head` + `data`, and return the packets that are now complete.
+
+        `safe` requests SAFE delivery.
+        """
         size = len(head) + len(data)
         if not size:
             raise ValueError("cannot pack an empty message: it needs at least a group header")

@@ -14,21 +14,21 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 STATES: Final = {
-    "running": "its units and addresses are active on the owner",
-    "starting": "the owner is starting or restarting it",
-    "stopping": "the owner is stopping it",
+    "running": "the service's units and addresses are active on the node that owns it",
+    "starting": "the node that owns the service is starting or restarting it",
+    "stopping": "the node that owns the service is stopping it",
     "stopped": "an administrator stopped it",
-    "waiting": "it waits for a takeover, for the nodes' reports or for the end of maintenance",
-    "failed": "no node can run it, or it failed during maintenance",
-    "blocked": "a stop failed, so no other node may start it",
-    "lost": "its owner is gone, and only an administrator can allow a takeover",
-    "invalid": "its definition cannot be used",
+    "waiting": "the service awaits a takeover, the end of maintenance, or reports on which nodes can run it",
+    "failed": "no node can run the service, or it failed during maintenance",
+    "blocked": "the service failed to stop, so no other node may start it",
+    "lost": "the node that owns the service is gone, and only an administrator can allow a takeover",
+    "invalid": "the service's definition cannot be used",
     "unknown": "this node has no quorum, or its shared files are read-only",
 }
 """The meaning of each state of a service."""
 
 EXPOSED: Final = f"users other than root can write the file: run `chown -R root` and `chmod -R go-w` on {ROOT}"
-"""The error for a file that the runners do not trust."""
+"""The error message for a file that totemd-services does not trust, because non-root users can write it."""
 
 
 @record
@@ -51,10 +51,10 @@ class ServiceStatus:
     state: str
     reason: str
     nodeid: NodeId | None
-    """The last known owner; None if there is none."""
+    """The id of the node that was last known to own the service; None if the service has no owner."""
     node: str | None
     token: int | None
-    """The owner's fencing token."""
+    """The fencing token of the node that owns the service."""
     no_takeover: str
     """Why no node would take over automatically if the owner failed now; empty if one would."""
     definition: Definition | None
@@ -63,7 +63,7 @@ class ServiceStatus:
 
 @record
 class Overview:
-    """The state of all services. `invalid` has the error in each unusable file, by path."""
+    """The state of all highly available services. `invalid` maps the path of each unusable file to its error."""
 
     services: tuple[ServiceStatus, ...]
     maintenance: bool
@@ -72,12 +72,16 @@ class Overview:
 
 
 class View:
-    """A snapshot of the services' shared files, membership and quorum, from which each service's status is derived."""
+    """Derives the status of each highly available service from a snapshot of its files, membership and quorum."""
 
     def __init__(
         self, snapshot: Snapshot, ring: Status, nodes: Sequence[Node], present: Mapping[str, NodeId], read_only: str
     ) -> None:
-        """`present` maps each connected runner's instance id to its node. `read_only` says why writes would fail."""
+        """Combine the data from which the status of the highly available services is derived.
+
+        `present` maps the id of each connected totemd-services process to its node. `read_only` says why the shared
+        files cannot be written, and is empty if they can.
+        """
         self.snapshot = snapshot
         self.ring = ring
         self.nodes = nodes
@@ -142,7 +146,7 @@ class View:
         for nodeid in sorted(node.nodeid for node in self.nodes):
             problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
             if problem == NO_RUNNER and nodeid not in self.members:
-                problem = "it is down or unreachable"
+                problem = "the node is down or unreachable"
             elif problem == NO_RUNNER and nodeid in self.present.values():
                 problem = NOT_EXAMINED
             elif problem == NO_RUNNER:
@@ -152,25 +156,28 @@ class View:
         return tuple(rows)
 
     def _why_unknown(self, found: OwnerRecord | None) -> str:
-        last = f"it was last {found.state} on {self.label(found.owner.nodeid)}" if found else "it last had no owner"
+        if found:
+            last = f"the service was last {found.state} on {self.label(found.owner.nodeid)}"
+        else:
+            last = "the service was not assigned to a node when last seen"
         if self.ring.quorate:
             return f"{last}, and cannot start or move while the shared files are read-only: {self._read_only}"
         if found is not None and found.terms.mode == FROZEN:
-            return f"this node has no quorum; {last}, where maintenance keeps it"
+            return f"this node has no quorum; {last}, and stays there because maintenance is on"
         return f"this node has no quorum, and services run only where there is quorum; {last}"
 
     def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
         placement = self.placement(name)
         if placement.strays:
-            return "waiting", f"parts of it are active on {self.label(*placement.strays)} and must stop first"
+            return "waiting", f"parts of the service are active on {self.label(*placement.strays)} and must stop first"
         if not self.snapshot.definitions[name].started:
             return "stopped", STATES["stopped"]
         if self.snapshot.policy.maintenance:
-            return "waiting", "it starts after `totemctl service maintenance off`"
+            return "waiting", "the service starts once you run `totemctl service maintenance off`"
         if placement.candidates:
-            return "waiting", f"{self.label(placement.candidates[0])} is about to start it"
+            return "waiting", f"{self.label(placement.candidates[0])} is about to start the service"
         undecided = not self.present or any(node.problem == NOT_EXAMINED for node in nodes)
-        return "waiting" if undecided else "failed", f"no node can run it ({problems(nodes)})"
+        return "waiting" if undecided else "failed", f"no node can run the service ({problems(nodes)})"
 
     def _with_owner(self, name: str, found: OwnerRecord) -> tuple[str, str]:
         # Runners know other nodes only by id.
@@ -178,11 +185,12 @@ class View:
         if found.state == "blocked":
             owner = self.label(found.owner.nodeid)
             return "blocked", (
-                f"it did not stop on {owner}: {reason}; end what is left there and run `systemctl reset-failed`, "
+                f"the service did not stop on {owner}: {reason}; "
+                "stop its remaining parts there and run `systemctl reset-failed`, "
                 f"or power {owner} off and run `totemctl service takeover {name}`"
             )
         if found.state == "starting" and (strays := self.placement(name).strays):
-            return "waiting", f"parts of it are active on {self.label(*strays)} and must stop first"
+            return "waiting", f"parts of the service are active on {self.label(*strays)} and must stop first"
         if found.state == "failed" and not self.snapshot.policy.maintenance:
             return "stopping", reason
         return found.state if found.state in STATES else "unknown", reason
@@ -193,7 +201,7 @@ class View:
         if self.snapshot.policy.maintenance:
             return "waiting", f"{gone}; the service may still run there, and nothing moves during maintenance"
         if self.ring.quorum_overlap or found.terms.takeover_s == inf:
-            cause = self.ring.quorum_overlap or "split brain was possible at that time"
+            cause = self.ring.quorum_overlap or "split brain was possible when that node was last seen"
             cause = "that happened during maintenance" if found.terms.mode == FROZEN else cause
             cause = "its stop had failed" if found.state == "blocked" else cause
             return "lost", (

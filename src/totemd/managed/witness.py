@@ -1,4 +1,7 @@
-"""The rules by which a witness answers requests (protocol/, chapter "Witness"), shared by server and simulator."""
+"""The decision logic of the witness, a two-node cluster's tie-breaker (protocol/, chapter "Witness").
+
+Both the real witness server and the simulator use it.
+"""
 
 from typing import Final
 
@@ -11,7 +14,10 @@ POLL_INTERVAL_S: Final = 1.0
 ANSWER_TIMEOUT_S: Final = 3.0
 """How long a node waits for a reply before it considers the witness unreachable."""
 HOLDER_ACTIVE_S: Final = 5.0
-"""The witness refuses a forced takeover if the node that has its vote sent a request within this many seconds."""
+"""Seconds for which a node counts as alive after its last request to the witness (the cluster's tie-breaker).
+
+If that node has the witness's vote, the vote cannot be taken from it by force during this time.
+"""
 
 
 def decide(record: WitnessRecord | None, sender: bytes, request: Request, *, holder_is_active: bool = False) -> Reply:

@@ -128,28 +128,29 @@ class Seals:
         plain, claimed_sender = opened
         known = self._sealed.get(_tag(data))
         if known is None or known[2] != _digest(plain):
-            self._violated(life, "a forged or modified packet")
+            self._violated(life, "accepted a forged or modified packet")
             return
         nodeid, sender, _ = known
         if claimed_sender != nodeid:
-            self._violated(life, f"a packet from node {nodeid} as coming from node {claimed_sender}")
+            self._violated(life, f"accepted a packet from node {nodeid} as if node {claimed_sender} had sent it")
         seen = self._opened.setdefault(life.number, set())
         if _tag(data) in seen:
-            self._violated(life, f"a replayed packet from node {nodeid} (incarnation {sender})")
+            self._violated(life, f"accepted a replayed packet from node {nodeid} (incarnation {sender})")
         seen.add(_tag(data))
         latest = self._last_incarnation.get((life.number, nodeid), 0)
         if sender < latest:
-            self._violated(life, f"a packet from node {nodeid}'s old incarnation {sender} after one from {latest}")
+            self._violated(
+                life,
+                f"accepted a packet from node {nodeid}'s old incarnation {sender} after one from incarnation {latest}",
+            )
         self._last_incarnation[life.number, nodeid] = sender
 
     def _violated(self, life: Daemon, text: str) -> None:
-        self._sim.violated(
-            "only what is sealed", "SEAL-10", f"node {life.nodeid} (incarnation {life.number}) accepted {text}"
-        )
+        self._sim.violated("only what is sealed", "SEAL-10", f"node {life.nodeid} (incarnation {life.number}) {text}")
 
 
 class Maker:
-    """The factory with which one simulated daemon creates its packet encryption (`Seal`), as the real daemon does."""
+    """A factory for `Seal`, the object that encrypts and decrypts one simulated daemon's packets."""
 
     def __init__(self, seals: Seals, life: Daemon) -> None:
         self._seals = seals

@@ -1,22 +1,22 @@
 """Service synchronization after a membership change (protocol/, chapter "Synchronization").
 
-    IDLE --transitional--> WAITING --regular--> BUILD --all builds--> PROCESS --own barrier sent--> BARRIER
-                                                                         ^                             |
-                                                                         '--- all barriers: activate --+--> IDLE
-                                                                              and next turn            after the last
-    BUILD, PROCESS, BARRIER --transitional--> WAITING: the round is aborted
+Starting from IDLE, a node goes through these phases:
 
-All members list their services in a SERVICE_BUILD. The services in the union then take turns in ascending order, except
-that the replicated configuration goes first. In each turn, every member multicasts its state and then a BARRIER; a
-member without the service sends only the barrier. Once all barriers are delivered, so are all states, and the service
-is activated.
+- WAITING: a transitional configuration has arrived, which aborts any running synchronization.
+- BUILD: the regular configuration has arrived. Each member lists its services in a SERVICE_BUILD message.
+- PROCESS: all lists have arrived. Each member multicasts its state of one service, and then a BARRIER message. A member
+  that lacks the service sends only the BARRIER.
+- BARRIER: the node waits for every member's BARRIER, which proves that it has all states. It then activates the
+  service, and returns to PROCESS for the next one, or to IDLE after the last.
 
-Each turn costs a token rotation and some time on every member. If all members support it, there are at most two turns:
-one for the configuration, and one for all other services *at once*. The first turn's states and barrier are then sent
-along with the SERVICE_BUILD.
+The service that replicates corosync.conf goes first. All others that any member has listed follow in order of id.
 
-All transitions happen on message delivery, and so at the same position in the total order on every member. The
-exception is that each member multicasts its state at its own pace, after forwarding the token.
+One pass through PROCESS and BARRIER is called a turn, and costs a token rotation and some time on every member. If all
+members support it, the services after corosync.conf share a single turn. The first turn's messages are then sent along
+with the SERVICE_BUILD.
+
+Phases change on message delivery, and so at the same point in the total order on every member. The exception is the end
+of PROCESS: each member multicasts its state at its own pace, after forwarding the token.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -263,7 +263,10 @@ class SyncEngine:
         # All members now have the same union, so they truncate it identically. Peers list at most 64 different ids.
         union = _in_order(self._union)
         if len(union) > SYNC_SERVICES_MAX:
-            self._log("warning", f"sync: {len(union)} services announced; synchronizing only {SYNC_SERVICES_MAX}")
+            self._log(
+                "warning",
+                f"sync: the members list {len(union)} services, but only {SYNC_SERVICES_MAX} are synchronized",
+            )
         self._turns = self._in_turns(union[:SYNC_SERVICES_MAX])
         if self.at_once:
             self._received.update(self._early)

@@ -89,13 +89,13 @@ _CLUSTER_ACTIONS: Final = (
     ),
     Offer(
         "Edit the configuration",
-        "The Configuration page can also do this.",
+        "Change corosync.conf for the whole cluster. You can also do this on the Configuration page.",
         "The change takes effect on all nodes at once. If quorum is then lost, the nodes roll back where that is safe.",
         "totemctl cluster config edit",
     ),
     Offer(
         "Roll back the configuration",
-        "Restore an earlier version of corosync.conf. The Configuration page can also do this.",
+        "Restore an earlier version of corosync.conf. You can also do this on the Configuration page.",
         "Takes effect on all nodes at once. All changes since that version are undone.",
         "totemctl cluster config rollback",
         destructive=True,
@@ -117,7 +117,7 @@ _CLUSTER_ACTIONS: Final = (
 _KILL: Final = Offer(
     "Stop the daemon",
     "Make this node leave the ring at once.",
-    "Services on that node are not stopped first.",
+    "The node's services are not stopped before its daemon exits.",
     "totemctl kill NODE",
     "POST /nodes/NODE/kill",
     destructive=True,
@@ -208,7 +208,7 @@ def _quorum_effect(node: Node, status: Status) -> str:
         return ""
     left, needed = status.votes.total - node.votes, status.votes.quorum
     kept = "quorum is kept" if left >= needed else "QUORUM IS LOST"
-    return f"Without this node: {counted(left, 'vote')} present, {needed} needed; {kept}."
+    return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so {kept}."
 
 
 def _description(parser: argparse.ArgumentParser, command: str) -> str:

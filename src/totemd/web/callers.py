@@ -56,7 +56,7 @@ class Caller:
 
 
 ANONYMOUS: Final = Caller("")
-"""A read-only caller."""
+"""The default sender of an HTTP request, which has no API token and may only read."""
 
 
 def bearer_token(authorization: str) -> str:

@@ -34,7 +34,7 @@ REPLY_TIMEOUT_S: Final = 5.0
 """The timeout for one reply from the daemon."""
 
 CHECK_TIMEOUT_S: Final = 3.0
-"""The timeout for each measurement of the health checks."""
+"""The timeout in seconds for each query that collects data for the health checks."""
 
 RECONNECT_S: Final = 2.0
 """The delay before reconnecting to the daemon."""
@@ -59,7 +59,7 @@ class ClusterSnapshot:
 
     @property
     def store(self) -> StoreStatus | None:
-        """The state of the shared files; None if this node's store does not run or does not answer."""
+        """The status of the shared files; None if the local totemd-files is not running or does not answer."""
         return None if self.measured is None else self.measured.store
 
     @property
@@ -114,11 +114,11 @@ class Source:
         self._snapshot = QueryCache(self._fetch_snapshot, CACHE_TTL_S)
         self._metrics = QueryCache(self._fetch_metrics, CACHE_TTL_S)
         self.last: ClusterSnapshot | None = None
-        """The last snapshot that was fetched successfully."""
+        """The last snapshot of the cluster's state that was fetched successfully from the daemon."""
         self.link_matrix = QueryCache(lambda: self.ask(_link_matrix), CACHE_TTL_S)
         self.samples = Samples()
         self.starts: dict[int, HistoryEvent] = {}
-        """The latest start of each node's daemon."""
+        """The history event that records the latest start of each node's daemon, by node id."""
 
     async def run(self) -> None:
         """Keep a connection to the daemon open and collect its history events, until cancelled."""

@@ -56,9 +56,9 @@ GONE: Final = 16
 HOST_ANSWERS: Final = 32
 """Flag in a heartbeat's report on a peer: the peer's daemon does not respond, but its host answers pings."""
 REFUSES: Final = 64
-"""`PeerReport` flag: the sender or another member of its ring objects to readmitting this quarantined peer.
+"""`PeerReport` flag that tells a quarantined peer that it may not rejoin the sender's ring yet.
 
-The peer reads this flag.
+The objection may come from the sender or from any other member of that ring.
 """
 
 

@@ -267,7 +267,7 @@ def test_services_move_before_their_node_is_removed_and_status_works_without_quo
         wait(lambda: "Drained" not in site.ctl("service list").out, "the drain is forgotten")
         site.ling.node.kill()
         site.wait_for("this node has no quorum")
-        assert "it was last running on ling" in site.ctl("service status web", 2).out
+        assert "the service was last running on ling" in site.ctl("service status web", 2).out
         site.ctl("service stop web", 2)
 
 

@@ -113,7 +113,7 @@ def edit(arguments: Namespace) -> int:
 
 
 def _edit_and_change(arguments: Namespace, copy: Path, now: ConfigurationVersion) -> int:
-    text = _edited(copy, now, arguments)
+    text = _edit_until_valid(copy, now, arguments)
     if text is None:
         return _nothing_to_do(arguments, "Nothing was changed: there is nothing to do.", now.version)
     what = arguments.message or "edited"
@@ -185,7 +185,7 @@ def print_dry_run(
 # Interactive editing
 
 
-def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str | None:
+def _edit_until_valid(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str | None:
     """Open a temporary copy of corosync.conf in the user's editor, and return the edited text, or None if unchanged.
 
     If the nodes reject the text, the user can edit it again. Raise CommandError if the user gives up or does not
@@ -269,7 +269,7 @@ class _Change:
                     f"{name} cannot store this version of the configuration and cannot vote on changes until it does: "
                     f"{printable(reason.reason)}."
                 )
-            confirmed = await self._confirmed(client, outcome.version)
+            confirmed = await self._wait_for_confirmation(client, outcome.version)
         if self._arguments.json:
             facts = {"accepted": True, "changed": True, "version": outcome.version, "confirmed": confirmed}
             waiting = {"after_restart": outcome.after_restart, "not_stored": outcome.reasons}
@@ -310,7 +310,7 @@ class _Change:
                 self._print_progress(found.pending)
             await trio.sleep(POLL_S)
 
-    async def _confirmed(self, client: Client, version: int) -> bool:
+    async def _wait_for_confirmation(self, client: Client, version: int) -> bool:
         """Wait for the cluster to reach quorum with a new `version` of corosync.conf, and return True when it has.
 
         Return False if the version is rolled back automatically, or if the wait times out.

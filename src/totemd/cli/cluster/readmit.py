@@ -36,8 +36,7 @@ def readmit(arguments: Namespace) -> int:
                 ) from None
             raise
     text = (
-        f"Ended the quarantine wait of node {label}. It rejoins after a probation of about a second if its links are "
-        "clean."
+        f"Ended the quarantine wait of node {label}. It rejoins if its links pass a test, which takes about a second."
     )
     print_result(arguments, text, nodeid=node.nodeid, name=node.name, changed=True)
     return EXIT_OK

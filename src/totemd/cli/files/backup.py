@@ -64,7 +64,7 @@ def backup(arguments: Namespace) -> int:
             # Only the owner may read the archive, because it contains the secrets.
             with replacing(target, 0o600) as descriptor:
                 count, skipped = _write_archive(entries, descriptor, target.suffix)
-            _sync_name(target)
+            _fsync_directory(target)
     is_damaged = bool(status.get("damaged"))
     warning = _DAMAGED if is_damaged else outdated
     if warning:
@@ -135,7 +135,7 @@ def _is_archive_with_entries(path: Path) -> bool:
         return False
 
 
-def _sync_name(archive: Path) -> None:
+def _fsync_directory(archive: Path) -> None:
     """Call fsync on the directory of the backup archive, so that the new file survives a crash. May raise OSError."""
     try:
         sync_directory(archive.parent)

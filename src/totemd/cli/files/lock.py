@@ -39,9 +39,9 @@ NOT_FOUND: Final = 127
 
 # With a long lease, the check still runs at least once per second.
 LOOK_SHARE: Final = 0.05
-"""How often `totemctl lock` checks that its cluster lock has been renewed.
+"""How often `totemctl lock` checks that its lock has been renewed, as a fraction of the --lease time.
 
-The interval is this fraction of the time for which one renewal is valid (--lease), but at most one second.
+It checks at least once per second.
 """
 
 TOKEN: Final = "TOTEMD_LOCK_TOKEN"

@@ -133,7 +133,7 @@ def _change(
     parser = commands.add(name, f"cli.services.changing:{name}", brief, text, epilog)
     parser.set_defaults(no_wait=False)
     if not must_wait:
-        parser.add_argument("--no-wait", action="store_true", help="return once the request is stored")
+        parser.add_argument("--no-wait", action="store_true", help="submit the request without waiting for the result")
     parser.add_argument(
         "--timeout", metavar="TIME", type=seconds, default=300.0, help="how long to wait for the result (default: 5m)"
     )
@@ -171,7 +171,7 @@ def _add_settings(parser: ArgumentParser) -> None:
         "--stop-timeout",
         metavar="TIME",
         type=seconds,
-        help="how long the service may take to stop after the grace period, before it is killed (default: 2s)",
+        help="time allowed for stopping once --grace has expired; the service is then killed (default: 2s)",
     )
     parser.add_argument(
         "--watchdog",

@@ -1,4 +1,4 @@
-"""One campaign in an election: waiting for the leader's role, keeping it, and resigning."""
+"""One process's part in a leader election: waiting to become the leader, staying the leader, and resigning."""
 
 import logging
 import os
@@ -34,7 +34,7 @@ from totemd.record import replace
 FATAL_CODES: Final = frozenset(
     {"access", "invalid", "exists", "is_a_directory", "not_a_directory", "not_supported", "too_big", "full"}
 )
-"""The refusals that end a campaign before it is won, because retrying does not help."""
+"""The error codes on which a process gives up trying to become the leader, because retrying would not help."""
 
 _log: Final = logging.getLogger("totemd.election")
 

@@ -86,7 +86,7 @@ class QbDispatcher:
         self.listen_at = inf
 
     def go_on(self) -> None:
-        """Handle a few pending requests of the next client that has some, taking clients in round-robin order."""
+        """Handle a few pending requests of one libqb client. Successive calls serve the clients round-robin."""
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]
         self._serve(connection)

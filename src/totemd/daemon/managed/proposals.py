@@ -82,14 +82,14 @@ class Proposer:
             )
             if new_key_without is not None:
                 change = await self._with_new_key(change, new_key_without, successor_key)
-            outcome = await self._decided(change)
+            outcome = await self._propose_and_wait(change)
             superseded = self._changes.current().version != base.version
             if outcome.accepted or outcome.undecided or not outcome.quorate or not superseded:
                 return outcome
             await trio.sleep(attempt * PAUSE_S)
         return outcome
 
-    async def _decided(self, change: Change) -> Outcome:
+    async def _propose_and_wait(self, change: Change) -> Outcome:
         decided = trio.Event()
         outcomes: list[Outcome] = []
 

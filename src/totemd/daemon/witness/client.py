@@ -18,11 +18,14 @@ from totemd.managed.witness import ANSWER_TIMEOUT_S
 from totemd.wire.witness import MESSAGE_BYTES_MAX, Action, Reply, Request
 
 CONNECT_TIMEOUT_S: Final = 4.0
-"""The time for connecting and authenticating, which takes three round trips."""
+"""The timeout in seconds for connecting to the witness and authenticating, which takes three round trips."""
 UNUSED_TIMEOUT_S: Final = 10.0
-"""A connection is closed after this long without a request."""
+"""The connection to the witness is closed after this many seconds without a request."""
 QUEUE_MAX: Final = 16
-"""Maximum number of requests that wait for a connection. Further ones are dropped; the node repeats them."""
+"""Maximum number of requests queued for the connection to the witness.
+
+Further requests are dropped, and the node repeats them later.
+"""
 
 _FAILURES: Final = (OSError, UnicodeError, trio.BrokenResourceError, BadPacket, OperatorError)
 

@@ -92,7 +92,7 @@ def witness(state: Measured) -> Observation:
     if not seen.reachable:
         return Observation(Outcome.UNKNOWN, seen.message)
     if not seen.covers_files and state.store is not None and len(state.store.copies) > 1:
-        text = "the witness does not cover the shared files and locks, so they need both nodes"
+        text = "the witness's vote does not cover the shared files and locks, so they need both nodes to be up"
         advice = "run this version of totemd-files on both nodes; see totemctl files status"
         return Observation(Outcome.FAILED, text, advice, me)
     return Observation(Outcome.PASSED, f"the witness at {seen.address} answers")
@@ -135,7 +135,7 @@ def versions(state: Measured) -> Observation:
     members = state.status.members
     found = sorted({member.version for member in members if member.version})
     if not found:
-        return Observation(Outcome.NOT_APPLICABLE, "no member announces its version")
+        return Observation(Outcome.NOT_APPLICABLE, "no member reports its totemd version")
     text = "; ".join(f"{each} on {listed(tuple(m.nodeid for m in members if m.version == each))}" for each in found)
     if len(found) == 1:
         return Observation(Outcome.PASSED, text)

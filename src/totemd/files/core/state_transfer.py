@@ -44,8 +44,9 @@ class Source:
         send(Digests(round_, b"".join(digest.to_bytes(8, "big") for digest in state.tree.digests)))
 
     def needed(self, buckets: bytes) -> None:
-        """Start sending the hash buckets of files that an outdated replica asks for. `buckets` has one bit for each
-        bucket.
+        """Start sending the files that an outdated replica has requested.
+
+        Files are grouped into buckets by hash. `buckets` is a bitmap of the requested ones.
         """
         bits = int.from_bytes(buckets, "big")
         self._wanted.update(bucket for bucket in range(BUCKETS) if bits >> bucket & 1)
@@ -103,7 +104,7 @@ class TransferResult:
 class Receiver:
     """Brings an outdated replica up to date by fetching the files that differ.
 
-    Pass as `buckets` what an interrupted transfer had already received, so that it can be reused.
+    `buckets` holds any files that an earlier, interrupted transfer has received, so that they can be reused.
     """
 
     def __init__(self, state: State, round_: bytes, send: Callable[[Message], None], buckets: Buckets) -> None:

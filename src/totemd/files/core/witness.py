@@ -17,16 +17,19 @@ WITNESS_KEYS: Final = "quorum.witness."
 """The prefix of the cmap keys that change when a witness is added or removed."""
 
 REPORT_S: Final = 0.5
-"""Seconds between the store's reports to its daemon, if the cluster has a witness."""
+"""Seconds between the replication status reports that totemd-files sends to totemd, if the cluster has a witness."""
 
 URGENT_REPORT_S: Final = 0.025
-"""Seconds between the store's reports to its daemon while writes are queued for the witness's vote."""
+"""Seconds between status reports from totemd-files to totemd while file writes wait for the witness's vote."""
 
 VOTE_WAIT_S: Final = 2.0
-"""Seconds for which writes are queued until the witness's vote arrives. After that they are rejected."""
+"""How many seconds file writes may wait for the witness's tie-breaking vote before they are rejected."""
 
 PEER_STUCK_S: Final = 2.0
-"""Seconds that the other replica may take to save a write before this one asks for the witness's vote."""
+"""Seconds that the other node of a two-node cluster may take to save a file write.
+
+After that, this node asks for the witness's tie-breaking vote, so that it can continue alone.
+"""
 
 
 class WitnessVote:
@@ -39,14 +42,14 @@ class WitnessVote:
         self._incarnation = life
         self.view = WitnessView()
         self.deadline = inf
-        """The time at which the next report to the daemon is due."""
+        """The time at which totemd-files must next report its replication status to totemd."""
         self.blocked_since = inf
-        """The time at which the replicas found that writes need the witness's vote; infinity if they do not."""
+        """The time since which file writes have needed the witness's tie-breaking vote; inf if they do not."""
         self._reported = StoreState.SYNCING
         self._awaits_reply = False
         self._has_old_peer = False
         self._goal = 0
-        """A version on this node's disk that the other replica has yet to save."""
+        """The file system version that the other replica must save next, to show that it keeps up with this one."""
         self._peer_late_at = inf
 
     @property
@@ -65,7 +68,7 @@ class WitnessVote:
         return "ready" if self.view.covers and self._reported is StoreState.SETTLED else "pending"
 
     def round_ended(self) -> None:
-        """Stop measuring how long the other file replica has lagged, because the replicas will resynchronize."""
+        """Reset the timers for blocked writes and a lagging peer, because the file replicas will resynchronize."""
         self.blocked_since = self._peer_late_at = inf
         self._goal = 0
 

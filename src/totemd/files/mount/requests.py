@@ -14,7 +14,10 @@ from totemd.files.mount.inodes import Inode
 from totemd.files.mount.operations import Operations
 
 VALID_NS: Final = 10_000_000
-"""How long the kernel caches attributes: enough for the permission checks of one system call."""
+"""Nanoseconds for which the kernel may cache a file's attributes.
+
+This is long enough to cover the permission checks of one system call.
+"""
 
 NAME_BYTES: Final = 255
 PAGE_BYTES: Final = 4096

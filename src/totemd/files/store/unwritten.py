@@ -28,7 +28,7 @@ class Applied:
     """The history record of one transaction: when it was applied, and what its files looked like before."""
 
     time_ns: int
-    """The time of the change by this node's clock."""
+    """The time at which this node applied the file change, by its own clock."""
     version: int
     replaced: tuple[tuple[str, Entry], ...]
     previous: tuple[tuple[int, Entry | None], ...]
@@ -70,10 +70,9 @@ class Unwritten:
         self.items: dict[str, bytes | None] = {}
         self.changes: deque[Applied] = deque()
         self.dropped: tuple[int, int] | None = None
-        """The (time in ns, file system version) up to which the undo information for file changes was discarded.
+        """The (time in ns, version) of the latest file change whose undo data was discarded; None if none was.
 
-        That information waits in memory until it is written to disk, and the oldest is discarded if it takes too much
-        room. None if nothing was discarded.
+        Undo data waits in memory until it is written to disk. The oldest is discarded if it takes too much room.
         """
         self.replaced_bytes = 0
         """The bytes of memory used by overwritten or deleted file versions that wait to be saved in the file

@@ -1,6 +1,7 @@
-"""The interface through which the service runner acts on its host. systemd or the simulator is behind it.
+"""The interface through which totemd-services controls highly available services on its host.
 
-No method blocks, and none calls back into the runner before it returns.
+It has one implementation for systemd and one for the simulator. No method blocks, and none invokes a callback before it
+returns.
 """
 
 from enum import Enum
@@ -14,18 +15,21 @@ class Condition(Enum):
     """The state of a service's units and addresses on this host."""
 
     UNKNOWN = "unknown"
-    """The host has not been examined yet."""
+    """It has not been checked yet whether the service is running on this host."""
     STOPPED = "stopped"
-    """Verified: no unit is active, no process is left, and the addresses are gone."""
+    """The service is confirmed to be stopped: it has no active unit, process or IP address on this host."""
     STRAY = "stray"
-    """Some part is active that this runner has not started."""
+    """A unit or IP address of the service is active, although this totemd-services process did not start it."""
     STARTING = "starting"
     RUNNING = "running"
     FAILED = "failed"
-    """A unit did not start or has ended, or the health check fails. Other parts may still be active."""
+    """One of the service's units did not start or has exited, or the service's health check fails.
+
+    Its other units and its IP addresses may still be active.
+    """
     STOPPING = "stopping"
     BLOCKED = "blocked"
-    """A stop has failed. This changes to STOPPED if the remains disappear."""
+    """The service failed to stop. It becomes STOPPED once its remaining units, processes and addresses are gone."""
 
 
 class Workload(Protocol):
@@ -34,7 +38,7 @@ class Workload(Protocol):
     resources: Resources
     condition: Condition
     detail: str
-    """The cause of the condition FAILED or BLOCKED."""
+    """The error message that explains why the service is FAILED or BLOCKED."""
     warning: str
 
     @property
@@ -42,23 +46,35 @@ class Workload(Protocol):
         """Why this host cannot run the service, for example a missing unit; empty if it can."""
 
     def start(self, token: int) -> None:
-        """Change to STARTING, and start all parts that are not active yet, with the fencing token `token`."""
+        """Start those of the service's units and IP addresses that are not active yet.
+
+        `token` is the fencing token to give to the service. `condition` becomes STARTING.
+        """
 
     def stop(self) -> None:
-        """Change to STOPPING, abandon any start in progress, and stop all parts in reverse order."""
+        """Stop the service's units and IP addresses in reverse start order, abandoning any start in progress.
+
+        `condition` becomes STOPPING.
+        """
 
     def kill(self) -> None:
-        """While STOPPING, remove the addresses and kill all processes at once. Repeated calls have no effect."""
+        """Force a STOPPING service to stop at once: remove its IP addresses and kill all its processes.
+
+        Repeated calls have no effect.
+        """
 
     def expire_at(self, deadline: float) -> None:
-        """Make the host end the service at `deadline` even if this process hangs or dies. `inf` cancels that."""
+        """Have the host stop the service at `deadline`, even if totemd-services hangs or dies.
+
+        A deadline of `inf` cancels the stop.
+        """
 
     def close(self) -> None:
-        """Stop managing the units. They must already be stopped."""
+        """Stop managing the service's systemd units, which must already be stopped."""
 
 
 class Host(Protocol):
-    """The runner's access to systemd, the shared files, the watchdog and the event history."""
+    """The interface through which totemd-services uses systemd, the shared files, the watchdog and the history."""
 
     def workload(self, name: str, resources: Resources) -> Workload:
         """Return an object that manages a service's units and addresses. Its condition is UNKNOWN at first.
@@ -68,13 +84,19 @@ class Host(Protocol):
         """
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
-        """Write a shared file, call `done` exactly once, and then read the files again for `Runner.observe`."""
+        """Start writing a file in the replicated file system, and call `done` exactly once with the outcome.
+
+        Afterwards, the services' files are reread and passed to `Runner.observe`.
+        """
 
     def feed_watchdog(self, timeout_s: int) -> str:
-        """Arm the watchdog with at most `timeout_s` and feed it, or disarm it for 0. Return an error text or ""."""
+        """Arm and feed the host's watchdog, with a timeout of at most `timeout_s`. A timeout of 0 disarms it.
+
+        Return an error message, or "" on success.
+        """
 
     def withdraw(self) -> None:
-        """Disconnect from the daemon for a second, so that the other runners begin to take over."""
+        """Disconnect totemd-services from totemd for a second, so that other nodes begin to take over its services."""
 
     def note(self, name: str, event: str, text: str) -> None:
         """Log that service `name` has "started", "stopped", "failed" or is "blocked", and add it to the history."""

@@ -13,7 +13,10 @@ _STATUS_BYTES: Final = len("HTTP/1.1 200")
 
 
 async def check(url: str) -> str:
-    """Return why the check fails, or "" if the TCP port accepts a connection or the HTTP status is 200 to 399."""
+    """Run a service's health check on a tcp:// or http:// URL. Return an error message, or "" if it passes.
+
+    A TCP check passes if the port accepts a connection. An HTTP check needs a status from 200 to 399.
+    """
     cause = f"no reply within {TIMEOUT_S:g} s"
     with trio.move_on_after(TIMEOUT_S):
         try:

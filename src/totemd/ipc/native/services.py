@@ -40,7 +40,10 @@ class QueueWaiter(Protocol):
 
 
 class NoSharedBuffers:
-    """A stub that rejects all zero-copy buffers of clients, for nodes without a file system, such as simulated ones."""
+    """A stub that rejects clients' requests for zero-copy buffers.
+
+    It is used by nodes that have no file system, such as simulated ones.
+    """
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> SharedBuffer:
         raise ServiceError(
@@ -120,7 +123,7 @@ class Services:
         """The clients that have new output to be written to their sockets."""
 
     def has_room_for(self, *, reader: bool) -> bool:
-        """Return whether another client may connect. Only read-only clients (`reader`) are limited here."""
+        """Return False if a new client is read-only (`reader`) and the limit on such clients has been reached."""
         return not reader or len(self.readers) < READERS_MAX
 
     def queue_became_ready(self) -> None:

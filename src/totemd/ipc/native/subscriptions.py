@@ -87,7 +87,7 @@ class GroupSubscription:
     def _fits(self, size_bytes: int) -> bool:
         """Return whether an event of this size fits into a frame. Disconnect the client if it does not."""
         if size_bytes > FRAME_SIZE_MAX:
-            self._client.close(f"an event of {size_bytes} bytes does not fit into a frame")
+            self._client.close(f"an event of {size_bytes} bytes exceeds the frame size limit of {FRAME_SIZE_MAX}")
         return size_bytes <= FRAME_SIZE_MAX
 
     def disconnect(self) -> None:

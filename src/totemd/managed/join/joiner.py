@@ -1,21 +1,19 @@
-"""The joining node's state machine, and the actions of both sides of a join; no IO (protocol/, chapter "Joining").
+"""The joining node's side of the protocol that adds a node to a cluster (protocol/, chapter "Joining").
 
-The member's state machine is in `sponsor`.
+The node talks to the member that issued its join ticket:
 
-    joiner                              member (the ticket's issuer)
-    Hello (ticket's secret) ----------> ticket
-    private key <---------------------- Prove
-    Proof ----------------------------> quorum, duplicates
-    probes  <-------------------------- ProbeOrder
-    Report ---------------------------> change "join": listed with no votes
-    key, configuration on disk <------- Reservation
-    Stored ---------------------------> Welcome: start the daemon
+1. The node sends the ticket's secret (`Hello`), which the member checks.
+2. The member sends a challenge (`Prove`), which the node answers using its private key (`Proof`).
+3. The member checks that it has quorum and that the node is not a duplicate.
+4. The member requests a network test (`ProbeOrder`), and the node sends the result (`Report`).
+5. The member adds the node to the nodelist without votes, and sends the key and configuration (`Reservation`).
+6. The node writes both to disk (`Stored`), and is told to start its daemon (`Welcome`).
+7. The node enters the ring, and `totemd.managed.completion` gives it its votes.
 
-Members running early versions send no challenge, so `Prove` and `Proof` are skipped.
+Members that run early releases skip step 2. A lost message or a crash leaves at most a nodelist entry without votes,
+which `completion` removes again. A retry with the same ticket gets the same answers.
 
-The node then enters the ring, and `totemd.managed.completion` gives it its votes. A lost message or a crash
-at any step leaves at most a listed node without votes, which that module removes again. The joiner may retry
-with the same ticket and gets the same answers.
+This module does no IO. It defines actions that the caller performs. The member's side, in `sponsor`, uses them too.
 """
 
 from typing import Final, TypeAlias
@@ -154,12 +152,12 @@ class Joiner:
         if isinstance(message, Refused):
             return [Fail(message.code, message.reasons, again=message.code == "busy")]
         if not isinstance(message, self._waiting_for):
-            return [Fail("protocol", (f"the member sent an unexpected {type(message).__name__} message",))]
+            return [Fail("protocol", (f"the cluster member sent an unexpected {type(message).__name__} message",))]
         self._waiting_for = ()
         try:
             return self._handle_expected(message)
         except BadPacket as error:
-            return [Fail("protocol", (f"the member sent data that this node cannot decrypt: {error}",))]
+            return [Fail("protocol", (f"the cluster member sent data that this node cannot decrypt: {error}",))]
 
     def _handle_expected(self, message: Message) -> list[JoinerAction]:
         """Process the admitting member's next message in the join protocol, and return the actions to perform.

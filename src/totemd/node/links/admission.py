@@ -33,7 +33,10 @@ MOVES_NODES: Final = 16
 """Feature bit: the node applies changes of node addresses while it runs (protocol/, chapter "Changing a node")."""
 
 ASKS_FOR_ADDRESS: Final = 32
-"""Feature bit: the daemon's host lacks its configured address, and the session serves only to ask for a new one."""
+"""Feature bit: the node connects only to ask whether the cluster has changed its address, not to join the ring.
+
+A starting daemon does this when no local interface has its configured address.
+"""
 
 REPLACES_NODES: Final = 64
 """Feature bit: the node supports giving a dead node's id to a new host (protocol/, chapter "Joining")."""
@@ -90,7 +93,7 @@ class Admission:
         if entry is None:
             return self._unlisted(shown)
         if entry.uuid is not None and shown.uuid != bytes.fromhex(entry.uuid):
-            return self._other_host(entry, shown)
+            return self._reject_other_host(entry, shown)
         if shown.features & FEATURES != FEATURES:
             return refused(
                 Reason.FEATURES,
@@ -106,8 +109,11 @@ class Admission:
                 return removed
         return None
 
-    def _other_host(self, entry: NodeEntry, shown: Credentials) -> Verdict:
-        """Reject a host whose credentials (`shown`) have the node id of the nodelist `entry`, but a different uuid."""
+    def _reject_other_host(self, entry: NodeEntry, shown: Credentials) -> Verdict:
+        """Reject a host that uses the node id of the nodelist `entry`, but has a different uuid.
+
+        `shown` holds the credentials from that host's handshake.
+        """
         mine = self.configuration
         if shown.config_version < entry.replaced_in:
             return refused(

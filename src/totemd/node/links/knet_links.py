@@ -75,7 +75,7 @@ class KnetLinks(Envelope):
         self._gate = gate
         self._unlisted_peers = unlisted_peers
         self._record_change = record_change
-        self.knet = make(context.nodeid, self._changed)
+        self.knet = make(context.nodeid, self._on_link_change)
         self._begin: Callable[[float], None] | None = None
         self._begun_at = context.now
         self.links_changed: Callable[[], None] = _nothing
@@ -274,7 +274,7 @@ class KnetLinks(Envelope):
 
     def _check_links(self) -> None:
         now = self._context.now
-        if self._waits(now):
+        if self._must_wait_for_peers(now):
             self._context.timers.set(_TIMER, now + _CHECK_INTERVAL_S, self._check_links)
         else:
             self._start_ring()
@@ -284,7 +284,7 @@ class KnetLinks(Envelope):
         if begin is not None and not self._context.stopping:
             begin(self._context.now)
 
-    def _waits(self, now: float) -> bool:
+    def _must_wait_for_peers(self, now: float) -> bool:
         waited_s = now - self._begun_at
         if waited_s >= FIRST_LINKS_S:
             return False
@@ -297,7 +297,7 @@ class KnetLinks(Envelope):
 
     # Status reporting
 
-    def _changed(self, link: Link) -> None:
+    def _on_link_change(self, link: Link) -> None:
         report_link_change(
             self._context, self._record_change, "KNET", link, self.knet.peers[link.nodeid].links.values()
         )

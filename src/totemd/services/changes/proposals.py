@@ -91,11 +91,12 @@ class Proposals:
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """Tell the local client that requested a change to corosync.conf, if any, whether the cluster accepted it.
+        """Report the outcome of a corosync.conf change to the local client that requested it, if there is one.
 
-        A rejection may not be final. If too few nodes saved the rejection (`forgettable`), a later ring could find a
-        copy of the change and commit it. So the client is told "undecided" if a copy may exist: on a member's disk
-        (`remembered`), or on a node that has left the ring.
+        A rejection is reported as "undecided" if a later ring could still commit the change. That requires both:
+
+        - Too few nodes have saved the rejection (`forgettable`).
+        - The change may still be stored on a member (`remembered`), or on a node that has left the ring.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

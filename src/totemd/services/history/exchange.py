@@ -41,7 +41,7 @@ class Function(IntEnum):
 
 
 class Store(Protocol):
-    """The operations on the local history that replication between members needs."""
+    """The interface to this node's stored event history, as used to replicate that history between members."""
 
     def lasts(self) -> LatestNumbers:
         """Return a map from node id to the sequence number of the latest history event stored here from that node."""
@@ -64,8 +64,9 @@ class Exchange:
     """Replicates history events between this node and the other members."""
 
     def __init__(self, host: Host, store: Store, takes_part: Callable[[NodeId], bool]) -> None:
-        """Replicate the event logs in `store` among the nodes for which `takes_part` reports support for this
-        service.
+        """Set up replication of the event history in `store`.
+
+        `takes_part(nodeid)` returns whether a node supports this replication.
         """
         self._host = host
         self._store = store
@@ -205,7 +206,7 @@ class Exchange:
                 text=f"invalid event history message: the event numbers of node {node} are not in ascending order",
             )
         last = entries[-1].number
-        for lasts in self._distinct():
+        for lasts in self._distinct_positions():
             if after <= lasts.get(node, 0) < last:
                 lasts[node] = last
         here = self._store.lasts().get(node, 0)
@@ -213,7 +214,7 @@ class Exchange:
             self._store.take(node, (entry for entry in entries if entry.number > here))
         self._share_equal_positions()
 
-    def _distinct(self) -> list[LatestNumbers]:
+    def _distinct_positions(self) -> list[LatestNumbers]:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _share_equal_positions(self) -> None:
@@ -241,7 +242,7 @@ class Exchange:
         me, positions = self._host.nodeid, self._positions
         if me not in positions or (self._awaiting_states and not all(map(self._has_announced, self._members))):
             return None
-        distinct = self._distinct()
+        distinct = self._distinct_positions()
         nodes = set().union(*distinct) if len(distinct) > 1 else set()
         for node in sorted(nodes):
             has = [lasts.get(node, 0) for lasts in distinct]
@@ -258,9 +259,9 @@ class Exchange:
         return member in self._positions or not self._takes_part(member)
 
     def _sender_of(self, node: NodeId, last: int) -> NodeId:
-        """Return the member that must multicast the history events recorded by `node`, when some members lack them.
+        """Choose the member that multicasts the history events of `node` to the members that lack them.
 
-        Any member with a complete copy could do so. A copy is complete if it ends with event number `last`.
+        The chosen member has all of these events, up to event number `last`.
         """
         # Among the members that have these events, `node` itself is preferred, then the lowest id.
         having = [member for member, lasts in self._positions.items() if lasts.get(node, 0) == last]

@@ -90,7 +90,7 @@ def transitional_members(chronicle: IndexedHistory, limits: Limits) -> Iterator[
                     yield text, transition.time
         for ring, transition in transitions.items():
             if ring not in came:
-                came[ring] = _origins(chronicle, ring)
+                came[ring] = _previous_rings(chronicle, ring)
             for nodeid in transition.members:
                 origin = came[ring].get(nodeid, spans[0].ring)
                 if origin != spans[0].ring:
@@ -101,7 +101,7 @@ def transitional_members(chronicle: IndexedHistory, limits: Limits) -> Iterator[
                     yield text, transition.time
 
 
-def _origins(chronicle: IndexedHistory, ring: RingId) -> dict[NodeId, RingId | None]:
+def _previous_rings(chronicle: IndexedHistory, ring: RingId) -> dict[NodeId, RingId | None]:
     """Map each node that installed `ring` to the ring that it came from, or to None if it had just started.
 
     A node is omitted if the recorded events do not tell.

@@ -1,1 +1,1 @@
-"""Simulates highly available services: the real runner core on simulated hosts, and checks of its guarantees."""
+"""Runs the real failover logic of highly available services on simulated hosts, and checks its guarantees."""

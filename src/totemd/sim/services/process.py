@@ -1,4 +1,7 @@
-"""A simulated totemd-services process: the real runner core, connected to a simulated daemon, store and systemd."""
+"""A simulated totemd-services process, which runs the real failover logic.
+
+The totemd, totemd-files and systemd that it talks to are simulated too.
+"""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -28,13 +31,16 @@ POLL_TIMEOUT_S: Final = 2.0
 WITHDRAW_S: Final = 1.0
 RESTART_S: Final = 0.2
 WATCH_S: Final = 0.01, 0.2
-"""The minimum and maximum interval at which a runner looks for changed files."""
+"""The minimum and maximum seconds between two polls of the shared files by a simulated totemd-services."""
 LOST_REPLIES: Final = 0.05
-"""The fraction of writes whose outcome a runner does not learn, in runs without deadlines."""
+"""The fraction of file writes for which the simulated totemd-services gets no acknowledgement.
+
+This fault is not injected in simulations that check time limits.
+"""
 
 
 class SimulatedRunner:
-    """One process of the service runner. Implements `totemd.ha.core.ports.Host`."""
+    """One simulated totemd-services process. Implements `totemd.ha.core.ports.Host`."""
 
     def __init__(
         self, systemd: Systemd, lives: Mapping[NodeId, Daemon], files: FileChecker, checker: OwnerChecker, number: int
@@ -87,14 +93,14 @@ class SimulatedRunner:
             self._later(due - now, lambda: None)
 
     def kill(self, restart_s: float = RESTART_S) -> None:
-        """End the process. Another one starts after `restart_s`."""
+        """Kill this simulated process. A replacement starts after `restart_s` seconds."""
         if self.alive:
             self.alive, self.restart_at = False, self._sim.now + restart_s
             self._systemd.runner_ended(had_watchdog=self._has_watchdog)
             self._disconnect()
 
     def leave(self, restart_s: float) -> None:
-        """Shut down cleanly. Another process starts after `restart_s`."""
+        """Shut down this simulated process cleanly. A replacement starts after `restart_s` seconds."""
         self._is_leaving, self.restart_at = True, self._sim.now + restart_s
         self._soon(self._core.leave)
 

@@ -54,21 +54,21 @@ def resend_token(core: Core) -> None:
         answer_s = min(answer_s, membership.back_off_commit())
     elif membership.is_representative and membership.state is not State.COMMIT:
         ordering.searches += 1
-        answer_s = min(answer_s, _search_again_s(core))
+        answer_s = min(answer_s, _retransmit_backoff_s(core))
     ordering.retransmit_deadline = core.now + answer_s
 
 
-def _search_again_s(core: Core) -> float:
+def _retransmit_backoff_s(core: Core) -> float:
     """Return how long the representative waits before it retransmits an overdue token again, with exponential
     backoff.
     """
     # Several attempts may be needed in a large ring, because retransmissions can be lost too.
-    answer_s = _lap_answer_s(core)
+    answer_s = _rotation_timeout_s(core)
     again_s: float = answer_s * (1 << min(core.ordering.searches // RETRANSMITS_PER_BACKOFF, BACKOFF_STEPS_MAX))
     return min(again_s, max(SEARCH_S, answer_s)) if core.detector.guards else again_s
 
 
-def _lap_answer_s(core: Core) -> float:
+def _rotation_timeout_s(core: Core) -> float:
     """Return the timeout for one token rotation (lap). When it expires, the representative resends the token."""
     return min(LAP_TIMEOUT_FACTOR * core.ordering.lap_s, core.parameters.token_retransmit_timeout_s)
 
@@ -78,7 +78,7 @@ def begin_lap(core: Core) -> None:
     ordering = core.ordering
     ordering.lap_begun_at = core.now
     ordering.searches = 0
-    ordering.retransmit_deadline = core.now + _lap_answer_s(core)
+    ordering.retransmit_deadline = core.now + _rotation_timeout_s(core)
 
 
 def end_lap(core: Core) -> None:
@@ -92,13 +92,12 @@ def end_lap(core: Core) -> None:
 
 
 def handle_copy(core: Core) -> None:
-    """Handle a duplicate of the token that this node received last.
+    """Handle a duplicate of the last token received, which results from a retransmission.
 
-    The representative may conclude that it retransmitted too early, and then allows more time per rotation. Any other
-    member resends the token that it forwarded last.
+    An ordinary member resends its own last token, so that the retransmission reaches the hop where the token was lost.
+    The representative instead raises its timeout if the duplicate shows that the token was only slow.
     """
-    # The representative retransmits a token that is overdue. Each other member reacts to the duplicate by resending the
-    # last token that it sent, so the retransmission reaches the hop where the token was lost.
+    # The chain of retransmissions starts at the representative, when the token is overdue.
     ordering = core.ordering
     if core.membership.is_representative:
         # A duplicate soon after a search shows that the token was only slow. Later duplicates come from members that

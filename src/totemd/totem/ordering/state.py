@@ -214,7 +214,10 @@ class Ordering:
         self.seq_unchanged = 0
 
     def take_loan(self, token_seq: int) -> None:
-        """Record the token_seq of a token that was sent here out of ring order, so that duplicates are recognized."""
+        """Record the `token_seq` of a token that was lent to this node, so that duplicates are recognized.
+
+        A lent token goes directly to a node that wants to send, instead of travelling around the ring.
+        """
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
