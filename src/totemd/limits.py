@@ -58,7 +58,7 @@ STATE_FILE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Maximum size of a file that a service keeps in the state directory."""
 
 TRANSFER_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Maximum size in bytes of the state that one of the daemon's services may multicast, in chunks, to other members."""
+"""Maximum size in bytes of a state transfer from one of the daemon's services to the other members."""
 
 SYNC_SERVICES_MAX: Final = 128
 """Maximum number of services (cpg, cmap and so on) that can be synchronized after a membership change.
@@ -110,9 +110,9 @@ Beyond this, the client may send only as fast as it reads its output.
 """
 
 QB_UNREAD_TOGETHER_BYTES: Final = CLIENTS_BACKLOG_BYTES_MAX // 4
-"""The bytes of unread output that may be queued for all clients together before libqb clients are throttled.
+"""Total bytes of unread output, over all clients, above which the daemon throttles libqb clients.
 
-Beyond this, the daemon pauses a client that multicasts, to let it read some of its own output first.
+A throttled client's multicasts are paused, so that it can read some of its own output first.
 """
 
 CLIENTS_MAX: Final = 1000

@@ -132,7 +132,7 @@ def test_a_node_restored_from_a_backup_is_refused(edit):
     world.hosts[2].changes = backup
     world.run_until(14)
     assert quorate(world) == []
-    assert "version 1, but the witness has recorded 2" in status(world, 2)["message"]
+    assert "version 1, but the witness has recorded version 2" in status(world, 2)["message"]
 
 
 def test_two_restored_nodes_regain_failover():

@@ -99,13 +99,13 @@ def _program(file: Path, owners: Collection[int]) -> Program:
         mode = os.stat(path).st_mode
         problem = _permission_problem(Path(path), owners)
     except (OSError, RuntimeError) as error:
-        return Program(name, path, getattr(error, "strerror", None) or "it is a symbolic link to itself")
+        return Program(name, path, getattr(error, "strerror", None) or "the handler is a symbolic link to itself")
     if not _NAME.fullmatch(name):
-        problem = "its name may contain only letters, digits, _ and - (this skips editor and package backups)"
+        problem = "a handler's name may contain only letters, digits, _ and -, so that backup files are not run"
     elif not stat.S_ISREG(mode):
-        problem = "it is not a regular file"
+        problem = "the handler is not a regular file"
     elif not mode & 0o111:
-        problem = f"it is not executable: chmod +x {path}"
+        problem = f"the handler is not executable: chmod +x {path}"
     return Program(name, path, problem)
 
 
@@ -157,12 +157,12 @@ async def _run(program: Program, document: bytes) -> Outcome:
         return Outcome(program.name, f"cannot be run: {error.strerror}", 0.0, "")
     finally:
         os.close(input_file)
-    problem = await _finished(process, output)
+    problem = await _wait_for_exit(process, output)
     text = output[-SHOWN_MAX:].decode(errors="replace")
     return Outcome(program.name, problem, round(trio.current_time() - begun, 3), text)
 
 
-async def _finished(process: trio.Process, output: bytearray) -> str:
+async def _wait_for_exit(process: trio.Process, output: bytearray) -> str:
     """Wait for an alert handler to exit, killing it if it runs too long or prints too much.
 
     Returns a description of its failure, or "" if it succeeded.

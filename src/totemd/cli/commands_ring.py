@@ -185,7 +185,9 @@ def shutdown(arguments: Namespace) -> int:
 def pause(arguments: Namespace) -> int:
     with connect(arguments) as client:
         client.pause(arguments.seconds)
-    text = f"The other members wait for this node for {arguments.seconds} s. No messages flow while it is paused."
+    text = (
+        f"The other members will wait up to {arguments.seconds} s for this node. No messages flow while it is paused."
+    )
     print_result(arguments, text, seconds=arguments.seconds, changed=True)
     return 0
 

@@ -176,10 +176,10 @@ class HistoryGap:
 
 @record
 class HistoryPart:
-    """One page of the reply to `history`, the request that lists how files have changed since a given time.
+    """One page of the list of file changes since a requested time, as returned by `history`.
 
-    Pass `after` to `history` to get the next page; it is 0 on the last page. On the first page, `version` is the
-    sequence number of the last known change before the given time.
+    - `after`: the cursor with which to request the next page; 0 on the last page.
+    - `version`: on the first page, the number of the last known change before the requested time.
     """
 
     entries: tuple[PastEntry, ...]
@@ -293,7 +293,7 @@ TOTEMD_FILES: Final = ServerInfo(
     called="totemd-files",
     socket=DEFAULT_SOCKET,
     variable=SOCKET_VARIABLE,
-    for_whom="any user may connect, so the socket's directory must be accessible to all users",
+    for_whom="totemd-files accepts any user; check that the socket's directory is accessible to all users",
     decode_event=_decode_event,
     buffer_bytes=FILES_BUFFER_BYTES,
 )
@@ -316,9 +316,9 @@ def stat(path: str | int) -> Request[FileEntry]:
 
 
 def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
-    """Like `stat`, but also return the size limit for writing the file: (entry, limit in bytes).
+    """Return a file's metadata and the maximum size in bytes that the file may have.
 
-    The limit is None while the file system is read-only; `status` says why.
+    The maximum is None while the file system is read-only. Call `status` for the reason.
     """
     return Request("files_stat", {"path": path}, lambda value: (_entry(value), records.as_map(value).get("file_bytes")))
 
@@ -443,9 +443,10 @@ def outcome(change: str, *, timeout_s: float = TIMEOUT_S) -> Request[ChangeState
 
 
 def watch(path: str = "/", *, since: int | None = None) -> Request[int]:
-    """Subscribe to file changes at or below `path`, and return the sequence number of the file system's latest change.
+    """Subscribe to file changes at or below `path`, and return the file system's current version.
 
-    Pass such a number (a version) as `since` to first receive the changes that were made after it.
+    The version is a counter of all changes. Pass an earlier version as `since` to first receive the changes made after
+    it.
     """
     return Request("files_watch", {"path": path, "since": since}, _version)
 
@@ -518,7 +519,7 @@ def forget(nodeid: int) -> Request[None]:
 
 
 def go_on(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
-    """Make the file system writable again after it has lost the majority of its replicas, by going on without them.
+    """Force the file system to become writable again after it has lost the majority of its replicas.
 
     Writes that only the offline replicas had are lost. Returns the file system's version (change counter). Raises
     Refused if a majority is online.

@@ -86,9 +86,9 @@ class Reply:
 
 @record
 class Pushed:
-    """An event that the daemon has pushed to the subscription with the id `of`.
+    """An event that the daemon has sent for one of the client's subscriptions.
 
-    `cost_bytes` is the memory that the event takes until the application reads it.
+    `of` is the subscription's id. `cost_bytes` is the memory that the event takes until the application reads it.
     """
 
     of: int
@@ -166,7 +166,7 @@ class ClientProtocol:
 
     @property
     def silence_timeout_s(self) -> float | None:
-        """The time without data from the daemon after which the client reports lost quorum; None if unlimited."""
+        """How long the daemon may be silent before the client reports quorum as lost; None for no limit."""
         return None if self._liveness is None else self._liveness.timeout_s
 
     def events_at_silence(self) -> list[Pushed]:

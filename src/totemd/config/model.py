@@ -20,7 +20,7 @@ CmapValue: TypeAlias = int | float | str | bytes
 
 # Must not change: released versions of totemd-files look for it, and refuse to use /private if they find it.
 HASH_ONLY_SUFFIX: Final = " alone"
-"""The word that status output appends to the hash's name if the ring has no cipher, as in "sha256 alone"."""
+"""The suffix that marks a ring as authenticated but not encrypted in status output, as in "sha256 alone"."""
 
 
 class CmapType(Enum):
@@ -405,9 +405,9 @@ class Configuration:
     after_restart: tuple[str, ...] = ()
     """The configuration keys that a reload changed, but whose new values take effect only when the daemon restarts."""
     all_at_once: tuple[str, ...] = ()
-    """The keys that a reload changed, but whose new values take effect only when all nodes are restarted together.
+    """The reloaded configuration keys whose new values take effect only when all nodes restart together.
 
-    They are also listed in `after_restart`, with the keys for which restarting this node is enough.
+    This is a subset of `after_restart`.
     """
     join_port: int = JOIN_PORT_DEFAULT
     """The TCP port to which a new host connects to join the cluster (`totemctl cluster join`)."""
@@ -419,8 +419,9 @@ class Configuration:
 
     An example is a log file at a path to which this host does not allow writing.
     """
+    # The objection is ignored if the change may already have been committed.
     witness_objection: str = ""
-    """The reason why the witness cannot be added, moved or retired now. Ignored if the change may be committed."""
+    """Why this node rejects the `quorum.witness` settings of this proposed configuration; "" if it accepts them."""
 
     def node(self, nodeid: NodeId) -> NodeEntry | None:
         """Return the nodelist entry for `nodeid`, or None."""

@@ -16,9 +16,9 @@ class Status(Enum):
     """Whether totemd obeys, ignores or refuses a corosync.conf directive."""
 
     OBEYED = "obeyed"
-    BY_KNET = "obeyed with transport knet; ignored with other transports"
-    IGNORED = "totemd ignores the setting, and warns if its value asks for an effect"
-    REFUSED = "an error, because ignoring the setting would be unsafe; values that have no effect are accepted"
+    BY_KNET = "totemd obeys the setting with transport knet, and ignores it with other transports"
+    IGNORED = "totemd ignores the setting, with a warning unless the value matches what totemd does anyway"
+    REFUSED = "totemd rejects the setting as unsafe to ignore, unless the value matches what totemd does anyway"
 
 
 class Reload(Enum):
@@ -120,7 +120,7 @@ def typed(directive: Directive, text: str) -> CmapEntry:
         if directive.choices and text not in directive.choices:
             if directive.otherwise:
                 return CmapEntry(CmapType.STRING, directive.otherwise)
-            raise ValueError(f'expected {_either(directive.choices)}, but "{text}" was given')
+            raise ValueError(f'expected {_join_with_or(directive.choices)}, but "{text}" was given')
         return CmapEntry(CmapType.STRING, text)
     number = int(text) if _INTEGER.fullmatch(text) else None
     if number is None or not directive.minimum <= number <= directive.maximum:
@@ -131,7 +131,7 @@ def typed(directive: Directive, text: str) -> CmapEntry:
     return CmapEntry(directive.type, number)
 
 
-def _either(words: tuple[str, ...]) -> str:
+def _join_with_or(words: tuple[str, ...]) -> str:
     return words[0] if len(words) == 1 else f"{', '.join(words[:-1])} or {words[-1]}"
 
 

@@ -37,9 +37,9 @@ PORT_S = 0.1
 
 
 def wait(channel: socket) -> bytes:
-    """Block this helper process until the daemon exits, and return its latest crash notice, or an empty one.
+    """Wait for the daemon to exit, and return the last message that it sent on `channel`, or b"" if none.
 
-    A crash notice holds ready-made packets and their destinations. The daemon sends updates over the socket `channel`.
+    That message holds the packets that announce the daemon's death to the other nodes, and their destinations.
     """
     will = b""
     while message := channel.recv(MESSAGE_MAX):

@@ -24,7 +24,7 @@ EVENTS_MAX: Final = 256
 """Maximum events per epoll call. If more are ready, the kernel returns them in round-robin order."""
 
 EVENTS_USUAL: Final = 32
-"""Events per epoll call while few are ready. Python allocates an array of this size much faster."""
+"""The `maxevents` for epoll under normal load. It is small because Python allocates small arrays much faster."""
 
 CLIENTS_TURN_S: Final = 0.0003
 """Time budget for serving clients before returning to ring traffic. At least one client is always served."""

@@ -57,16 +57,12 @@ class GroupsUpper(Protocol):
         """Handle a change of the ring's membership (a transitional or regular configuration)."""
 
     def token_sent(self) -> None:
-        """Handle the news that this node has forwarded the Totem token.
-
-        After a membership change, the services (cpg, quorum and so on) synchronize their state in steps. This runs the
-        next step, if one is due.
-        """
+        """Run the next step of service synchronization, if one is due. Called after this node forwards the token."""
 
     def waits_for_token(self) -> bool:
-        """Return whether the node has work to do in `token_sent`, the callback that runs after it forwards the token.
+        """Return whether service synchronization (cpg, quorum and so on) needs the token for its next step.
 
-        That work is the next step in synchronizing the services (cpg, quorum and so on) after a membership change.
+        The step runs in `token_sent`.
         """
 
 

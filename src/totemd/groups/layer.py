@@ -3,22 +3,23 @@
     upper.message_delivered <- Reassembly <- packet_delivered        multicast -> Packer -> ring.submit
 
 A new ring goes through two phases, each with its own send queue and its own set of reassembly buffers. Until the
-services are synchronized, their messages use the transitional queue and set. Messages left over from the old ring wait
-in the regular ones, and continue after `synchronization_completed`. Senders and receivers switch at the same position
-in the total order, so the packets from one queue always reach the matching set:
+services are synchronized, their messages use the transitional queue and buffers. Messages left over from the old ring
+wait in the regular ones until `synchronization_completed`.
 
-- to transitional: a sender when the ring is installed; a receiver after the old ring's last packet
-  (`switch_reassembly`), before which nothing of the new ring is delivered;
-- to regular: both when the last synchronization barrier is delivered.
+Senders and receivers switch phases at the same position in the total order, so packets always reach the right buffers:
 
-Four things could still go wrong, and do in corosync:
+- A sender enters the transitional phase when the ring is installed.
+- A receiver enters it between the old ring's last packet and the new ring's first (`switch_reassembly`).
+- Both enter the regular phase when the last synchronization barrier is delivered.
+
+This layer also prevents four errors that corosync has:
 
 - The sender's switch could split a message between the queues. So the packer never holds part of a message.
 - A message could be sent partly on one ring and partly on the next, whose new members never get its start. So it is
   resent whole, after a packet that makes the old members discard their part.
 - A packet could still be in the transitional queue at the last barrier, and stay there until the next synchronization.
 - A node that delivers the last barrier late could send a transitional packet after it, which the others would
-  reassemble in their regular set.
+  reassemble in their regular buffers.
 
 Messages that are not part of synchronization avoid the last two by waiting for its end:
 `multicast(..., after_sync=True)`.

@@ -56,7 +56,7 @@ class Pressure:
     def look(self) -> float:
         """Return the daemon's average scheduling delay since the last call, in seconds.
 
-        Call this regularly: it also resets the counters from which `Pressure.during` explains a stall.
+        Call this regularly, because it also resets the baseline for `Pressure.during`.
         """
         # Without a fresh baseline, `during` would attribute old waits to a later stall.
         waits = self._cpu_waits()
@@ -85,9 +85,9 @@ class Pressure:
         return self._cpus * time.monotonic() - busy_s
 
     def during(self, length_s: float) -> dict[str, float]:
-        """Explain a stall of `length_s` seconds: return the percentage of it spent waiting for CPU, memory and disk.
+        """Return the percentages of a stall of `length_s` seconds that were spent waiting for CPU, memory and disk.
 
-        The waits are counted from the previous call of this method or of `look`.
+        Waiting time is counted since the last call of `during` or `look`.
         """
         before, self._before = self._before, self._waited_s(self._cpu_waits())
         waited = {name: waited_s - before.get(name, waited_s) for name, waited_s in self._before.items()}

@@ -23,7 +23,7 @@ QUICK_FOR_S: Final = 5.0
 DOUBT_S: Final = 0.1
 """Seconds after which an unanswered ping makes a low-latency link suspect, so that traffic prefers other links."""
 DOUBT_LATENCIES: Final = 4
-"""This many times the link's measured latency is added to the reply timeouts `DOUBT_S` and `PROBE_S`."""
+"""The multiple of a link's measured latency that is added to the timeouts for pings and MTU probes."""
 
 # The key says whether the link uses IPv6.
 MTU_MIN: Final = {False: 576, True: 1280}
@@ -73,9 +73,9 @@ class Link:
         self.carried_bytes = self.mtu_bytes
         """The path MTU that the link had before it went down. `mtu_bytes` is reset at that point."""
         self._lost_mtu = (0, -inf)
-        """The packet size that last stopped getting through, and when."""
+        """The (size, time) of the latest failed MTU probe of a size that used to get through."""
         self._confirmed_limit = 0
-        """A smaller size that has failed since then, or 0."""
+        """The size of a second, smaller failed probe that confirms a drop in the path MTU; 0 if there is none."""
         self.counts = LinkCounts()
         self.latency_s = 0.0
         self.latencies = Latencies()
@@ -96,7 +96,7 @@ class Link:
         self.next_at = now
         self._created_at = now
         self.heard_at = now
-        """The time at which the peer was last heard on this link."""
+        """When a packet last arrived from the peer on this link."""
         self._pinged_at = -inf
         self._ponged_at = -inf
         self._interface_mtu = MTU_USUAL
@@ -122,7 +122,7 @@ class Link:
         before, self.settings = self.settings, settings
         self.target = (self.address, settings.port)
         if self.up and settings.mtu_bytes != before.mtu_bytes:
-            self._search(now, wire)
+            self._start_mtu_discovery(now, wire)
         self._reschedule()
 
     def handle_timer(self, now: float, wire: Wire) -> None:
@@ -147,7 +147,7 @@ class Link:
         if now >= self._probe_until:
             self._unanswered(now, wire)
         if self.up and now >= self._search_at:
-            self._search(now, wire)
+            self._start_mtu_discovery(now, wire)
         self._reschedule()
 
     def _compensate_stall(self, now: float) -> None:
@@ -167,7 +167,7 @@ class Link:
             self._reschedule()
 
     def was_asked(self, now: float) -> None:
-        """Start waiting for a pong from this peer, after the transport has pinged all peers with one multicast."""
+        """Record that a multicast ping was sent to all peers, and start waiting for this peer's reply."""
         self._compensate_stall(now)
         if not self.up or self._pinged_at <= self._ponged_at:
             self._note_ping(now)
@@ -220,7 +220,7 @@ class Link:
             # Discard the first samples, which include the wait for a daemon that was still starting.
             self.latencies, self.losses = Latencies(), Losses()
             self.counts.ups += 1
-            self._search(now, wire)
+            self._start_mtu_discovery(now, wire)
             wire.changed(self)
         self._reschedule()
 
@@ -268,7 +268,7 @@ class Link:
         """
         before, self._interface_mtu = self._interface_mtu, min(mtu_bytes, MTU_MAX)
         if before != self._interface_mtu and self.up and not self.settings.mtu_bytes:
-            self._search(now, wire)
+            self._start_mtu_discovery(now, wire)
             self._reschedule()
 
     def probe_answered(self, size: int, now: float, wire: Wire) -> None:
@@ -287,7 +287,7 @@ class Link:
         """Return whether the link's path MTU has dropped after the time `since`, as confirmed by path MTU discovery."""
         return self._lost_mtu[1] > since and self.mtu_bytes < self._confirmed_limit
 
-    def _search(self, now: float, wire: Wire) -> None:
+    def _start_mtu_discovery(self, now: float, wire: Wire) -> None:
         """Restart path MTU discovery."""
         self._search_at = now + self.settings.mtu_interval_s
         if self.settings.mtu_bytes:

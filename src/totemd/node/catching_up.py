@@ -60,7 +60,7 @@ class CatchingUp:
         self._judged = sealing.seal.on_judged
         sealing.seal.on_control = self._control_received
         sealing.seal.on_refused = self._was_refused
-        sealing.seal.on_judged = self._has_judged
+        sealing.seal.on_judged = self._on_handshake_verdict
 
     # Callbacks from the encryption layer
 
@@ -80,7 +80,7 @@ class CatchingUp:
             self.machine.behind(nodeid, self.version + 1, self._context.now)
             self._schedule()
 
-    def _has_judged(self, nodeid: NodeId, credentials: Credentials, verdict: Verdict) -> None:
+    def _on_handshake_verdict(self, nodeid: NodeId, credentials: Credentials, verdict: Verdict) -> None:
         self._judged(nodeid, credentials, verdict)
         if verdict.reason is Reason.NEWER:
             self.machine.behind(nodeid, credentials.config_version, self._context.now)

@@ -1,6 +1,6 @@
-"""Answers the polls of contenders: processes that compete for a highly available service or in a leader election.
+"""Tells local processes whether they may keep running a highly available service or acting as elected leader.
 
-The replies are specified in protocol/, chapter "Service ownership".
+These processes, called contenders, poll the daemon. See protocol/, chapter "Service ownership".
 """
 
 from collections.abc import Callable
@@ -42,13 +42,13 @@ class Contenders:
         self._incarnation = incarnation
         self._next_serial = count(1)
         self._serials: dict[Listener, int] = {}
-        """A unique number for each group membership on which a contender has polled."""
+        """A unique serial number for each cpg endpoint whose client has called `poll`."""
 
     def poll(self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]) -> dict[str, object]:
         """Answer a client that asks whether it may keep running its service or acting as leader (`lease_poll`).
 
-        `prefix` starts the cpg group names of the client and its competitors. The callback `evict` disconnects the
-        client if it does not poll again within `timeout_s`.
+        The client and its competitors are in cpg groups whose names begin with `prefix`. If it does not poll again
+        within `timeout_s`, `evict` is called to disconnect it.
         """
         context, presence = self._context, self._presence
         serial = self._watch(endpoint, timeout_s, evict)
@@ -79,7 +79,10 @@ class Contenders:
         def expired() -> None:
             self._forget_departed()
             if self._serials.pop(endpoint, 0):
-                text = f"a service runner or election candidate was unresponsive for {timeout_s:g} s; disconnecting it"
+                text = (
+                    "disconnecting a client that runs highly available services or takes part in a leader election: "
+                    f"it was unresponsive for {timeout_s:g} s"
+                )
                 self._context.log("warning", "MAIN", text)
                 evict()
 

@@ -91,8 +91,9 @@ class Ruling:
 
 @record
 class Body:
-    """A wrapper for a message of the protocol by which an outdated node fetches the cluster configuration. This
-    module does not parse `data`.
+    """A message of the protocol by which an outdated node downloads the cluster configuration.
+
+    This module treats `data` as opaque.
     """
 
     data: bytes

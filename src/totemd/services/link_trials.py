@@ -36,8 +36,10 @@ class Function(IntEnum):
 
 
 class LinkTrials:
-    """The "trials" service (id 34), which tests a new network between all members before it is configured. `trial` is
-    the running test, and `heard` holds the members' results."""
+    """The service that tests a new network between all members before it is added to corosync.conf.
+
+    `trial` is the running test, and `heard` holds the members' results.
+    """
 
     service_id: ClassVar[int] = ServiceId.TRIALS
     name: ClassVar[str] = "trials"
@@ -73,7 +75,7 @@ class LinkTrials:
         """Handle a message that starts, reports on or ends the test of a new link. Raise BadPacket if it is invalid."""
         try:
             fields = msgpack.unpackb(message[SERVICE_HEADER_SIZE:], strict_map_key=False)
-            self._act(Function(function), sender, fields)
+            self._handle_message(Function(function), sender, fields)
         except BadPacket:
             raise
         except Exception as error:
@@ -83,7 +85,7 @@ class LinkTrials:
                 text=f"cannot decode a link test message: {type(error).__name__}: {error}"[:200],
             ) from None
 
-    def _act(self, function: Function, sender: NodeId, fields: Any) -> None:
+    def _handle_message(self, function: Function, sender: NodeId, fields: Any) -> None:
         ident = fields[0]
         if type(ident) is not bytes or len(ident) != IDENT_SIZE:
             raise BadPacket(

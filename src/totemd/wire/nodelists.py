@@ -53,8 +53,8 @@ def stated_node(nodeid: NodeId, votes: int, address: str) -> StatedNode:
 class Nodelist:
     """A nodelist as sent to peers, so that they can detect differences from their own.
 
-    `nodes` comes from the sender's corosync.conf, or was learned from another node. In both cases, `digest` is the hash
-    of the nodelist and quorum options in the sender's own file.
+    `digest` is a hash of the nodelist and quorum options in the sender's corosync.conf. `nodes` comes from the same
+    file, unless the sender has learned it from another node.
     """
 
     transport: int
@@ -67,7 +67,7 @@ class Nodelist:
     quorate: bool = False
     """Whether the sender's ring has quorum and runs with this nodelist."""
     ring: int = 0
-    """The low 16 bits of the sequence number of the Totem ring that is using this nodelist; 0 if no ring is named."""
+    """The low 16 bits of the sequence number of the Totem ring that uses this nodelist; 0 if unspecified."""
     unconfirmed: bool = False
     """True until the sender knows that every configured node has the same nodelist and quorum options as it has."""
 

@@ -252,7 +252,7 @@ def test_a_restore_brings_back_definitions_but_not_owners(site, tmp_path, way):
     site.ctl(f"files {way} {lines[way]}")
     assert (site.services()["web"]["token"], site.active()) == (token, ["ling"])
     wait(lambda: site.active("db"), "the restored service starts")
-    assert "where services run now" in site.ctl(f"files restore --at {then} {OWNERS}/web", 1).err
+    assert "could start a service on two nodes" in site.ctl(f"files restore --at {then} {OWNERS}/web", 1).err
 
 
 @pytest.mark.slow

@@ -87,7 +87,7 @@ def test_any_permitted_user_changes_other_keys(world: World, key: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("managed", "how"), [(False, "to corosync.conf, and reload"), (True, "run: totemctl cluster config edit")]
+    ("managed", "how"), [(False, "then run: totemctl reload"), (True, "run: totemctl cluster config edit")]
 )
 def test_an_unauthorized_user_is_told_how_to_get_access(managed, how):
     refusal = AccessPolicy(0, AccessSettings(), managed=managed).refusal(Credentials(1, 1000, 1000))

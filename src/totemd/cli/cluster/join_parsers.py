@@ -25,7 +25,7 @@ def _add_create(commands: Commands) -> None:
         "cli.cluster.create:create",
         "make this host the first node of a new cluster",
         "Create a cluster with this host as its only node: write the configuration, the key and the node's identity. "
-        "Nothing is started. Refused if a configuration, key or identity already exists, but see --if-needed.",
+        "The daemon is not started. The command fails if any of these files already exists (see --if-needed).",
         """\
 NAME consists of 1 to 15 letters, digits and inner hyphens, and cannot be changed later. The default multicast address
 is derived from it, so clusters on the same network need different names.
@@ -73,7 +73,8 @@ def _add_invite(commands: Commands) -> None:
         "invite",
         "cli.cluster.members:invite",
         "issue a ticket that lets a new node join",
-        "Print a ticket, by default for one host. Until it expires, the host can join with `totemctl cluster join`.",
+        "Print a secret ticket with which a new host can join the cluster, using `totemctl cluster join`. The ticket "
+        "is valid for a limited time and, by default, for one host.",
         f"""\
 Keep the ticket secret: anyone who has it can become a node. It contains this node's address and certificate
 fingerprint. This node listens on TCP port 5406 (totem.join_port) while a ticket is valid. --list and --revoke apply
@@ -217,7 +218,7 @@ examples:
         action=_ExactTimeout,
         default=120.0,
         help="seconds to wait for this node to become a voting member (default: 120, plus 15 for each other node that "
-        "the ticket admits)",
+        "may join with the same ticket)",
     )
     # The cluster adds the hosts that share a ticket one at a time.
     join.set_defaults(timeout_per_use_s=15.0)

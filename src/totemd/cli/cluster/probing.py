@@ -20,8 +20,8 @@ BATCH_MAX = 1000
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
     """Test the network between this host's `address` and the nodes of a cluster that it is about to join.
 
-    `order` lists the nodes to send test packets to. Return the problems found, and the secret values contained in the
-    nodes' replies. This host presents those values to the cluster as proof that the replies arrived.
+    `order` lists the nodes to test. Return (problems, proofs). The proofs are secret values from the nodes' replies,
+    with which this host can show the cluster that the replies arrived.
     """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,

@@ -115,15 +115,15 @@ def _run_steps(narrator: Narrator, cluster: Cluster) -> None:
     narrator.say("totemd lets a group of hosts agree on who is in the group and on the order of their messages.")
     narrator.say(f"In this demo, the nodes are three daemons on this host: {names}.")
     narrator.say(f"They talk over {cluster.where}.")
-    _form(narrator, cluster)
-    _one_order(narrator, cluster)
+    _form_ring(narrator, cluster)
+    _show_total_order(narrator, cluster)
     _crash(narrator, cluster)
     _lose_quorum(narrator, cluster)
     _heal(narrator, cluster)
     _stop(narrator, cluster)
 
 
-def _form(narrator: Narrator, cluster: Cluster) -> None:
+def _form_ring(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step("1. Three daemons start and form one ring")
     narrator.start(*cluster.daemons)
     took_s = narrator.wait("all three nodes to form one ring with quorum", lambda: whole(cluster.daemons))
@@ -131,7 +131,7 @@ def _form(narrator: Narrator, cluster: Cluster) -> None:
     _show_status(narrator, cluster.daemons[0], expected=0)
 
 
-def _one_order(narrator: Narrator, cluster: Cluster) -> None:
+def _show_total_order(narrator: Narrator, cluster: Cluster) -> None:
     total = MESSAGES_PER_CLIENT * len(cluster.daemons)
     narrator.step(f"2. Three clients multicast {MESSAGES_PER_CLIENT} messages each, all at once")
     narrator.say("   Each node counts the messages that it receives, and hashes them in the order of delivery.")

@@ -43,15 +43,21 @@ class Problem:
     text: str
 
 
-_GONE: Final = Problem("pruned", "not restored, as this node no longer keeps the content; try another node")
-_CHANGED: Final = Problem("changed", "not restored, as it was changed during the restore; try again")
-_IN_THE_WAY: Final = Problem("in_the_way", "not restored, as a newer directory has the same name; move it away")
+_GONE: Final = Problem(
+    "pruned", "file not restored, because this node no longer keeps its old content; try another node"
+)
+_CHANGED: Final = Problem("changed", "file not restored, because it was changed during the restore; try again")
+_IN_THE_WAY: Final = Problem(
+    "in_the_way", "file not restored, because a directory now has its name; move the directory away"
+)
 
 _GAPS: Final = {
-    "away": "may differ, as this node missed the changes {period}; try another node",
-    "unrecorded": "may differ, as an earlier release of totemd ran {period} and did not record every change",
-    "pruned": "may differ, as this node has dropped its history {period}; try another node",
-    "clock": "may differ, as this node's clock was set back around that time; try another node",
+    "away": "the restore may be incomplete, because this node missed the changes {period}; try another node",
+    "unrecorded": "the restore may be incomplete, because an earlier release of totemd ran {period} "
+    "and did not record every change",
+    "pruned": "the restore may be incomplete, because this node has dropped its history {period}; try another node",
+    "clock": "the restore may be incomplete, because this node's clock was set back around the requested time; "
+    "try another node",
 }
 
 
@@ -64,7 +70,10 @@ def restore(arguments: Namespace) -> int:
             f"cannot restore to {at}, which is too long ago: older versions are kept for {RETENTION_S // 86400} days"
         )
     if is_runtime_state(path):
-        raise CommandError(f"cannot restore {printable(path)}: it records where services run now")
+        raise CommandError(
+            f"cannot restore {printable(path)}: it records where highly available services run, "
+            "so an old version could start a service on two nodes"
+        )
     with connected(arguments) as files:
         files.barrier(timeout_s=TIMEOUT_S)
         plan = _Plan(files, PastTree(files, path, time_ns), Progress(arguments))
@@ -77,7 +86,7 @@ def restore(arguments: Namespace) -> int:
     directories = sorted(plan.wanted.keys() - set(restored))
     counts = f"{counted(len(restored), 'file')} and {counted(len(directories), 'directory', 'directories')}"
     if plan.problems:
-        text = f"{printable(path)} may not be as it was at {at}. Restored: {counts}."
+        text = f"{printable(path)} may not be fully restored to its state at {at}. Restored: {counts}."
     else:
         text = f"Restored {printable(path)} to its state at {at}: {counts}."
     incomplete = [{"path": one, "reason": why.reason, "text": why.text} for one, why in sorted(plan.problems.items())]
@@ -107,7 +116,7 @@ def _print_problems(problems: Mapping[str, Problem]) -> None:
 
 def _problem_of(gap: HistoryGap) -> Problem:
     since = f"from {format_time(gap.since_ns)} " if gap.since_ns else ""
-    text = _GAPS.get(gap.reason, "may differ, as this node's history has a gap {period}")
+    text = _GAPS.get(gap.reason, "the restore may be incomplete, because this node's file history has a gap {period}")
     return Problem(gap.reason, text.format(period=f"{since}until {format_time(gap.until_ns)}"))
 
 

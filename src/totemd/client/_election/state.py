@@ -30,14 +30,14 @@ class ElectionState:
         # The store follows no links, and rejects "..". Elections that share a checksum do not disturb each other.
         self.path = "/" + "/".join(name for name in path.split("/") if name not in ("", "."))
         self.prefix = b"totemd-election/%08x/" % crc32(self.path.encode())
-        """Each candidate joins the process group that is named by this prefix and its instance id."""
+        """The common prefix of the candidates' cpg group names. Each candidate appends its own unique id."""
         self.socket = socket_path(socket)
         self.files_socket = socket_path(files_socket, TOTEMD_FILES)
 
     async def probe(self) -> tuple[NodeId, OwnerRecord | None, int]:
         """Check that this process can reach totemd and read the shared file that names the election's leader.
 
-        Return (the local node id, the file's decoded content or None if there is no file, the file's version).
+        Return (local node id, file content, file version). The content is None if the file does not exist.
         """
         with anyio.move_on_after(ANSWER_S):
             async with (

@@ -20,7 +20,7 @@ WAKEUPS_READ_MAX: Final = 1024
 REQUESTS_PER_TURN: Final = 128
 """Maximum requests handled for one client before the daemon turns to other clients and ring traffic."""
 LARGE_BYTES: Final = 4096
-"""When clients take turns to be served, a client is charged one extra request for every this many bytes it sent."""
+"""For fairness between clients, a large request counts as several: one more for each this many bytes."""
 # A client's request buffer cannot hold more, so a higher count must be false.
 UNSERVED_MAX: Final = 1_000_000
 """The limit on `QbConnection.announced`, a client's count of unread requests. A client above it is disconnected."""
@@ -32,7 +32,7 @@ BURST_GAP_S: Final = 0.0005
 # The daemon may delay reading from a client so that its requests accumulate. A larger read is a batch already, and is
 # ignored in that decision.
 BURST_REQUESTS_MAX: Final = 4
-"""More requests than this arriving together do not count as a burst, because they already form a batch."""
+"""Requests that arrive together in groups larger than this do not make the daemon switch to batched reading."""
 # A request counts only if the client has unread events, which shows that the client does not wait for results.
 BURST_COUNT_MIN: Final = 4
 """After this many rapid requests in a row from one client, the daemon starts reading its requests in batches."""
@@ -70,7 +70,7 @@ class QbConnection(ABC):
         themselves are handled later, by `serve`."""
 
     def listen(self, *, at_once: bool) -> None:
-        """Choose whether each request from this client wakes the daemon (`at_once`), or is read later in a batch."""
+        """Set when the daemon reads this client's requests: immediately if `at_once`, otherwise later in batches."""
         # Either way, burst detection starts over.
         self.is_bursting = False
 
@@ -216,7 +216,7 @@ class MemoryChannel:
         self._watch(self._stream.fileno(), events)
 
     def listen(self, *, at_once: bool) -> None:
-        """Start or stop watching the client's socket for requests. With `at_once`, each request wakes the daemon."""
+        """Start watching the client's socket for requests if `at_once` is true; otherwise stop watching it."""
         self._listens = at_once
         self._watch_stream()
 

@@ -1,11 +1,14 @@
-"""Files in /dev/shm that are shared with a client: ring buffers and their semaphores.
+"""Files in /dev/shm that are shared with a libqb client: ring buffers and their semaphores.
 
-A client owns its files and may truncate them at any moment. Accessing mapped memory past the end of a file kills the
-process (SIGBUS). No prior check can rule out a truncation just after it, and files in a file system cannot be sealed
-against truncation. So the daemon never accesses mapped memory. It moves bytes with pread(2) and pwrite(2), which return
-short or extend the file, and it updates semaphores with futex(2): FUTEX_WAKE_OP adds to a word and wakes the waiters in
-one step inside the kernel, where a missing page is an ordinary error (EFAULT). One page of each header is mapped, only
-to give futex an address.
+The daemon never accesses these files as mapped memory. The client owns them and can truncate them at any moment, and an
+access past the end of a file would kill the daemon with SIGBUS. Checking the size first would be racy, and such files
+cannot be sealed against truncation.
+
+The daemon uses system calls instead, which are safe on a truncated file:
+
+- Data is copied with pread(2) and pwrite(2). At worst, a read is short or a write extends the file.
+- Semaphores are updated with futex(2). FUTEX_WAKE_OP changes the value and wakes the waiters in one step, or fails with
+  EFAULT. One page of each header is mapped, only because futex needs an address.
 """
 
 import ctypes

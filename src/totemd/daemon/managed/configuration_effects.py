@@ -42,11 +42,9 @@ It returns None if the node is not in the text's nodelist, and raises TotemdErro
 
 
 class ConfigurationWriter:
-    """The worker that writes the replicated configuration to disk, validates proposed changes and watches
-    corosync.conf.
+    """Writes the replicated configuration to disk, validates proposed changes and detects manual edits.
 
-    The configuration storage `files` must already be open. The `changed` callback runs whenever the active
-    configuration may have changed.
+    The caller must open `files` first. The callback `changed` runs whenever the active configuration may have changed.
     """
 
     def __init__(
@@ -143,10 +141,9 @@ class ConfigurationWriter:
             return str(error)
 
     async def _store(self, effect: StoreChange) -> None:
-        """Write one of the files in which this node persists pending and committed changes of corosync.conf.
+        """Write a state file that records changes of corosync.conf, and report success or failure to the node.
 
-        `effect` gives the file's name and content. Success or failure is reported to the protocol state machine
-        (`Node`) that requested the write.
+        `effect` gives the file's name and content.
         """
         # A failed write of corosync.conf or the key file must be repeated successfully first. The stored version may
         # hold keys that are not in the key file yet, and replacing it with a newer version would lose them.

@@ -1,4 +1,4 @@
-"""Join tickets (one-time credentials for new nodes), and the TCP port on which new nodes present them.
+"""Join tickets, the secrets that let new nodes join, and the TCP port on which new nodes present them.
 
 The port is open only while a ticket issued by this node is valid.
 """
@@ -27,13 +27,13 @@ from totemd.managed.join.ticket import SECRET_SIZE, Ticket
 FILE_SIZE_MAX: Final = 4 * 1024 * 1024
 BACKLOG: Final = 16
 TURN_TIMEOUT_S: Final = 10.0
-"""How long a join waits for the configuration changes of other joins, before its host is told to retry."""
+"""Seconds that a joining host waits while other hosts are being added, before it is told to retry."""
 LISTEN_AGAIN_S: Final = 5.0
 """Delay before trying again to listen for joining nodes, after the address or TCP port was unavailable."""
 
 # Tickets expire by the wall clock, which may be stepped, so a timer set in advance could be wrong.
 EXPIRY_CHECK_S: Final = 60
-"""Interval for checking whether join tickets (one-time credentials for new nodes) have expired."""
+"""The longest interval between checks for expired join tickets."""
 
 
 class Invitations:
@@ -52,15 +52,14 @@ class Invitations:
         enrol: EnrolWitness | None = None,
         cluster_id: bytes | None = None,
     ) -> None:
-        """Load the join tickets (one-time credentials for new nodes) that this node saved in its state directory.
+        """Load this node's join tickets from `state_dir`. An unreadable ticket file is logged and treated as empty.
 
-        An unreadable ticket file is logged and treated as empty. New nodes present their tickets to a TLS server on
-        this node, which uses these callbacks:
+        New nodes present their tickets to a TLS server on this node, which uses these callbacks:
 
-        - `where()` returns the address and TCP port to listen on.
-        - `new_sponsor(tickets, certificate fingerprint)` creates a state machine for the dialogue with one new node.
-        - `carry` asks the cluster to add that node to corosync.conf, or to take it out again if its join fails.
-        - `enrol` answers a host that presents a witness ticket.
+        - `where` returns the address and TCP port to listen on.
+        - `new_sponsor` creates the handler for one new node, given the tickets and the certificate's fingerprint.
+        - `carry` proposes adding the node to corosync.conf, or removing it if its join fails.
+        - `enrol` handles a host that joins as the witness (tie-breaker) of a two-node cluster.
         """
         self._state_dir = state_dir
         self._listen_address = where
@@ -76,7 +75,7 @@ class Invitations:
         """The address and port of the join listener while it is open."""
         self._storing = trio.Lock()
         self._proposing = trio.Lock()
-        """A lock that makes concurrent joins take turns, because each change would invalidate the others."""
+        """A lock that adds joining nodes to corosync.conf one at a time, because concurrent changes would conflict."""
         self._opening = trio.Lock()
         """A lock that keeps two tasks from loading the TLS certificate or opening the TCP port for joining nodes at
         once.
@@ -163,7 +162,7 @@ class Invitations:
         self._changed = trio.Event()
 
     async def store(self) -> None:
-        """Save this node's join tickets (one-time credentials for new nodes) to disk. Raises MachineError."""
+        """Save the join tickets that this node has issued to disk. Raise MachineError on failure."""
         async with self._storing:
             data = self.tickets.to_bytes()
             await trio.to_thread.run_sync(replace_file, self._state_dir / TICKETS_FILE, data)
@@ -192,11 +191,11 @@ class Invitations:
             listener = await self._listen()
             self._open_at = self._listen_address()
         try:
-            await self._keep_open(listener, context, fingerprint)
+            await self._serve_joins(listener, context, fingerprint)
         finally:
             self._open_at = None
 
-    async def _keep_open(self, listener: trio.SocketListener, context: ssl.SSLContext, fingerprint: bytes) -> None:
+    async def _serve_joins(self, listener: trio.SocketListener, context: ssl.SSLContext, fingerprint: bytes) -> None:
         server = JoinServer(
             context,
             lambda: self._new_sponsor(self.tickets, fingerprint),

@@ -46,7 +46,10 @@ class Managed:
         """Load the node's uuid and key pair. Raises MachineError or OperatorError if they cannot be read."""
         self.identity = load_identity(state_dir)
         self.on_versions: Callable[[list[Configuration]], None] = lambda configurations: None
-        """Called at each step of a configuration change, with the configurations that members may be running with."""
+        """A callback that receives all versions of the configuration that may currently be active on some member.
+
+        It is called at each step of a configuration change.
+        """
         self._file = file
         self._state_dir = state_dir
         self._committed = committed
@@ -71,9 +74,9 @@ class Managed:
             file=self._file, state_dir=self._state_dir, keyfile=keyfile, committed=self._committed
         )
         self._configuration = configuration
-        return self._usable(self._files.open(configuration))
+        return self._validate_state_files(self._files.open(configuration))
 
-    def _usable(self, records: dict[str, bytes]) -> Mapping[str, bytes]:
+    def _validate_state_files(self, records: dict[str, bytes]) -> Mapping[str, bytes]:
         """Validate the replicated configuration's state files at startup, and return the usable ones.
 
         A damaged history file is set aside. Damage to any other file raises OperatorError.
@@ -98,7 +101,7 @@ class Managed:
             except OSError as failure:
                 raise MachineError(f"cannot rename {file}, which is damaged: {failure.strerror}") from failure
             self._warnings.append(
-                f"{file} is damaged ({error}), so a new history is started; the file is kept as {kept}"
+                f"{file} is damaged ({error}), so a new configuration history is started; the file is kept as {kept}"
             )
         return records
 
@@ -184,7 +187,7 @@ class Managed:
             logger.log("warning", "JOIN", str(error))
 
     def perform(self, effect: ConfigurationEffect | AskWitness) -> None:
-        """Queue a write of the replicated configuration, a check of a proposed one, or a request to the witness."""
+        """Queue the I/O that `effect` asks for: storing or validating a configuration, or contacting the witness."""
         if isinstance(effect, AskWitness):
             if self._witness is not None:
                 self._witness.send(effect.settings, node_name_of(self._configuration), effect.request)
@@ -196,7 +199,7 @@ class Managed:
 
     @property
     def busy(self) -> bool:
-        """Whether any writes of the replicated configuration to disk are pending."""
+        """Whether any configuration change is still waiting to be written to disk."""
         return self._writer is not None and self._writer.busy
 
     @property

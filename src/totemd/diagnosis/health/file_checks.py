@@ -24,7 +24,7 @@ def of_store(check: Callable[[StoreStatus], T]) -> Callable[[Measured], T | Obse
 
 
 def without_store(state: Measured) -> Observation:
-    """Return the result for a health check of the shared files when totemd-files is not set up or is silent."""
+    """Return a health check's result for when totemd-files is not set up or does not respond."""
     if state.store_reply.outcome is Outcome.NOT_APPLICABLE:
         return state.store_reply
     return Observation(Outcome.UNKNOWN, "the status of totemd-files is unavailable")
@@ -104,23 +104,28 @@ def replicas(store: StoreStatus) -> list[Observation]:
 def disks(store: StoreStatus) -> list[Observation]:
     """Check that each replica's disk has room and completes writes promptly."""
     slowest_s = max(each.disk_write_s or 0.0 for each in store.reports)
-    text = f"the slowest recent disk write took {slowest_s:.3f} s" if slowest_s else "no replica has written recently"
+    text = (
+        f"the slowest recent disk write took {slowest_s:.3f} s"
+        if slowest_s
+        else "no replica has written to disk recently"
+    )
     return [*filter(None, map(_disk_fault, store.reports))] or [_passed_if_all_reported(store, text)]
 
 
 def _disk_fault(report: StoreReport) -> Observation | None:
     if report.disk_error:
-        text = f"cannot write its replica to disk: {report.disk_error}"
-        advice = "check for a full disk (df -h) or disk errors (dmesg) there"
+        text = f"node {report.nodeid} cannot write its replica to disk: {report.disk_error}"
+        advice = "check that node for a full disk (df -h) or disk errors (dmesg)"
     elif report.disk_free_bytes is not None and report.disk_free_bytes < DISK_LOW_BYTES:
-        text = f"has a nearly full disk: {report.disk_free_bytes // 2**20} MiB are left for its replica"
-        advice = "free disk space there: df -h"
+        free_mib = report.disk_free_bytes // 2**20
+        text = f"node {report.nodeid} has a nearly full disk: {free_mib} MiB are left for its replica"
+        advice = "free some disk space on that node; df -h shows the usage"
     elif (report.disk_write_s or 0.0) >= SLOW_WRITE_S:
-        text = f"has a slow disk: the replica's latest disk write took {report.disk_write_s:.3f} s"
+        text = f"node {report.nodeid} has a slow disk: the replica's latest disk write took {report.disk_write_s:.3f} s"
         advice = "check the disk's latency and errors on that node: iostat -x 1; dmesg"
     else:
         return None
-    return Observation(Outcome.FAILED, f"node {report.nodeid} {text}", advice, (report.nodeid,))
+    return Observation(Outcome.FAILED, text, advice, (report.nodeid,))
 
 
 def space(store: StoreStatus) -> Observation:

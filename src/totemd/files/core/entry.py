@@ -158,10 +158,10 @@ def check_length(depth: int, size: int) -> None:
 
 
 def is_safe_link(names: tuple[str, ...], target: str) -> bool:
-    """Return whether a symbolic link's target stays inside the replicated file system, on any host.
+    """Return whether a symbolic link is safe, meaning that its target stays inside the replicated file system.
 
-    `names` are the components of the link's own path. A link that leads into the root-only directory /private from
-    outside also counts as unsafe.
+    `names` are the components of the link's own path. Only links within the root-only directory /private may point into
+    /private.
     """
     # `..` is allowed only at the start of the target. In "a/..", `a` could itself be a link and lead anywhere.
     if not target or target.startswith("/") or "\0" in target or len(target) > PATH_BYTES_MAX:

@@ -100,9 +100,10 @@ class Notes:
     # Events from the group
 
     def view(self, me: Member, members: Collection[Member]) -> None:
-        """Resynchronize the cluster log and the nodes' status values after a cpg membership change.
+        """Handle a membership change in the cpg group of the totemd-files processes. `me` is this process.
 
-        `me` is this process. Its status values are resent only if a member has joined.
+        The members compare their copies of the cluster log. If a member has joined, this process also resends the
+        key-value pairs that it publishes.
         """
         joined = frozenset(members) - self._members
         self._members = frozenset(members)

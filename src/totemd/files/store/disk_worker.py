@@ -21,9 +21,9 @@ On some file systems, io_submit(2) is not really asynchronous.
 # The thread takes over when asynchronous IO blocks. That may be temporary: under load even a fast disk can seem to
 # block.
 AGAIN_AFTER: Final = 16
-"""If Linux asynchronous IO blocks, this many disk writes use a thread before asynchronous IO is tried again.
+"""The initial number of disk writes to do in the fallback thread before asynchronous IO is tried again.
 
-This is the initial number. It grows if asynchronous IO keeps blocking.
+The thread is used when Linux asynchronous IO turns out to block. The number grows if that keeps happening.
 """
 # The number doubles up to this limit each time asynchronous IO turns out to block.
 AGAIN_AFTER_MAX: Final = 1 << 16

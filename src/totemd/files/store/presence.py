@@ -16,10 +16,10 @@ from totemd.files.store.readiness import Readiness
 
 
 class Presence:
-    """Polls the local totemd to learn whether totemd-files may renew its clients' locks without a multicast.
+    """Polls the local totemd to check that this node has been in continuous contact with a majority.
 
-    Such renewals need an unbroken connection to totemd, and a majority that has confirmed this node's membership
-    without interruption. Being quorate is not enough.
+    While it has, totemd-files can renew its clients' locks locally, without a multicast. Having quorum right now is not
+    enough: neither that contact nor the connection to totemd may have been interrupted.
     """
 
     # Concurrent renewals share one poll. Each connection to the daemon gets a new instance.
@@ -28,27 +28,23 @@ class Presence:
         self.extensions = extensions
         self._wanted = trio.Event()
         self._answered = trio.Event()
-        """The event on which lock renewals wait for totemd to say whether they may proceed without the other nodes.
-
-        It is set by the reply to the next query. A query that was already sent does not count, as its reply may be
-        stale.
-        """
+        """An event that is set when totemd answers the next poll to be sent. Lock renewals wait for it."""
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:
-        """Ask totemd whether this process may still renew its clients' locks without consulting the other nodes.
+        """Ask totemd whether this node is still in contact with a majority, as needed to renew locks locally.
 
-        Wait until the reply has been recorded in `self.extensions`, the object that decides on such renewals.
+        Return once the answer is stored in `self.extensions`.
         """
         # A poll that is already in flight does not count, because its reply may describe a time before this call.
         self._wanted.set()
         await self._answered.wait()
 
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
-        """Keep asking totemd whether this process may renew locks without consulting the other nodes, until cancelled.
+        """Poll totemd, periodically and on demand, until cancelled.
 
-        The queries are sent periodically and on demand, over a separate connection to the socket `path`. If it fails,
-        `main`, the connection that carries file replication, is closed too.
+        The polls use their own connection to the socket `path`. If it fails, this process's `main` connection to totemd
+        is closed too.
         """
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as connection:

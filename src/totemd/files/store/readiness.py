@@ -52,9 +52,7 @@ class Readiness:
         self._epoll.unregister(descriptor)
 
     def serve(self, timeout: float) -> None:
-        """Poll the descriptors and run their callbacks. Return when trio needs the thread, or after `timeout`
-        seconds.
-        """
+        """Run the callbacks of ready descriptors until trio has work to do, or for at most `timeout` seconds."""
         self.trio_wanted = False
         trios_turn = monotonic() + timeout
         while True:

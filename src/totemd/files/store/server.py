@@ -306,7 +306,7 @@ class _Connection:
                 return False
             assert frame is not None
             self._unanswered.acquire_nowait()
-            request = self._request_in(frame)
+            request = self._parse_request(frame)
             if request is not None and not self._answer_now(self._interface, *request):
                 self._unanswered.release()
                 self._postponed = frame
@@ -327,7 +327,7 @@ class _Connection:
                     else:
                         self._unanswered.acquire_nowait()
                     await self.outbox.room()
-                    request = self._request_in(frame)
+                    request = self._parse_request(frame)
                     if request is not None:
                         await self._dispatch(interface, *request, nursery)
                 nursery.cancel_scope.cancel()
@@ -351,7 +351,7 @@ class _Connection:
             if is_answer:
                 self._unanswered.release()
 
-    def _request_in(self, frame: Frame) -> tuple[int, Request, Mapping[object, object]] | None:
+    def _parse_request(self, frame: Frame) -> tuple[int, Request, Mapping[object, object]] | None:
         """Return a frame's request id, request type and arguments. If it is invalid, send an error and return None."""
         ident, given = frame.get("id"), frame.get("with")
         try:

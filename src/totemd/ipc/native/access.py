@@ -72,7 +72,7 @@ class AccessPolicy:
         how_to_edit = (
             "To edit the configuration, run: totemctl cluster config edit"
             if self._managed
-            else "Make that change to corosync.conf, and reload"
+            else "Edit corosync.conf, then run: totemctl reload"
         )
         return (
             f"uid {peer.uid} (gid {peer.gid}) may not use this socket; only root, uid {self.own_uid} and users "
@@ -81,9 +81,9 @@ class AccessPolicy:
         )
 
     def reads_only(self, peer: Credentials) -> bool:
-        """Return whether the client gets read-only access at most. Call this once, when it connects.
+        """Return whether the client lacks write access. Call this once, when it connects.
 
-        False for root, the daemon's own user, and the users and groups allowed by a `uidgid` section or cmap key.
+        Root, the daemon's own user, and the users and groups in a `uidgid` section or cmap key have write access.
         """
         return not (
             self.administers(peer)

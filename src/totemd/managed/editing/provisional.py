@@ -1,7 +1,7 @@
-"""Provisional addresses: node addresses that one host uses before its copy of the configuration has them.
+"""Provisional addresses: new node addresses that a host uses before they are in its corosync.conf.
 
-They let nodes with changed addresses find each other, which they must do before they can commit or download a new
-configuration (protocol/, chapter "Changing a node").
+Nodes must reach each other to commit or download a new configuration. After their addresses have changed, they
+therefore need the new addresses first (protocol/, chapter "Changing a node").
 """
 
 from collections.abc import Collection

@@ -111,9 +111,9 @@ class Networks:
         self._opened.add(data[:HEADER_SIZE])
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """Check a packet that is about to be sent for signs of loss, such as being a retransmitted token.
+        """Inspect an outgoing packet for signs that the ring is losing packets. Call this for every packet.
 
-        If there are any, send over all redundant networks for a while. Call this for every outgoing packet.
+        A retransmitted token is one such sign. Traffic then goes over all redundant networks for a while.
         """
         self._watch.sends(packet, nodeid, now)
 
@@ -128,9 +128,7 @@ class Networks:
         return [links[number].target for links in self._links.values() if number in links]
 
     def say(self, nodeid: NodeId | None, data: bytes) -> None:
-        """Send a datagram, such as an encryption handshake, over every network to `nodeid`, or to all nodes if it is
-        None.
-        """
+        """Send a datagram over all redundant networks. It goes to node `nodeid`, or to all nodes if that is None."""
         if nodeid is None:
             for settings in self._context.configuration.transport.links:
                 self._context.emit(SendNow(None, data, settings.number))
@@ -198,7 +196,7 @@ class Networks:
         self._context.emit(SendNow(None, datagram, number))
 
     def probe(self, link: Link, size: int) -> None:
-        """Ignore a request to probe the path MTU. On udp and udpu, IP fragments oversized datagrams."""
+        """Do nothing. udp and udpu need no path MTU probes, because they rely on IP fragmentation."""
 
     def changed(self, link: Link) -> None:
         self._choose()

@@ -20,7 +20,7 @@ ROUNDS_MAX: Final = 60
 REPLY_S: Final = 3.0
 """The time after which an unanswered probe counts as lost."""
 VERDICT_ROUNDS: Final = 8
-"""The number of consecutive rounds that must agree before a kind of probe counts as passing or failing."""
+"""How many consecutive batches of diagnostic pings must agree before a path is reported as working or broken."""
 OUTAGE_ROUNDS: Final = 2
 
 
@@ -47,7 +47,7 @@ class Rounds:
         self._rounds: deque[Round] = deque(maxlen=ROUNDS_MAX)
 
     def begin(self, number: int, now: float, slots: Collection[int]) -> None:
-        """Record that batch `number` of diagnostic pings was sent. `slots` identifies the pings in the batch."""
+        """Record that a batch of diagnostic pings was sent. `number` identifies the batch, and `slots` its pings."""
         self._rounds.append(Round(number, now, slots))
 
     def answered(self, number: int, slot: int, now: float) -> bool:
@@ -65,7 +65,7 @@ class Rounds:
 
     @property
     def last_was_answered(self) -> bool:
-        """Whether the node answered any of the small pings in the latest batch sent to its ring port."""
+        """Whether the node answered at least one small ping in the latest batch of diagnostic pings."""
         return bool(self._rounds and self._rounds[-1].answered & SMALL)
 
     def shows_fault(self, now: float) -> bool:

@@ -21,7 +21,7 @@ from totemd.wire.heartbeat import Condition
 
 QUARANTINE: Final = "quarantine"
 """Identifier of the status warning that a node is quarantined: kept out of the ring because its links are bad."""
-_WHY_WITHHELD: Final = "after a restart or a change of rings, so that no vote counts in two rings at once"
+_WHY_WITHHELD: Final = "after a restart or membership change, so that no vote counts in two partitions at once"
 
 
 def without_lease(core: Core) -> list[NodeId]:
@@ -52,9 +52,10 @@ def failure_timeout(core: Core) -> dict[str, object]:
 
 
 def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
-    """Return the status fields that show whose votes currently count; None if votes in this ring never expire.
+    """Return the status fields that show which members' votes currently count towards quorum.
 
-    A member's vote counts only while the member keeps renewing a permission to count it (the quorum lease).
+    Each vote is a lease, which expires unless its member keeps renewing it. Return None if this ring does not use such
+    leases.
     """
     detector = core.detector
     members = detector.lease.members
@@ -69,10 +70,7 @@ def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object
 
 
 def missing_grants(core: Core, now: float) -> str | None:
-    """Return a message that says whose votes cannot be counted towards quorum now, and why. None if all can.
-
-    Being in the ring is not enough: a member must keep granting permission (a lease) for its vote to be counted.
-    """
+    """Return a message that says which members' votes do not count towards quorum now, and why; None if all count."""
     # A vote does not count while its member withholds the quorum lease, or after the lease has lapsed.
     held, counted = core.detector.lease, core.detector.counted
     if counted is None or not held.members:

@@ -55,7 +55,8 @@ def describe(
         cause = (
             f"{other} holds the witness's vote and may have accepted writes that this node lacks"
             if exchange.peer_holds
-            else f"it has configuration version {config_version}, but the witness has recorded {record.config_version}"
+            else f"the local configuration has version {config_version}, "
+            f"but the witness has recorded version {record.config_version}"
         )
         return "stale", (
             f"this node is stale: {cause}. Start or reconnect {other}. If it is lost for good, "
@@ -70,7 +71,7 @@ def _release_condition(context: NodeContext, exchange: Exchange, peer: NodeId, o
     if not context.in_ring(peer):
         return f"{other} has joined the ring and caught up"
     if not exchange.is_usable:
-        return f"it can tell the witness that {other} is back"
+        return f"the witness can be told that {other} is back"
     if exchange.record is not None and exchange.record.files_alone:
         return f"{other} has caught up, which needs totemd-files running on both nodes"
     return f"{other} has caught up"

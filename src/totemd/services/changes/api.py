@@ -91,9 +91,9 @@ class Environment(Protocol):
         """
 
     def has_keys(self, key_ring: bytes) -> bool:
-        """Return whether this node can skip switching to the encryption keys `key_ring`, a serialized key set.
+        """Return whether this node already encrypts with the active key of the serialized key set `key_ring`.
 
-        It can if it already encrypts its packets with the set's active key, or if encryption is off.
+        Also return True if encryption is off.
         """
 
     def accept_keys(self, key_ring: bytes) -> None:

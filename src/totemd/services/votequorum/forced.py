@@ -47,15 +47,13 @@ class Forced:
 
 
 class Owner(Protocol):
-    """The callbacks into the votequorum service that `ForcedExpectation` uses to restore the configured expected
-    votes.
-    """
+    """The part of the votequorum service that is needed to end an operator's override of the expected votes."""
 
     @property
     def electorate(self) -> Electorate: ...
 
     def configured_expected_message(self) -> bytes:
-        """Return the message that resets all members to the configured expected votes."""
+        """Return the message that makes all members reset their expected votes to the configured value."""
 
     def expects_as_configured(self) -> None:
         """Recompute quorum from the configured expected votes, when an operator's override is no longer needed."""
@@ -127,10 +125,10 @@ class ForcedExpectation:
         )
 
     def repeats(self, sender: NodeId, votes: int) -> bool:
-        """Return whether a RECONFIGURE message that sets the expected votes to `votes` is a duplicate to be ignored.
+        """Return whether a RECONFIGURE message from `sender` is a duplicate that must be ignored.
 
-        When an operator overrides the expected votes for a limited time, `sender` multicasts that twice: first with the
-        time limit, and then as a plain RECONFIGURE for corosync members.
+        A temporary override of the expected votes is multicast twice: first with its time limit, and then as a plain
+        RECONFIGURE for corosync members.
         """
         # Each override is sent again as a plain RECONFIGURE, because corosync members do not understand time limits.
         return self._echoes.pop(sender, None) == votes
@@ -193,13 +191,13 @@ class ForcedExpectation:
             self._begin(announced_left_s, electorate)
 
     def check(self) -> None:
-        """End an operator's temporary override of the expected votes if the configured value makes it unnecessary.
+        """End an operator's temporary override of the expected votes if it is no longer needed.
 
-        For example, an override that lowered the value ends once corosync.conf gives a value at least as low. Call this
-        whenever expected votes may have changed, at run time or in corosync.conf.
+        For example, an override from 5 down to 3 ends once corosync.conf itself expects 3 votes or fewer. Call this
+        whenever the expected votes may have changed, at run time or in corosync.conf.
         """
         if self._until is not None and _is_redundant(self._owner.electorate, lowered=self._lowered):
-            self._end("the configured number of expected votes makes the override unnecessary")
+            self._end("the override is no longer needed, given the expected votes in corosync.conf")
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:

@@ -26,10 +26,10 @@ def views_follow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
     until it leaves. In a synchronized ring, the sender of each message is in the current view.
     """
     for story in chronicle.stories.values():
-        yield from _follow(story)
+        yield from _check_view_sequence(story)
 
 
-def _follow(story: IncarnationLog) -> Iterator[Finding]:
+def _check_view_sequence(story: IncarnationLog) -> Iterator[Finding]:
     view: View | None = None
     synchronized = True
     for event in story.events:
@@ -66,10 +66,13 @@ def _follow(story: IncarnationLog) -> Iterator[Finding]:
 def reasons(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that each join or leave of a process group is reported with the correct cpg reason.
 
-    During the synchronization after a ring change, a join must have the reason "nodeup". A leave must then have
-    "nodedown" if the node has dropped out of the ring since the last synchronization, and "procdown" if it has not. At
-    other times, "nodeup" and "nodedown" must not occur. A client may see its own departure only with the reason
-    "leave".
+    While a new ring synchronizes, the reasons must be:
+
+    - "nodeup" for a join;
+    - "nodedown" for a leave, if the node has dropped out of the ring since the last synchronization;
+    - "procdown" for any other leave.
+
+    At other times, "nodeup" and "nodedown" must not occur. A client must see its own departure as "leave".
     """
     for story in chronicle.stories.values():
         stayed: set[NodeId] | None = None
@@ -141,9 +144,9 @@ class _SameViews:
         self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], IncarnationLog]] = {}
 
     def check(self, span: Span) -> Iterator[Finding]:
-        """Yield a violation wherever one daemon saw other CPG memberships than the daemons checked before.
+        """Compare the CPG memberships that one daemon saw with those of the daemons already checked.
 
-        `span` holds the daemon's events in the ring that is being checked.
+        `span` holds the daemon's events in this ring. Yield a violation for each difference.
         """
         story = span.story
         view = span.view
@@ -163,7 +166,7 @@ class _SameViews:
             if isinstance(event, Synchronized):
                 synchronized = True
                 here = "synchronization"
-                yield from self._only_members(span, view, event)
+                yield from self._check_only_ring_members(span, view, event)
             elif isinstance(event, Delivered):
                 here = event.message
             elif isinstance(event, Configured):
@@ -200,7 +203,7 @@ class _SameViews:
             )
             yield text, time
 
-    def _only_members(self, span: Span, view: View | None, event: Synchronized) -> Iterator[Finding]:
+    def _check_only_ring_members(self, span: Span, view: View | None, event: Synchronized) -> Iterator[Finding]:
         assert span.configured is not None
         strangers = sorted(process for process in view or () if process[0] not in span.configured.members)
         if strangers:

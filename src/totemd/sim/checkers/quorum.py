@@ -119,13 +119,13 @@ def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
             if present < total and not limits.majority_decides:
                 continue
             who = str(story)
-            ring = f"ring {span.ring}, which has {present} of {total} votes"
+            votes = f"{present} of {total} votes"
             claims = [event.time for event in span.events if isinstance(event, QuorumChanged) and event.quorate]
             if 2 * present <= total:
                 if claims:
-                    yield f"{who} is quorate in {ring}", claims[0]
+                    yield f"{who} is quorate in ring {span.ring}, which has {votes}", claims[0]
             elif (due := _quorum_due(chronicle, span, limits)) is not None and not (claims and claims[0] <= due):
-                yield f"{who} is not quorate in {ring}", due
+                yield f"{who} is not quorate in ring {span.ring}, which has {votes}", due
 
 
 def _quorum_due(chronicle: IndexedHistory, span: Span, limits: Limits) -> float | None:

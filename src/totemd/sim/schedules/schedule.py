@@ -1,4 +1,4 @@
-"""Schedules: the timed list of everything that is done to and in a simulated cluster.
+"""Schedules: the timed lists of faults and client actions that drive a simulated cluster.
 
 A run depends only on its schedule and the code. A schedule is generated from a seed (`generate.py`), and can be
 printed, stored, edited, shrunk and replayed. Its text has one statement per line:
@@ -21,7 +21,8 @@ which initially behaves as `link` says. A fault of "the network" affects all lin
 are told to stop, one after the other within 0.001 s; half of the others miss their first leave message; and every node
 multicasts one message just before.
 
-The fault verbs are described in `faults.py`. The workload verbs are:
+A line `at TIME ACTION` runs a fault or a workload action. Faults are described in `faults.py`. The workload actions
+follow. N is a node id, and "the process" is the test client on that node, which uses one cpg group.
 
     start N                  the daemon starts unless it is running; its process joins the group as soon as it can
     send N COUNT SIZE SAFE   multicast COUNT messages of SIZE bytes to the group, SAFE (1) or agreed (0)
@@ -67,9 +68,9 @@ NODES_MAX: Final = 64
 LINKS_MAX: Final = 8
 
 LONG_RUN_S: Final = 60.0
-"""The number of seconds of fault injection from which a simulation counts as long.
+"""A simulation counts as long if it injects faults for at least this many seconds.
 
-After the last fault, the nodes must form one ring again by a deadline. A long simulation gets a later deadline.
+After a long simulation, the nodes get more time to form one ring again.
 """
 
 TEXT_MAX: Final = 4 * 1024 * 1024
@@ -149,7 +150,7 @@ class Schedule:
     """Whether the simulated nodes record and exchange their logs of cluster events."""
     # Setting this disables the random stalls of file stores.
     locks: int = 0
-    """Whether the simulation checks deadlines of locks or services."""
+    """Whether the simulation checks that locks or highly available services fail over in time."""
 
     @property
     def token_ms(self) -> int:
@@ -195,7 +196,10 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "unit_jam": (True, 1),
     "unit_slow": (True, 1),
 }
-"""The part of ARGUMENTS for highly available services. `totemd.sim.services.cluster` describes these actions."""
+"""The syntax of the schedule actions for highly available services, in the same format as ARGUMENTS.
+
+`totemd.sim.services.cluster` describes these actions.
+"""
 
 ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "start": (True, 0),

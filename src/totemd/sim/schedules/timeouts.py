@@ -15,19 +15,17 @@ configuration.
 """
 
 LEASE_MARGIN_S: Final = 0.6
-"""Extra seconds that the simulator allows an isolated node for giving up quorum.
+"""Seconds beyond the failure timeout for which the simulator lets an isolated node stay quorate.
 
-Counted from its last contact with its peers, the node may stay quorate for this margin plus the failure timeout
-(`Timeouts.failure_s`), after which a silent peer counts as unreachable.
+The timeout starts at the node's last contact with its peers.
 """
 
 CONSENSUS_TOKENS: Final = 1.2
 
 SLOW_ROTATION_MARGIN_S: Final = 0.75
-"""The margin, in seconds, from which the simulator derives the slowest token rotation that a ring may tolerate.
+"""Seconds that the simulator subtracts from the failure timeout to get the longest tolerated token rotation.
 
-That rotation time is the timeout for unreachable nodes (`Timeouts.failure_s`) minus this margin. A slow node may stay
-in the ring as long as rotations take no longer.
+A slow node may stay in the ring as long as rotations are within that limit.
 """
 
 SAFE_ROTATIONS: Final = 3

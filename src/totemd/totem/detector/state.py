@@ -22,16 +22,16 @@ class Voting(Protocol):
         """Return the configured votes of each node in the nodelist."""
 
     def suffice(self, members: Collection[NodeId]) -> bool:
-        """Return whether these members of the installed ring would be quorate by themselves."""
+        """Return whether `members`, a subset of the current ring, have enough votes for quorum by themselves."""
 
     def claims_quorum(self) -> bool:
         """Return whether this node currently reports itself as quorate."""
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the members in `granted` towards quorum, or of all members if it is None.
+        """Restrict which members' votes count towards quorum, so that no vote counts in two rings at once.
 
-        The members in `granted` currently promise not to vote in a ring without this node. Those in `withheld` cannot
-        make that promise yet, because a node outside the ring may still count their votes.
+        `granted` lists the members whose votes count; None means all. `withheld` lists the members whose votes do not
+        count yet, because a node outside this ring may still be counting them.
         """
 
     def holds_witness(self) -> bool:
@@ -44,10 +44,11 @@ class Voting(Protocol):
         """
 
     def store_bound(self, seconds: float) -> None:
-        """Start saving to disk how long this node may allow peers to count its vote without hearing from it.
+        """Start saving to disk the longest time for which peers may count this node's vote after losing contact.
 
-        `seconds` is the failure timeout plus any planned pause (`totemctl pause`). A restarted daemon needs it to know
-        when those permissions have expired. The implementation must call `Ring.bound_stored` once the write is durable.
+        After a restart, the daemon uses this time to avoid voting in two rings at once. `seconds` is the failure
+        timeout plus any planned pause (`totemctl pause`). The implementation must call `Ring.bound_stored` once the
+        write is durable.
         """
 
 
@@ -106,10 +107,9 @@ class Detector:
         self.pauses: dict[NodeId, float] = {}
         """For each member that has announced a pause (`totemctl pause`), the time at which the pause ends."""
         self.pause_granted_at = inf
-        """When this node became ready to cover all pauses announced with `totemctl pause`; inf until then.
+        """When this node became ready for all pauses announced with `totemctl pause`; inf if it is not ready yet.
 
-        Peers may count this node's vote only for a limited time. Covering a pause means extending that time to outlast
-        it.
+        It is ready once it can let its peers count its vote until the last pause ends.
         """
         # The quorum leases were extended for the pause. The announcement makes peers restore the normal duration.
         self.shorten_until = -inf
@@ -123,8 +123,7 @@ class Detector:
         self.gone: set[NodeId] = set()
         """The members known to have shut down or crashed, as opposed to merely being unreachable.
 
-        An unreachable member might still count this node's vote for a while. These cannot, so a new ring can use the
-        vote without waiting.
+        They cannot still be counting this node's vote, so a new ring without them can use that vote at once.
         """
         # The lease
         self.counted: frozenset[NodeId] | None = None
@@ -134,7 +133,7 @@ class Detector:
         # The failure timeout plus any planned pause. A restarted daemon uses it to wait for its earlier leases to
         # expire.
         self.stored_bound_s = 0.0
-        """The limit saved on disk, in seconds, for how long peers may count this node's vote without hearing from it.
+        """The longest time for which peers may count this node's vote after losing contact, as saved on disk.
 
         The value is a failure timeout plus any planned pause (`totemctl pause`).
         """
@@ -168,8 +167,8 @@ class Detector:
         self.measure_until = -inf
         """The time until which this node keeps sending heartbeats even if the token is rotating normally.
 
-        After a ring stall, heartbeats help to locate network faults. Before a planned pause (`totemctl pause`), they
-        extend the time for which the members may count each other's votes.
+        This is done to locate network faults after a ring stall, and to keep votes from expiring during an upcoming
+        `totemctl pause`.
         """
         # Peers need time to reply after this node starts sending heartbeats, or resumes from a stall of its own.
         self.judge_after = -inf
@@ -204,8 +203,9 @@ class Detector:
         return self.links[nodeid]
 
     def recent_marks(self, nodeid: NodeId, now: float) -> list[tuple[float, bool]]:
-        """Return the recent ring stalls attributed to node `nodeid`, as (time, whether it was completely
-        unresponsive).
+        """Return the recent occasions on which node `nodeid` was blamed for stalling the ring.
+
+        Each is a pair: the time, and whether the node was completely unresponsive.
         """
         return [mark for mark in self.marks.get(nodeid, ()) if now - mark[0] <= self.timing.memory_s]
 

@@ -15,9 +15,9 @@ NODES_PER_INTERVAL_STEP: Final = 16
 RENEWAL_S: Final = 0.06
 """Time allowed for renewing a quorum lease (the time-limited right to count a peer's vote)."""
 RENEWAL_PER_MEMBER_S: Final = 0.002
-"""Seconds added, per ring member, to the time for which a peer's vote counts without being renewed.
+"""Extra seconds, per ring member, before a peer's quorum vote expires.
 
-The token renews the votes, and takes longer to go round a larger ring. RENEWAL_S is the fixed part of this allowance.
+Votes are renewed by the token, which takes longer to go around a larger ring.
 """
 SAFE_LAPS_MARGIN_S: Final = 0.75
 SLOW_PER_MEMBER_S: Final = 0.005
@@ -40,9 +40,9 @@ class Timing:
         self.interval_s = step_s * crowding
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
-        """How long before an impending loss of quorum this node starts to send heartbeats four times as often.
+        """When quorum is within this many seconds of expiring, this node sends heartbeats four times as often.
 
-        A member's vote counts only for a limited time, and the heartbeats ask the members to renew their votes.
+        Quorum expires unless the members renew their votes, which the heartbeats ask them to do.
         """
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
         """Time without ring progress after which the failure detector starts sending heartbeats."""
@@ -53,7 +53,7 @@ class Timing:
         self.outsider_slack_s = 2.5 * (INTERVAL_MAX_S - step_s) * crowding
         """Time added to the heartbeat timeout for nodes outside this ring, which may send heartbeats less often."""
         self.responsive_s = (self.silent_s + self.lease_s) / 2
-        """The time window for judging a node responsive. It must have acknowledged a packet sent within this window."""
+        """A node counts as responsive if it has acknowledged a packet that was sent at most this many seconds ago."""
         self.stall_s = timeout_s - self.rest_s
         """A ring that makes no progress for this long is stalled, and the detector looks for the cause."""
         # With a failure timeout of one second, the three rotations of a SAFE message must fit into the timeout. With a

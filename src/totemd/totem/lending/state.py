@@ -30,32 +30,34 @@ class Lending:
         self.reset()
 
     def check(self, *, operational: bool, representative: bool) -> None:
-        """Assert that the flags for who holds an idle ring's token are consistent. Valid after any packet or timer."""
+        """Assert that the flags that track the token's location are consistent, as they must be between events."""
         assert not (self.parked and (self.holding or self.lent)), "the token is in two places"
         assert representative or not (self.parked or self.lent), "the token rests away from the representative"
         assert not (representative and self.holding), "the representative has borrowed its own token"
         assert operational or not (self.parked or self.holding or self.lent), "the token rests while a ring forms"
 
     def reset(self, *, in_ring: bool = False) -> None:
-        """Forget who holds or wants the token, when a ring ends or begins.
+        """Forget who holds or wants the token. Called when a ring ends or begins.
 
-        `in_ring` says whether all members support sending an idle ring's token straight to a sender.
+        `in_ring` says whether all members support token lending, which lets a node borrow the token of an idle ring in
+        order to send.
         """
         self.in_ring = in_ring
         """Whether every member supports token lending, in which an idle ring's token goes straight to a sender."""
         self.called = False
-        """Whether the representative has announced ("called") a halt of the token. Senders must then ask for it."""
+        """Whether the representative has announced that it will hold the token, so that senders must ask for it."""
         self.cancelled = False
         """Whether a member has asked for the token to keep rotating (a hold cancel). Cleared on each rotation."""
         # The token that rests here or, at the representative, the token that it has lent out
         self.holding = False
-        """Whether this node has the idle ring's token out of turn, in order to send. Never true on the
-        representative.
+        """Whether this node has borrowed the token of an idle ring in order to send.
+
+        Never true on the representative, which is the lender.
         """
         self.lent = False
-        """On the representative: whether it has handed the idle ring's token to a sender and awaits its return."""
+        """Whether this node, as the representative, has lent the token to a sender and awaits its return."""
         self.restable = False
-        """Whether the representative may hand its held token straight to a sender.
+        """Whether the representative may lend the token that it is holding to a node that wants to send.
 
         It may not if the token carries retransmit requests.
         """
@@ -68,13 +70,11 @@ class Lending:
         self.visited_at = inf
         """When the rotating token last arrived at this node."""
         self.bytes_at_visit = 0
-        """The total size of this ring's messages when the rotating token last arrived at this node."""
+        """The running total of message bytes in this ring, as of the token's last regular visit to this node."""
         self.rest_end = inf
         """The time by which the token, held while the ring is idle, must start rotating again."""
         self.lap_due = Lap.NONE
-        """How the token, stopped on an idle ring, must go on: stay (NONE), rotate once (ONE) or keep rotating
-        (BUSY).
-        """
+        """What a held token must do next: stay where it is (NONE), rotate once (ONE) or keep rotating (BUSY)."""
         self.target = 0
         self.aru = 0
         self.aru_addr = 0
@@ -87,18 +87,24 @@ class Lending:
         self.holder = 0
         """The node believed to hold the token while the token is not rotating."""
         self.last_waiting = 0
-        """The last member in the waiting list that this node passed on with the token; 0 once that member has sent."""
+        """The id of the last node in the queue to borrow the token, as of when this node passed the token on.
+
+        It is reset to 0 when that node sends a message.
+        """
         self.ask_deadline = inf
         self.asks_sent = 0
         # The most recent loan sent by this node
         self.loan_out = False
-        """Whether this node has sent the token straight to `given_to`, and does not know yet that it arrived."""
+        """Whether this node has passed the token out of ring order and does not know yet that it arrived."""
         self.given_to = 0
         self.given_seq = 0
         self.given_token_seq = 0
         # The representative's view of the last rotation
         self.favourite = 0
-        """The id of the only node that has sent recently, or 0. It gets the idle ring's token without asking."""
+        """The id of the only node that has sent messages recently, or 0.
+
+        When the ring is idle, the token is lent to that node without waiting for a request.
+        """
         self.lap_base = 0
         """The token's seq (highest message number) at the start of the latest token rotation."""
         self.lap_token_seq = 0
@@ -109,10 +115,10 @@ class Lending:
         self.safe_high = 0
         """The highest sequence number of any message in this ring that requires SAFE delivery."""
         self.safe_laps = 0
-        """Number of consecutive token rotations at which all members were known to have every SAFE message."""
+        """For how many consecutive token rotations all SAFE messages have been known to have reached all members."""
 
     def suspend(self) -> None:
-        """Forget any token that this node holds or wants. Called when it starts to form a new ring, or leaves."""
+        """Drop any held token and any request for it, because this node is forming a new ring or leaving."""
         self.held = self.parked = self.wanted = False
         self.hold_deadline = inf
         self.reset()
@@ -144,7 +150,8 @@ class Lending:
     def note_loss(self, now: float) -> None:
         """Record that a member is missing a message.
 
-        For a while, an idle ring's token then starts rotating sooner after each message, to detect further loss early.
+        For a while afterwards, the token is held for less time after each message, so that further losses are detected
+        sooner.
         """
         self.loss_seen_at = now
 
@@ -155,11 +162,14 @@ class Lending:
 
     @property
     def ask_target(self) -> NodeId:
-        """The node to ask for an idle ring's token: the last node in the queue for it, or else its presumed holder."""
+        """The node to which this node should send a request to borrow the token.
+
+        This is the last node already waiting for the token or, if none is waiting, the node believed to hold it.
+        """
         return self.last_waiting or self.holder
 
     def reconsider(self) -> None:
-        """After a configuration reload, make this node decide again whether to keep holding an idle ring's token."""
+        """If this node is holding the token, make it check whether it still should. Called after a reload."""
         self.wanted = self.wanted or self.parked or self.holding
 
     def avoid(self, nodes: Collection[NodeId]) -> None:
@@ -167,5 +177,5 @@ class Lending:
         self.unreached.update(nodes)
 
     def note_reachable(self, nodeid: NodeId) -> None:
-        """Undo `avoid` for a node that has responded, so that the token may be sent straight to it again."""
+        """Mark node `nodeid` as directly reachable again, so that it can be sent the token out of ring order."""
         self.unreached.discard(nodeid)

@@ -33,14 +33,18 @@ UNSERVED_VISITS_MIN: Final = 20
 """Minimum number of token visits with a retransmit request unanswered before the message counts as lost for good."""
 
 SLOWER_S: Final = 0.005
-"""Seconds by which a multicast is assumed to lag behind the token at most.
+"""The longest time, in seconds, by which the token is assumed to overtake a multicast.
 
-If a rotation takes at least this long, miss_count_const is capped at 2, so missing messages are requested sooner.
+If a token rotation takes at least this long, a missing message is probably lost rather than late. It is then requested
+sooner, by capping miss_count_const at 2.
 """
 
 
 def handle_token(core: Core, token: OrfToken) -> None:
-    """Handle the token: serve and add retransmit requests, send, update flow control, forward it, and deliver."""
+    """Process a received token.
+
+    Handle retransmit requests, send queued messages, update flow control, forward the token, and deliver messages.
+    """
     membership, ordering = core.membership, core.ordering
     core.stats.orf_token_rx += 1
     operational = membership.state is State.OPERATIONAL

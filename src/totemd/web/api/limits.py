@@ -15,7 +15,7 @@ REQUESTS_MAX: Final = 32
 VERIFICATIONS_MAX: Final = 8
 """The number of API tokens that may be verified at once. Further requests wait."""
 STREAMS_MAX: Final = 32
-"""The number of event streams and requests for locks that may be open at once."""
+"""Maximum number of long-running HTTP requests (event streams and lock requests) that may be open at once."""
 
 STREAM_S: Final = 3600.0
 """The time after which the server ends an event stream. Clients resume with the Last-Event-ID header."""
