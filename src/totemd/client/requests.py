@@ -266,11 +266,13 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
 
 
 def lease_poll(prefix: bytes, instance: str, timeout_s: float) -> Request[LeaseState]:
-    """Ask whether a majority still confirms this node's membership, and which processes compete with this one.
+    """Ask whether a majority still counts this node as a member, and list the candidates in a leader election.
 
-    Each competitor for a service or an election joins the cpg group `prefix` + `instance`, where `instance` is its
-    unique id. Join that group first. The daemon closes the connection unless the next poll arrives within `timeout_s`.
-    This needs the daemon feature "lease_poll".
+    Highly available services use the same request to choose the node that runs them.
+
+    `instance` is the caller's unique id. Before polling, each candidate must join the cpg group named `prefix` +
+    `instance`. The daemon closes the connection unless the next poll arrives within `timeout_s`. The daemon must have
+    the feature "lease_poll".
     """
     arguments = {"prefix": prefix, "instance": instance, "timeout_ms": round(timeout_s * 1000)}
     return Request("lease_poll", arguments, lambda value: _decoding.decode(LeaseState, value))

@@ -26,9 +26,9 @@ Found = TypeVar("Found")
 
 
 class Search(Protocol):
-    """A query to the other nodes for this node's new address, run while the host lacks the configured one at startup.
+    """A query that asks the other nodes whether this node's address has changed.
 
-    `advice` is a hint for the operator, to be logged.
+    It runs at startup while the host lacks the configured address. `advice` is a hint to log for the operator.
     """
 
     advice: str
@@ -45,7 +45,8 @@ def wait_for_own_address(
 ) -> Found:
     """Block, without a timeout, until this host has the node's IP address.
 
-    - `find` is polled for (address, result). The result is returned once the address can be bound.
+    - `find` is called repeatedly. It returns a pair: the address to wait for, and the value for this function to return
+      once that address can be bound.
     - `tell` receives progress messages.
     - `start_search` is called once if the address is missing, to ask the other nodes whether it has changed.
     """

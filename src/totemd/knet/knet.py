@@ -99,7 +99,7 @@ class Knet:
         key.
         """
         self._cipher: Cipher = make_cipher(protection, random_bytes)
-        self._open_with(None)
+        self._set_receive_ciphers(None)
         self._configured_mode = self._mode = LinkMode.PASSIVE
         self._round_robin = False
         self._checks_sources = True
@@ -166,20 +166,21 @@ class Knet:
         """Start accepting datagrams encrypted with a new cipher and key (`protection`), in addition to the current
         ones. Pass None to accept only the current ones again.
         """
-        self._open_with(None if protection is None else make_cipher(protection, self._random_bytes), is_next=True)
+        self._set_receive_ciphers(
+            None if protection is None else make_cipher(protection, self._random_bytes), is_next=True
+        )
 
     def send_with(self, protection: Protection) -> None:
         """Start sending with the cipher and key in `protection`. The ones they replace remain valid for receiving."""
         self.protection = protection
         former, self._cipher = self._cipher, make_cipher(protection, self._random_bytes)
-        self._open_with(former)
+        self._set_receive_ciphers(former)
         self._update_fragment_size()
 
-    def _open_with(self, other: Cipher | None, *, is_next: bool = False) -> None:
-        """Choose the ciphers with which to try to decrypt received datagrams.
+    def _set_receive_ciphers(self, other: Cipher | None, *, is_next: bool = False) -> None:
+        """Set the ciphers that are tried on received datagrams: the sending cipher and, during a key change, `other`.
 
-        The cipher used for sending is always one of them. During a key change, `other` is a second one: with the
-        upcoming key if `is_next` is true, and otherwise with the previous key.
+        `other` has the upcoming key if `is_next` is true, and otherwise the previous key.
         """
         ways = [self._cipher.open] if other is None else [self._cipher.open, other.open]
         self._open_next = ways[-1] if is_next and other is not None else None

@@ -40,7 +40,11 @@ PACKET_SIZE_MAX: Final = 65536
 
 
 def encode_ping(nodeid: int, link: int, clock: bytes, last: int, *, regular: bool) -> bytes:
-    """Encode a ping for `link`. `clock` is 16 arbitrary bytes, which the pong echoes."""
+    """Encode a knet ping for link number `link`.
+
+    `clock` is 16 arbitrary bytes, which the pong echoes. `last` is the last sequence number that this node used.
+    `regular` marks a periodic ping.
+    """
     return PING_BODY.pack(VERSION, PING, nodeid, link, clock, last, regular)
 
 

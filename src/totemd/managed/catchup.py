@@ -7,10 +7,11 @@ configuration", section "Catching up").
     FETCH(nonce, version, 8)        ---->
                                     <----    PIECE(nonce, 8..n-1 of n)
 
-The payload, called a parcel (`totemd.managed.catchup_payload`), is encrypted from the member's node key to the stale
-node's, so the cluster key alone is not enough to forge or read it. The parcel is bound to the nonce, so an
-old reply cannot be replayed. The messages travel in the encryption layer's control datagrams, which pass
-between nodes that have authenticated each other and differ only in their configuration version.
+The downloaded data is called a parcel (`totemd.managed.catchup_payload`). It is encrypted with the two nodes' own key
+pairs, so the shared cluster key is not enough to forge or read it. The nonce prevents the replay of an old reply.
+
+The messages travel outside the ring, in the encryption layer's control datagrams. The two nodes must have
+authenticated each other, and may differ only in their configuration version.
 """
 
 from collections.abc import Callable
@@ -143,7 +144,7 @@ class CatchUp:
         return None if self._fetch is None else self._fetch.source
 
     def behind(self, nodeid: NodeId, version: int, now: float) -> None:
-        """Record that a node has the newer configuration `version`, and start fetching it."""
+        """Record that node `nodeid` has a newer corosync.conf than this node, and start downloading the file."""
         if not self._can_trust(nodeid):
             return
         if nodeid not in self._candidates and len(self._candidates) >= CANDIDATES_MAX:
@@ -163,7 +164,7 @@ class CatchUp:
         fetch = self._fetch
         if fetch is not None and fetch.tries < TRIES_MAX:
             fetch.tries += 1
-            self._ask(fetch, now)
+            self._request_pieces(fetch, now)
             return
         self._begin(now)
 
@@ -177,7 +178,7 @@ class CatchUp:
             self._server.answer(nodeid, nonce, version, offset, now)
         elif kind == PIECE:
             _, _, total, offset = _fields(_PIECE, body)
-            self._piece(nodeid, nonce, total, offset, body[_PIECE.size :], now)
+            self._handle_piece(nodeid, nonce, total, offset, body[_PIECE.size :], now)
         elif kind == NOTHING:
             if self._fetch is not None and (self._fetch.source, self._fetch.nonce) == (nodeid, nonce):
                 self._candidates.pop(nodeid, None)
@@ -211,7 +212,7 @@ class CatchUp:
                 f"this node's configuration version {own_version} is out of date; "
                 f"requesting the current one from node {source}",
             )
-        self._ask(self._fetch, now)
+        self._request_pieces(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
         """Return whether this node could verify that a downloaded corosync.conf really comes from the node `nodeid`.
@@ -221,12 +222,12 @@ class CatchUp:
         # In a cluster without per-node key pairs, the ring's encryption is the only authentication.
         return self._identity is None or self._environment.public_key(nodeid) is not None
 
-    def _ask(self, fetch: "_Fetch", now: float) -> None:
+    def _request_pieces(self, fetch: "_Fetch", now: float) -> None:
         self._deadline = now + REPLY_TIMEOUT_S
         body = _FETCH.pack(FETCH, fetch.nonce, self._environment.version, fetch.first_missing())
         self._environment.send(fetch.source, body)
 
-    def _piece(self, nodeid: NodeId, nonce: bytes, total: int, offset: int, data: bytes, now: float) -> None:
+    def _handle_piece(self, nodeid: NodeId, nonce: bytes, total: int, offset: int, data: bytes, now: float) -> None:
         fetch = self._fetch
         if fetch is None or (nodeid, nonce) != (fetch.source, fetch.nonce) or not fetch.take(total, offset, data):
             return
@@ -234,7 +235,7 @@ class CatchUp:
             fetch.tries = 0
         if fetch.first_missing() < total:
             if fetch.window_done():
-                self._ask(fetch, now)
+                self._request_pieces(fetch, now)
             return
         self._fetch = None
         self._deadline = now + PAUSE_S

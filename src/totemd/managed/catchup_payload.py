@@ -32,10 +32,10 @@ _LENGTH: Final = Struct("<I")
 
 @record
 class Handover:
-    """What a member sends to a node that missed changes to corosync.conf.
+    """The data that a member sends to a node that missed changes to corosync.conf.
 
-    `record` is the committed file and its recent history, serialized. `key_ring` holds the cluster's encryption keys,
-    or is None if they do not change.
+    `record` is the serialized form of the committed file and its recent history. `key_ring` holds the cluster's
+    encryption keys, or is None if they do not change.
     """
 
     record: bytes
@@ -67,11 +67,13 @@ def wrap(
 
 
 def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | None, context: bytes) -> Handover:
-    """Decrypt and decode `parcel`: the corosync.conf and cluster keys that a member packed for this node with `wrap`.
+    """Decrypt and decode the corosync.conf and cluster keys that this node has downloaded from a member.
 
-    `context` identifies this node's download request. Raise BadPacket if the data is damaged, comes from another
-    sender, or answers another request. `identity` is this node's key pair. The data must be encrypted unless that is
-    None.
+    - `parcel` is the downloaded data, as produced by `wrap`.
+    - `identity` is this node's key pair. If it is None, the data must be unencrypted, and otherwise encrypted.
+    - `context` identifies this node's download request.
+
+    Raise BadPacket if the data is damaged, comes from another sender, or answers another request.
     """
     if identity is None:
         if parcel[:1] != _PLAIN:

@@ -39,9 +39,9 @@ SHUNNED_S: Final = 5.0
 # After this time, this node accepts the packets of the peer that had rejected it. It cannot wait for the peer's success
 # message, which is sent only once and may be lost.
 RULING_S: Final = 0.1
-"""How long this node waits for a new verdict when a peer that had rejected it authenticates it again.
+"""Seconds to wait for another rejection after repeating the handshake with a peer that rejected this node.
 
-If no rejection arrives in this time, this node assumes that it is admitted, and stops ignoring the peer's packets.
+If none arrives, this node assumes that it has been accepted, and stops ignoring the peer's packets.
 """
 
 
@@ -100,10 +100,12 @@ class Handshake:
     def ask(
         self, nodeid: NodeId, session: bytes, key_ident: bytes, retired: bool, now: float, *, eager: bool = False
     ) -> None:
-        """Send an authentication request to a node that is not admitted yet, unless a rate limit forbids it.
+        """Challenge a node to authenticate itself, so that it can be admitted. Challenges are rate-limited.
 
-        `key_ident` is the cluster key to encrypt with, and `retired` says that a key rotation has replaced it. `eager`
-        skips the extra delay that applies if the peer's `session` was rejected before.
+        - `session` is the random id of the node's current daemon process.
+        - `key_ident` is the id of the cluster key to encrypt with.
+        - `retired` is true if a key rotation has replaced that key.
+        - `eager` skips the extra delay before challenging a daemon that was rejected earlier.
         """
         # The node has already shown that it has the cluster key.
         peer = self.peers.remember(nodeid)
@@ -132,9 +134,10 @@ class Handshake:
 
         Return None for a handshake step. For a transfer, return (data, sender's credentials) for the caller to process.
 
-        `session` is the sender's authentication state, or None if the sender is not authenticated. If it is given, the
-        caller must have checked that the message is not a replay. `retired` means that the message was encrypted with
-        an old key, which a key rotation has replaced.
+        - `session` is the sender's authentication state, or None if the sender is not authenticated.
+        - `retired` is true if the message was encrypted with a key from before a key rotation.
+
+        For an authenticated sender, the caller must first check that the message is not a replay.
         """
         if isinstance(message, Response):
             self._handle_response(header, message, session, retired, now)
@@ -283,9 +286,7 @@ class Handshake:
         self._environment.send_message(session.nodeid, Ruling(session.ident, nonce, session.verdict), session.key_ident)
 
     def _settle_duplicate(self, peer: Peer, now: float) -> None:
-        """Reject a second daemon that claims `peer`'s node id, because the daemon admitted first has proved to be
-        alive.
-        """
+        """Reject a new daemon that claims `peer`'s node id, because the daemon that has the id is still alive."""
         other, nonce = peer.candidate, peer.candidate_nonce
         if other is None:
             return

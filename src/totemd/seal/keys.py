@@ -128,7 +128,7 @@ class KeyRing:
         return KeyRing(self.sending)
 
     def settled(self) -> "KeyRing":
-        """Return a key ring in which all keys but the sending one are retired. This is the last step of a rotation."""
+        """Return a key ring in which every key except the sending key is retired. This completes a key rotation."""
         return _bounded(self.sending, (), (*self.accepted, *self.retired))
 
 

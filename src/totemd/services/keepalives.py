@@ -9,7 +9,10 @@ from totemd.services.base import Host, Listener
 
 INTERVAL_S: Final = 1.0
 TOLERANCE_MIN_S: Final = 2.0
-"""Clients tolerate a stall of this length, even if the ring's failure timeout is shorter."""
+"""The minimum seconds that clients wait for an overdue keepalive before they regard the daemon as frozen.
+
+The ring's failure timeout is used instead if it is longer.
+"""
 
 
 @record

@@ -1,7 +1,9 @@
-"""The externally visible events of a cluster: the only input of the checkers.
+"""The events recorded during a test run, from which the checkers verify the protocol's guarantees.
 
-The simulator records a history in virtual time, and the chaos runner from clients of real daemons. The checkers treat
-both alike. Events are ordered by time, and those of one incarnation in the order in which it saw them.
+The checkers have no other input, and the events show only what is visible from outside the daemons. The simulator
+records them in virtual time. The chaos tests record them from clients of real daemons. The checkers treat both alike.
+
+Events are ordered by time. The events of one daemon process keep the order in which that process saw them.
 """
 
 from enum import Enum

@@ -283,7 +283,7 @@ class Incarnation(Daemon):
             self._wake()
 
     def _turn(self) -> None:
-        """Handle the received datagrams and the timers that are due."""
+        """Run one iteration of the simulated daemon's event loop: handle received datagrams and due timers."""
         sim, host, node = self.sim, self.host, self.node
         now = host.clock(sim.now)
         if sim.trace is not None:

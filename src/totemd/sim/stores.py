@@ -123,7 +123,7 @@ class FileChecker:
         self._sim = sim
         self._witness_server = witness_server
         self.answers_alone = 0
-        """The number of operations that were acknowledged with the witness's vote."""
+        """The number of operations that one replica acknowledged alone, relying on the witness's tie-breaking vote."""
         self.stores: dict[NodeId, SimulatedStore] = {}
         """The most recently started file store of each node."""
         self.disks: dict[int, Disk] = {}
@@ -184,8 +184,10 @@ class FileChecker:
             if len(copies) == 2 and durable == [self.disk(store.life.host)] and self._may_write_alone(store):
                 self.answers_alone += 1
             elif 2 * len(durable) <= len(copies):
-                text = f"node {store.nodeid} acknowledged version {version} "
-                text += f"while only {len(durable)} of {len(copies)} replicas had it on disk"
+                text = (
+                    f"node {store.nodeid} acknowledged version {version} "
+                    f"while only {len(durable)} of {len(copies)} replicas had it on disk"
+                )
                 self._sim.violated("what was answered stays", "FIL-3", text)
 
     def _witness_record(self, store: "SimulatedStore") -> WitnessRecord | None:
@@ -193,7 +195,10 @@ class FileChecker:
         return None if server is None or settings is None else server.records.get(settings.ident)
 
     def _may_write_alone(self, store: "SimulatedStore") -> bool:
-        """Return whether the witness keeps the other node from continuing without this store's replica."""
+        """Return whether the replica in `store` may acknowledge writes without the other node of a two-node cluster.
+
+        It may if its node has the witness's tie-breaking vote, because the other node then cannot continue alone.
+        """
         # A write that was committed with the vote may be acknowledged after the store has stopped using the vote.
         record = self._witness_record(store)
         reserved = record is not None and record.files_alone and record.holder == identity_of(store.nodeid).public_key
@@ -371,7 +376,7 @@ class SimulatedStore:
         return self.life.alive and not self._is_killed
 
     def start(self) -> None:
-        """Connect this file store to its daemon, and join the process groups that replicate files and locks."""
+        """Connect this simulated totemd-files process to its daemon, and join the cpg groups for files and locks."""
         node = self.life.node
         self._is_connected = True
         self._outbox.clear()
@@ -415,7 +420,7 @@ class SimulatedStore:
         self.push(_DISCONNECTED)
 
     def kill(self) -> None:
-        """Kill the store process. The daemon keeps running."""
+        """Kill this simulated totemd-files process. The node's daemon keeps running."""
         self.life.call(self._disconnect)
         self.ended(survives=self._random.random() < 0.5)
         self._is_killed = True
@@ -463,7 +468,7 @@ class SimulatedStore:
     # Events from the daemon
 
     def push_run(self, run: CpgRun) -> None:
-        """Queue a batch of process group messages from the daemon for this file store to handle."""
+        """Queue a batch of cpg messages from the daemon for this simulated totemd-files process to handle."""
         for head, body in zip(run.heads, run.bodies, strict=True):
             self.push(CpgDelivered(head.group, run.nodeid, head.pid, body[MCAST_OVERHEAD:]))
 
@@ -559,9 +564,10 @@ class SimulatedStore:
             self._sim.at(self._sim.now, self._report, effect, self.replica.witness)
 
     def _report(self, report: StoreReport, sender: WitnessVote) -> None:
-        """Send this simulated file replica's state to its daemon, which claims or releases the witness's vote.
+        """Report this simulated replica's state to its daemon, which requests or returns the witness's vote.
 
-        The report is dropped if the replica has lost its connection to the daemon since `sender` created the report.
+        `sender` is the object that created the report. It is used to detect and drop reports from an earlier connection
+        to the daemon.
         """
         life, service = self.life, self.life.node.witness
 
@@ -775,7 +781,7 @@ class SimulatedStore:
     # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Return the file store processes that must apply a write before this one reports success to its client."""
+        """Return the totemd-files processes that must apply a write before the writing client is told of success."""
         # These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
         return [store for store in self._witness.current_stores() if self.replica.awaits(store._me)]
 

@@ -55,7 +55,10 @@ def quorum_margin(status: Status) -> int | None:
 
 
 def node_row(node: Node, seen: ClusterSnapshot, starts: Mapping[int, HistoryEvent]) -> NodeRow:
-    """Return a node's table row. `starts` has the history event of each daemon's latest start."""
+    """Return a node's row in the dashboard's node table.
+
+    `starts` maps each node id to the event of its daemon's latest start, from which the uptime is calculated.
+    """
     latency_ms, loss_percent, _ = figures(node)
     uptime_s = seen.status.uptime_s if node.local else None
     if uptime_s is None and node.state == "member" and node.nodeid in starts:

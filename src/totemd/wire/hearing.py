@@ -20,9 +20,9 @@ COUNT_MAX: Final = 255
 
 
 def table_size(nodes: int) -> int:
-    """Return the size in bytes of a table that says which of `nodes` nodes receive packets from each other.
+    """Return the size in bytes of the reachability table that older totemd releases append to join packets.
 
-    Older totemd releases append this table to join packets.
+    The table says which nodes receive packets from each other. `nodes` is the number of nodes in it.
     """
     return 1 + nodes * (2 + (nodes + 7) // 8)
 

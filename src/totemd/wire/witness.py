@@ -1,4 +1,4 @@
-"""The messages that a daemon exchanges with the witness, its peer and its file store (protocol/, chapter "Witness").
+"""The messages that a daemon exchanges with the witness, the other node and totemd-files (protocol/, "Witness").
 
 The witness is a server outside the ring. It gives its vote to at most one of a cluster's two nodes, the *holder*.
 """
@@ -28,15 +28,21 @@ class Action(IntEnum):
     """The kinds of request to the witness."""
 
     POLL = 0
-    """Read the record, and raise its minimum versions."""
+    """A periodic request that reads the witness's state for the cluster.
+
+    It also reports the stored versions of corosync.conf and the shared files, so that an outdated node can be detected.
+    """
     CLAIM = 1
-    """Become the holder, unless the other node is."""
+    """A request for the witness's vote. It is refused if the other node has the vote."""
     RELEASE = 2
-    """Stop being the holder, because both nodes are up to date."""
+    """A request to give the witness's vote back, because both nodes are up to date again."""
     TAKEOVER = 3
-    """Replace the holder on an operator's command."""
+    """A request to take the witness's vote from the other node by force, on an operator's command."""
     RETIRE = 4
-    """Report the configuration version that removed the witness, so that all later claims are refused."""
+    """A notice that the witness was removed from corosync.conf, so that it refuses later requests for its vote.
+
+    The notice carries the config_version of the removal.
+    """
 
 
 class Result(IntEnum):
@@ -44,13 +50,13 @@ class Result(IntEnum):
 
     OK = 0
     CONFLICT = 1
-    """The compare-and-swap failed: the record's number is not the one in the request."""
+    """The request was refused because the witness's state has changed since the sender last read it."""
     HELD = 2
-    """The other node is the holder."""
+    """The request was refused because the other node has the witness's vote."""
     OUTDATED = 3
     """The sender's configuration is older than the recorded one, as after a restore from a backup."""
     ENROLLING = 4
-    """The nodes have not yet reported that both have the witness in their configuration."""
+    """The witness cannot vote yet: the nodes have not confirmed that both have it in their configuration."""
     UNKNOWN = 5
     """The witness has no record of this cluster, or the record does not list the sender."""
 
@@ -61,17 +67,26 @@ class WitnessRecord:
 
     nodes: tuple[bytes, ...]
     number: int = 0
-    """The compare-and-swap counter. Every successful claim, release and takeover increments it."""
+    """The revision number of the witness's state, used for compare-and-swap.
+
+    It is incremented whenever a node obtains the witness's vote, gives it back, or takes it by force.
+    """
     holder: bytes = b""
-    """The node that has the witness's vote and alone is known to be up to date; empty if both are up to date."""
+    """The public key of the node that has the witness's vote. Only that node is known to be up to date.
+
+    Empty if both nodes are up to date.
+    """
     config_version: int = 0
-    """The lowest configuration version that an up-to-date node can have; 0 until enrolment is complete."""
+    """The minimum config_version. A node with a lower version is known to be out of date.
+
+    It is 0 until both nodes have saved a configuration that includes the witness.
+    """
     store: bytes = b""
     """The id of the replicated file system; empty until both file stores have agreed to use the witness."""
     floor: int = 0
-    """The lowest version of the shared files that an up-to-date replica can have."""
+    """The minimum version of the shared files. A replica with a lower version is known to be out of date."""
     files_alone: bool = False
-    """Whether the holder's file store may have accepted writes without the other replica."""
+    """Whether the node that has the witness's vote may have accepted file writes without the other node."""
 
     def encode(self) -> bytes:
         """Serialize the cluster's voting state, for a reply to a node or for the witness server's disk."""
@@ -101,7 +116,7 @@ class Request:
     """A number that the reply repeats."""
     action: Action
     number: int
-    """The record's number as the sender last saw it."""
+    """The revision number of the witness's state, as the sender last saw it. It is used for compare-and-swap."""
     nodes: tuple[bytes, ...] = ()
     config_version: int = 0
     store: bytes = b""
@@ -154,9 +169,13 @@ class PeerState:
 
     ring_seq: int
     stored_version: int
-    """The version of the sender's configuration, if that is on its disk and no change is undecided; otherwise 0."""
+    """The sender's config_version; 0 if that version is not on its disk yet, or a change is in progress."""
     revoked_at: int
-    """The number of the latest record that the sender has seen, or 0 if that names the other node as the holder."""
+    """The latest revision number of the witness's state that the sender has seen.
+
+    A receiver that knows only an older revision stops counting the witness's vote. The field is 0 if the revision
+    assigns the vote to the sender's peer.
+    """
     holds: bool
     """Whether the sender counts the witness's vote."""
 
@@ -176,11 +195,11 @@ class StoreState(StrEnum):
     """The state of the local replica of the shared files, relative to the other node's replica."""
 
     ALONE = "alone"
-    """The store asks for permission to accept writes without the other replica."""
+    """This replica is asking for permission to accept writes without the other node's replica."""
     SYNCING = "syncing"
-    """The store asks for nothing, but the other replica may lack some of its writes."""
+    """The other replica may lack some of this replica's writes, but this replica is not asking to write alone."""
     SETTLED = "settled"
-    """All acknowledged writes are on both disks, and the store has given up any permission to write alone."""
+    """Both nodes have all acknowledged writes on disk, and this replica has given up any right to write alone."""
 
 
 @record
@@ -193,14 +212,17 @@ class StoreReport:
     witness: bytes = b""
     """The id of the witness to which the report applies."""
     serial: int = 0
-    """A number that the store increments whenever it enters the state ALONE."""
+    """A counter that totemd-files increments each time it starts asking to write without the other node."""
     state: StoreState = StoreState.SYNCING
     store: bytes = b""
     """The id of the replicated file system."""
     floor: int = 0
-    """A version of the shared files that is on both disks, or on the local disk while the store may write alone."""
+    """A version number of the shared files that is known to be safely stored.
+
+    This normally means on both nodes' disks. While the witness lets this node write alone, the local disk is enough.
+    """
     has_locks: bool = False
-    """Whether local clients hold locks, which makes this node the preferred survivor of a partition."""
+    """Whether clients on this node hold locks. If so, this node is favoured to keep quorum in a network split."""
 
 
 @record
@@ -212,9 +234,12 @@ class StoreView:
     store: bytes = b""
     """The id of the file system that the witness has recorded; empty if there is none or it is not known yet."""
     floor: int = 0
-    """The lowest version of the shared files with which a replica may write alone."""
+    """The minimum version of the shared files that a replica must have to accept writes without the other node."""
     granted: int = 0
-    """The serial number of the store's request to write alone, if that is permitted; otherwise 0."""
+    """Nonzero if totemd-files may accept writes without the other node, otherwise 0.
+
+    The value is the serial number of the request in which totemd-files asked for that permission.
+    """
 
 
 def _pack(*fields: object) -> bytes:

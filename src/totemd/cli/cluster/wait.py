@@ -63,13 +63,13 @@ def _wait(arguments: Namespace, deadline: float | None) -> bool:
         except (ProtocolError, Refused) as error:
             # Waiting would not help: the socket belongs to another program, or access is denied.
             raise CommandError(f"cannot wait for quorum: {error}") from None
-        if _left(deadline) == 0.0:
+        if _remaining_s(deadline) == 0.0:
             return False
-        time.sleep(min(RETRY_S, _left(deadline, RETRY_S)))
+        time.sleep(min(RETRY_S, _remaining_s(deadline, RETRY_S)))
 
 
 def _wait_with_daemon(arguments: Namespace, deadline: float | None, say: Callable[[str], None]) -> bool:
-    answer_s = min(ANSWER_TIMEOUT_S, max(ANSWER_MIN_S, _left(deadline, ANSWER_TIMEOUT_S)))
+    answer_s = min(ANSWER_TIMEOUT_S, max(ANSWER_MIN_S, _remaining_s(deadline, ANSWER_TIMEOUT_S)))
     with (
         blocking.connect(arguments.socket, name="totemctl", timeout_s=answer_s) as client,
         client.track() as tracker,
@@ -88,7 +88,7 @@ def _wait_with_daemon(arguments: Namespace, deadline: float | None, say: Callabl
                     f"{votes.quorum} are needed"
                 )
             while True:
-                left_s = _left(deadline, REMIND_S)
+                left_s = _remaining_s(deadline, REMIND_S)
                 if left_s == 0.0:
                     return False
                 event = tracker.next_event(min(left_s, REMIND_S))
@@ -96,5 +96,5 @@ def _wait_with_daemon(arguments: Namespace, deadline: float | None, say: Callabl
                     break
 
 
-def _left(deadline: float | None, without: float = 1.0) -> float:
+def _remaining_s(deadline: float | None, without: float = 1.0) -> float:
     return without if deadline is None else max(0.0, deadline - time.monotonic())

@@ -28,7 +28,7 @@ def history(arguments: Namespace) -> int:
     with connect(arguments) as client:
         known = client.nodes()
         names = names_of(known)
-        nodes = _wanted(known, arguments.node)
+        nodes = _resolve_nodeids(known, arguments.node)
         kinds = {kind for words in arguments.kind for kind in words.split(",")}
         since = None if arguments.since is None else arguments.since / 10**9
         # Subscribe before fetching past events, so that none is missed in between.
@@ -46,7 +46,7 @@ def history(arguments: Namespace) -> int:
     return 0
 
 
-def _wanted(known: Iterable[Node], words: Iterable[str]) -> list[int]:
+def _resolve_nodeids(known: Iterable[Node], words: Iterable[str]) -> list[int]:
     """Convert node names or ids to node ids. Any numeric id is accepted, so that removed nodes can be selected."""
     return [int(word) if word.isdecimal() else find_node(known, word).nodeid for word in words]
 

@@ -22,12 +22,12 @@ async def witness_objection(node: Node, client: WitnessClient, proposed: Configu
     if reply.record is None:
         return f"{label} has no record of this node; {fix}"
     if reply.record.config_version and (old is None or old.ident != new.ident):
-        return f"{label} was removed earlier, so its record is out of date; {fix}"
+        return f"{label} was removed earlier, so its information about this cluster is out of date; {fix}"
     return ""
 
 
 def _retirement_objection(node: Node, proposed: Configuration) -> str:
-    """Return why a third node must not replace the witness yet, or "" if it may.
+    """Return why a new third node cannot replace the witness of a two-node cluster yet, or "" if it can.
 
     While this node depends on the witness's vote, removing the witness would make the shared files read-only.
     """

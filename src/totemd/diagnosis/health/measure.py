@@ -19,10 +19,13 @@ from totemd.ha.status import Overview
 from totemd.record import replace
 
 TIMEOUT_S: Final = 3.0
-"""The default timeout of each reply and probe."""
+"""The default number of seconds that a health check waits for each reply, test message or test write."""
 
 CONCLUSIVE_S: Final = 1.0
-"""The shortest timeout whose expiry is a failure. After a shorter wait, the result is unknown."""
+"""A health check that times out counts as failed only if it waited at least this many seconds.
+
+After a shorter wait, its result is "unknown".
+"""
 
 TOKEN_OVERDUE_S: Final = 1.0
 POLL_MIN_S: Final = 0.005

@@ -188,8 +188,7 @@ class Replica:
         self._source: Source | None = None
         self._receiver: Receiver | None = None
         self._partial_transfer: Buckets = {}
-        """The parts of the tree received before the last state transfer was interrupted, for reuse in the next
-        transfer."""
+        """The file data received before the last state transfer was interrupted, kept for reuse in the next one."""
         self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
         self.leases = Leases(identity.life, emit)
         self._round_deadline = inf
@@ -269,9 +268,9 @@ class Replica:
         return self._is_up_to_date and self._me == min(eligible, default=None)
 
     def awaits(self, member: Member) -> bool:
-        """Return whether file writes wait for the replica `member` to apply them before their clients get a reply.
+        """Return whether the replica `member` must apply a file write before the writing client gets its reply.
 
-        Writes do not wait for a replica that is still catching up, or that was declared slow for applying one too late.
+        Writes do not wait for a replica that is still catching up, or that has been declared too slow.
         """
         peer = self._peers.get(member)
         return peer is not None and peer.synced and not peer.slow
@@ -799,7 +798,7 @@ class Replica:
             elif pending.was_sent and self.state.count - pending.count > OUTCOMES_MAX:
                 self._pending.end(
                     number,
-                    Outcome(0, "open", "the outcome of the change is unknown: too many changes have followed it"),
+                    Outcome(0, "open", "the outcome of the change is unknown: the change is too old to look up"),
                 )
             elif self._lacks_feature(pending.operation):
                 self._pending.end(number, Outcome(0, "not_supported", REASONS["upgrade"]))
@@ -988,7 +987,7 @@ class Replica:
             self._pending.answer_up_to(min(applied, self.committed))
 
     def _update_replica_set(self) -> None:
-        """Add or remove one replica, if needed, in the set that counts towards the write majority."""
+        """Update the list of replicas that count towards a write majority. Each call adds or removes at most one."""
         # A new replica is added once it has caught up. An absent replica is removed if its node has left the nodelist,
         # or if its node now runs a new replica.
         replicas, since = self.state.copies, self.state.copies_since

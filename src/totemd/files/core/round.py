@@ -87,7 +87,7 @@ class Decision:
     """The replica that sends its files to any replica that is out of date."""
     synced: frozenset[Member]
     copies: frozenset[bytes]
-    """The ids of the replicas of which a majority must accept this plan."""
+    """The ids of the replicas that vote on resuming replication. A majority of them must agree."""
     founded: Mapping[bytes, VotingReplica] | None = None
     """The initial replicas, by id, if the replicated file system is being created now; otherwise None."""
     left: Mapping[bytes, VotingReplica] | None = None
@@ -175,10 +175,12 @@ def _with_witness(
 ) -> tuple[str, frozenset[bytes]]:
     """Decide whether file writes can resume in a cluster that has a witness (an external tie-breaker).
 
-    `hellos` are the replicas' state reports. `floor` is a file system version that the witness knows to be committed.
-    `obstacle` is the reason that would block writes without a witness.
+    - `hellos` are the replicas' state reports.
+    - `floor` is a file system version that the witness knows to be committed.
+    - `obstacle` is the reason that would block writes if there were no witness.
 
-    Return (why writes stay blocked or "", the replicas that must agree to resume).
+    Return (reason, replica ids). The reason says why writes stay blocked, and is "" if they can resume. The ids name
+    the replicas whose agreement counts.
     """
     newest, is_pair = max(hello.version for hello in hellos.values()), len(replicas) == WITNESSED_REPLICAS
     if newest < floor and not (is_pair and is_takeover(floor)):

@@ -90,7 +90,10 @@ class Interface(LockRequests, HistoryRequests):
         """The snapshot of all files and directories that the client is fetching page by page, as for a backup."""
         self._snapshot_index = 0
         self.tasks: trio.Nursery | None = None
-        """The connection's nursery, until the client tries to authenticate. Cancelling it closes the connection."""
+        """The trio nursery that runs this client connection's tasks. Cancelling it closes the connection.
+
+        It is set to None when the client tries to authenticate, so that there can be only one attempt.
+        """
 
     def ended(self) -> None:
         """Clean up after the client has disconnected. Its locks are released when their leases expire."""
@@ -228,7 +231,7 @@ class Interface(LockRequests, HistoryRequests):
         entries: list[Answer] = []
         size = 0
         more = False
-        for found, place in self._below(entry, path.rstrip("/"), after[len(names) :], whole=given["whole"]):
+        for found, place in self._walk_directory(entry, path.rstrip("/"), after[len(names) :], whole=given["whole"]):
             if size > PART_BYTES or len(entries) == PART_ENTRIES:
                 more = True
                 break
@@ -236,7 +239,9 @@ class Interface(LockRequests, HistoryRequests):
             size += _map_bytes(found, place)
         return {"entries": entries, "version": self._store.state.version, "more": more}
 
-    def _below(self, parent: Entry, path: str, after: tuple[str, ...], *, whole: bool) -> Iterator[tuple[Entry, str]]:
+    def _walk_directory(
+        self, parent: Entry, path: str, after: tuple[str, ...], *, whole: bool
+    ) -> Iterator[tuple[Entry, str]]:
         """Yield (entry, path) for the contents of directory `parent`, recursively if `whole` is set.
 
         `after` is the relative path at which the previous page of the listing ended.
@@ -270,7 +275,7 @@ class Interface(LockRequests, HistoryRequests):
             after = page[-1].name
 
     def copy(self, given: Arguments, ident: int) -> Answer:
-        """Return one page of a consistent snapshot of all files, as for a backup."""
+        """Return the next page of a consistent snapshot of all files. Clients use this to make backups, for example."""
         # The client first pages through the metadata of all entries. It may then set `contents` to page through the
         # file contents of the same snapshot. In both passes, it sets `begin` to get the first page.
         contents = given["contents"]
@@ -353,7 +358,7 @@ class Interface(LockRequests, HistoryRequests):
         # Replicas reject a chmod or chown here without the flag `in_private`, which is set if all nodes support it.
         # The operation may be adjusted for compatibility with older releases.
         if not self._store.sealed:
-            text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or crypto_cipher on knet"
+            text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or totem.crypto_cipher with knet"
             raise FileError("not_supported", text)
         replica = self._store.replica
         if isinstance(step, SetRights) and replica is not None and replica.features & FEATURE_PRIVATE_RIGHTS:

@@ -24,9 +24,9 @@ systemd starts the runner as soon as a service exists. Manage services with `tot
 Exit status: 0 success, 1 error, 64 usage error"""
 
 _COMMANDS: Final = {
-    "run": "run this node's services; only totemd-services.service can do this",
+    "run": "run this node's services (for use by systemd only)",
     "stop": "move this node's services away, and stop the runner until totemd starts again",
-    "cleanup": "stop the runner, and return its units to local control",
+    "cleanup": "stop the runner, and let the services' units be started by hand",
 }
 
 
@@ -82,7 +82,10 @@ def _run(device: Path) -> None:
 
 
 def _extend_stop_timeout() -> None:
-    """As the daemon's ExecStop= command, keep systemd from ending the daemon while services are still stopping."""
+    """Keep extending systemd's stop timeout, so that totemd is not killed while services are still stopping.
+
+    This runs as part of the ExecStop= command of the daemon's unit.
+    """
     while True:
         notify_service_manager("EXTEND_TIMEOUT_USEC=15000000")
         time.sleep(1)

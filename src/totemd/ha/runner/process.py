@@ -1,4 +1,7 @@
-"""The service runner's event loop, which connects its core to the daemon, the shared files and systemd."""
+"""The event loop of totemd-services, the process that runs highly available services on this node.
+
+The loop connects the failover logic (`Runner`) to the daemon, the shared files and systemd.
+"""
 
 import os
 import signal
@@ -39,11 +42,17 @@ RELEASE_S: Final = 5.0
 """How long an exiting runner tries to record that its services have stopped."""
 NOTE_TIMEOUT_S: Final = 2.0
 HANG_S: Final = 30.0
-"""systemd restarts a runner that hangs for this long while no service has a deadline."""
+"""The systemd watchdog timeout of totemd-services, in seconds. A process that hangs this long is restarted.
+
+If a running service must be stopped by a certain time, that time is used instead.
+"""
 TIMER_SLACK_S: Final = 0.25
 """The accuracy of systemd's WatchdogSec= timer, which can fire this many seconds late."""
 STEP_GAP_S: Final = 0.4
-"""The time between two steps that the allowance for that slack must leave."""
+"""The seconds that the main loop is allowed between two resets of systemd's watchdog when time is short.
+
+The watchdog can fire late, so its timeout is shortened to compensate, but never to less than this value.
+"""
 LOG_REPEAT_S: Final = 60.0
 
 _EVENTS: Final = {
@@ -58,7 +67,7 @@ def _log(text: str) -> None:
     print(printable(text), file=sys.stderr, flush=True)
 
 
-def _die_in(left_s: float) -> None:
+def _set_kill_timer(left_s: float) -> None:
     """Set a timer that kills this process in `left_s` seconds, replacing the previous timer.
 
     If the timer fires, systemd runs the scripts that kill this node's services.
@@ -71,7 +80,10 @@ def _die_in(left_s: float) -> None:
 
 
 async def serve(watchdog: Watchdog) -> None:
-    """Run services until SIGTERM has made this node hand them over, or until none is defined."""
+    """Run this node's highly available services.
+
+    Return when the cluster has no services left, or when this node has given up its services after a SIGTERM.
+    """
     if not (HOST_ID.exists() and HOST_ID.read_text()):
         with HOST_ID.open("w") as file:
             print(os.urandom(16).hex(), file=file, flush=True)
@@ -86,7 +98,7 @@ async def serve(watchdog: Watchdog) -> None:
 
 async def _wait_for_nodeid() -> int:
     while True:
-        _die_in(HANG_S)
+        _set_kill_timer(HANG_S)
         with suppress(TotemdClientError):
             async with open_client(name="services") as client:
                 return client.welcome.nodeid
@@ -94,7 +106,11 @@ async def _wait_for_nodeid() -> int:
 
 
 class RunnerProcess:
-    """Feeds events to the runner's core, and implements `totemd.ha.core.ports.Host` for it."""
+    """The event loop of the process that runs highly available services on this node.
+
+    It passes events to the failover logic (`Runner`), and does the IO that the logic requests through the interface
+    `totemd.ha.core.ports.Host`.
+    """
 
     def __init__(self, me: Contender, watchdog: Watchdog, tasks: trio.Nursery, notes: trio.Nursery) -> None:
         self._me = me
@@ -104,7 +120,7 @@ class RunnerProcess:
         self._note_order = trio.Lock()
         self._runner = Runner(me, self)
         self._systemd = Systemd(tasks)
-        self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._complain, root_only)
+        self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only)
         self._workloads: dict[str, SystemdWorkload] = {}
         self._snapshot: Snapshot | None = None
         self._members: tuple[int, ...] = ()
@@ -126,7 +142,7 @@ class RunnerProcess:
             self._workloads = {name: one for name, one in self._workloads.items() if not one.closed}
             deadline = min((one.deadline for one in self._workloads.values()), default=inf)
             # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
-            _die_in(HANG_S if deadline == inf else deadline - clock())
+            _set_kill_timer(HANG_S if deadline == inf else deadline - clock())
             self._remove_stale_drop_ins()
             self._show_status()
             if self._may_exit(clock()):
@@ -163,22 +179,25 @@ class RunnerProcess:
                     self._tasks.start_soon(self._reload)
                 self._swept = units, unreadable
             except OSError as error:
-                self._complain(f"cannot remove the drop-in of a former service: {error}")
+                self._log_rate_limited(f"cannot remove the drop-in of a former service: {error}")
 
     async def _reload(self) -> None:
         try:
             await self._systemd.reload()
         except OSError as error:
-            self._complain(error)
+            self._log_rate_limited(error)
 
     def _show_status(self) -> None:
         states = ", ".join(f"{name} {one.condition.value}" for name, one in self._workloads.items())
-        status = "waiting for writable shared files" if self._snapshot is None else f"on this node: {states or 'none'}"
+        if self._snapshot is None:
+            status = "waiting for the shared files to become writable"
+        else:
+            status = f"on this node: {states or 'none'}"
         if status != self._status:
             self._status = status
             notify_service_manager(f"STATUS={one_line(status)}", wait_s=0)
 
-    def _complain(self, error: object) -> None:
+    def _log_rate_limited(self, error: object) -> None:
         """Log an error that recurs with every retry, at most once per LOG_REPEAT_S."""
         self._complaints = {text: at for text, at in self._complaints.items() if clock() < at + LOG_REPEAT_S}
         if str(error) not in self._complaints:
@@ -200,8 +219,12 @@ class RunnerProcess:
     def _observe(self, files: Mapping[str, tuple[int, bytes]], read_at: float, now: float) -> None:
         self._snapshot = Snapshot(files)
         for path, error in self._snapshot.invalid.items():
-            cause = error if files[path][1] else "it is empty, or users other than root can change it"
-            self._complain(f"ignoring the shared file {path}: {cause}")
+            if files[path][1]:
+                self._log_rate_limited(f"ignoring the shared file {path}: {error}")
+            else:
+                self._log_rate_limited(
+                    f"ignoring the shared file {path}: it is empty, or users other than root can change it"
+                )
         self._runner.observe(self._snapshot, read_at, now)
         self._wake()
 
@@ -209,13 +232,15 @@ class RunnerProcess:
         runner, me = self._runner, self._me.instance
         while True:
             with trio.CancelScope() as self._polling:
-                await poll_lease(None, RUNNERS, me, lambda: runner.poll_s, POLL_TIMEOUT_S, self._polled, self._complain)
+                await poll_lease(
+                    None, RUNNERS, me, lambda: runner.poll_s, POLL_TIMEOUT_S, self._polled, self._log_rate_limited
+                )
             self._polled(LeaseState(), clock(), clock())
             await trio.sleep(WITHDRAW_S)
 
     def _polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
         if (lease.present or {}).get(self._me.instance, self._me.nodeid) != self._me.nodeid:
-            self._complain("this host's node id has changed: restarting")
+            self._log_rate_limited("this host's node id has changed: restarting")
             self._leave()
         if lease.quorate and lease.members != self._members:
             # Neighbours that were in another partition may have missed the earlier announcements.
@@ -248,7 +273,9 @@ class RunnerProcess:
         return self._watchdog.feed(timeout_s)
 
     def withdraw(self) -> None:
-        self._complain("cannot record that this node's services have stopped: disconnecting so that others take over")
+        self._log_rate_limited(
+            "cannot record that this node's services have stopped: disconnecting so that others take over"
+        )
         self._polling.cancel()
 
     def note(self, name: str, event: str, text: str) -> None:

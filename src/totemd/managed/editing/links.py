@@ -15,7 +15,10 @@ from totemd.managed.removal import find_listed
 from totemd.record import record
 
 _ADDRESS: Final = re.compile(r"[0-9A-Fa-f:.]+(%[A-Za-z0-9_.-]{1,15})?")
-"""The characters of an IP address. Python's own parser accepts any text as an IPv6 zone, even line breaks."""
+"""Matches the characters allowed in an IP address.
+
+Python's own parser is not strict enough: it accepts any text as an IPv6 zone, even line breaks.
+"""
 
 
 @record

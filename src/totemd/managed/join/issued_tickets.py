@@ -27,11 +27,11 @@ KEPT_S: Final = 86400
 
 # Each aborted join adds two entries to the configuration history. The limit keeps them from flooding it.
 ABORTED_MAX: Final = 5
-"""Maximum number of aborted joins for each node that a ticket admits, after which the ticket is refused."""
+"""A join ticket is refused after this many aborted joins. A ticket for N nodes is allowed N times as many."""
 
 
 USES_MAX: Final = 3
-"""Maximum number of join attempts recorded for a single-use ticket. Each further use allows one more."""
+"""Maximum number of join attempts kept in a ticket's usage log. A ticket for N nodes keeps N - 1 more."""
 WHO_MAX: Final = 112
 """Maximum size in bytes of the peer's name and address that are stored for an attempt to use a join ticket."""
 WHAT_MAX: Final = 80
@@ -80,7 +80,7 @@ class IssuedTicket:
     """The number of nodes that the ticket admits."""
     # Kept apart from `used_by`, so that an older release reads a partly used ticket as an unused single-use ticket.
     earlier_users: tuple[bytes, ...] = ()
-    """The uuids of the nodes that have used the ticket, except `used_by`."""
+    """The uuids of the nodes that have joined with this ticket, except the node that used it up (`used_by`)."""
     replaces: ReplacedHost | None = None
 
     @property

@@ -72,14 +72,14 @@ class ReadOrder:
         """
         # After True, any waiting messages are left for the next iteration of the event loop.
         # Never skip waiting messages twice in a row, or foreign tokens could starve them.
-        if token is not None and (self._drained or not messages_wait) and has_all_up_to(_last_message(token[0])):
+        if token is not None and (self._drained or not messages_wait) and has_all_up_to(_token_seq(token[0])):
             self._drained = not messages_wait
             return True
         self._drained = True
         return False
 
 
-def _last_message(data: bytes) -> int:
+def _token_seq(data: bytes) -> int:
     """Return the `seq` field of an encoded token. For any other packet return 2**32, which exceeds every `seq`."""
     if len(data) < _SEQ_END or data[_TYPE_OFFSET] != PacketType.ORF_TOKEN:
         return 1 << 32

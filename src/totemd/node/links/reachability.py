@@ -55,10 +55,13 @@ link was down, or the sender was in another ring.
 
 OVERDUE_BEATS: Final = 1.5
 CUT_BEATS: Final = 4
-"""A path counts as cut after this many intervals without a beat."""
+"""A network path counts as broken if no link quality probe has arrived over it for this many probe intervals."""
 
 MATRIX_NODES_MAX: Final = 64
-"""In larger rings, the link matrix has only this node's row and column, to limit the reply's size."""
+"""The largest ring for which latency and loss are reported between all pairs of members.
+
+In larger rings, only the pairs that include this node are reported, to limit the reply's size.
+"""
 
 LOSS_SCALE: Final = 200
 """The wire value that stands for 100 % packet loss in a link quality report."""
@@ -73,7 +76,7 @@ class _Peer:
         self.asked_again = 0
         self.gap_at = -inf
         self.reported_ages_s: dict[NodeId, float] = {}
-        """The age of the last beat that this peer had received from each member."""
+        """The seconds since this peer last received a link quality probe from each member, as it reported them."""
         self.latencies = Latencies()
         self.clock = ClockOffset()
         self.losses = Losses(WINDOW)
@@ -118,7 +121,7 @@ class LinkQuality:
         self._peers: dict[NodeId, _Peer] = {}
         """The packet loss and latency measurements for each other node."""
         self.on_interval: Callable[[bool], None] = lambda is_lossy: None
-        """Called once per beat interval, with whether some member's beats are being lost."""
+        """A callback that runs once per probe interval. Its argument is True if any member's probes are being lost."""
         self._formed_at = self._beating_since = -inf
         self._number = 0
         self._sent: dict[int, float] = {}
@@ -301,7 +304,10 @@ class LinkQuality:
         return found
 
     def _losses_of_links(self) -> dict[Way, float]:
-        """Return the fraction of pings lost, keyed by (member, this node). Only the best link to each member counts."""
+        """Return the fraction of link pings lost between each member and this node.
+
+        The keys are (member's id, this node's id). If a member has several links, the lowest loss is reported.
+        """
         found = {}
         links, membership = self._envelope.monitored_links(), self._context.membership
         if links is None or membership is None:

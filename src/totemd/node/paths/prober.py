@@ -28,13 +28,19 @@ from totemd.wire.packets import HEADER_SIZE, encode_echo
 
 ROUND_S: Final = 0.5
 ROUND_PER_NODE_S: Final = 0.1
-"""Larger clusters probe less often, so that the rate at which one node is probed stays the same."""
+"""The interval between diagnostic pings is at least this many seconds times the number of nodes.
+
+This keeps the rate of pings that one node receives from growing with the cluster's size.
+"""
 TARGETS_MAX: Final = 4
 SLOW_ROUND_S: Final = 5.0
 SLOW_AFTER_S: Final = 120.0
-"""Probing slows down after this long without a new ring or a reply."""
+"""Diagnostic pings are sent less often after this many seconds without a membership change or a reply."""
 HOST_PROBE_S: Final = 3.0
-"""The interval of ICMP probes. It leaves the kernel's burst allowance to the failure detector."""
+"""Minimum seconds between two diagnostic probes of the same host.
+
+The host's kernel rate-limits its ICMP replies. Probing slowly leaves enough of them for failure detection.
+"""
 REPLIES_PER_S: Final = 4 * SLOTS
 REDUCED_MTU_S: Final = 600.0
 STALL_MIN_S: Final = 0.5

@@ -32,7 +32,10 @@ class CpuMonitor:
         """Number of consecutive samples in which the average scheduling delay was too high."""
 
     def looked_at(self, wait_s: float) -> None:
-        """Add a sample: `wait_s` is the daemon's mean wait for a CPU per wake-up since the previous sample."""
+        """Add a sample to the moving average of the daemon's scheduling delay.
+
+        `wait_s` is the mean time per wake-up that the daemon has waited for a CPU since the previous sample.
+        """
         self._wait_s += (wait_s - self._wait_s) / AVERAGE_SAMPLES
         self._starved_samples = (
             self._starved_samples + 1 if self._wait_s >= (RECOVERED_S if self._starved_samples else STARVED_S) else 0

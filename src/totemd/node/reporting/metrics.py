@@ -143,8 +143,8 @@ METRICS: Final = (
     _ring("orf_token_rx", "tokens received"),
     _ring("memb_merge_detect_tx", "merge detect packets sent"),
     _ring("memb_merge_detect_rx", "merge detect packets received"),
-    _ring("memb_join_tx", "joins sent"),
-    _ring("memb_join_rx", "joins and leaves received, including this node's own"),
+    _ring("memb_join_tx", "join messages sent"),
+    _ring("memb_join_rx", "join and leave messages received, including this node's own"),
     _ring("mcast_tx", "message packets multicast"),
     _ring("mcast_retx", "message packets retransmitted"),
     _ring("mcast_rx", "message packets received"),
@@ -168,12 +168,10 @@ METRICS: Final = (
     _ring("retransmits_requested", "packets requested for retransmission", mapped=False),
     _ring("duplicate_tokens", "duplicate tokens received", mapped=False),
     _ring("implausible_tokens", "tokens dropped because their contents were implausible", mapped=False),
-    _ring("token_ask_tx", "requests sent to borrow the token of an idle ring", mapped=False),
-    _ring("token_ask_rx", "requests received to borrow the token of an idle ring", mapped=False),
-    _ring("token_loan_tx", "token packets sent directly to lend or return an idle ring's token", mapped=False),
-    _ring("token_loan_rx", (
-"token packets received directly, as a loan or return of an idle ring's token"
-), mapped=False),
+    _ring("token_ask_tx", "requests sent to get an idle ring's token out of turn", mapped=False),
+    _ring("token_ask_rx", "requests from nodes that want an idle ring's token out of turn", mapped=False),
+    _ring("token_loan_tx", "tokens sent out of ring order, to speed up sending on an idle ring", mapped=False),
+    _ring("token_loan_rx", "tokens received out of ring order, to speed up sending on an idle ring", mapped=False),
     _ring("token_return_rx", "tokens returned to this node by a node that borrowed them to send", mapped=False),
     _ring("direct_mcast_tx", "message packets multicast without waiting for the rotating token", mapped=False),
     _ring("alive_tx", "heartbeats sent while the ring stalled, or to test an excluded node", mapped=False),
@@ -222,7 +220,7 @@ METRICS: Final = (
         attrgetter("gate.dropped"), by="reason", key="stats.srp.rx_msg_dropped",
     ),
     Metric(
-        "sealing", _COUNTER, "datagrams decrypted or dropped by the encryption layer, and nodes refused",
+        "sealing", _COUNTER, "encryption events: datagrams decrypted, datagrams dropped and nodes refused",
         _sealing, by="kind",
     ),
     Metric(

@@ -30,12 +30,22 @@ from totemd.wire.witness import Action, PeerState, Reply, Request, Result, Store
 STATE_FUNCTION: Final = 0
 
 CLAIM_MARGIN_S: Final = 0.3
-"""Time allowed for the witness's disk write. A node claims this long, plus a round trip, before its lease expires."""
+"""Seconds allowed for the witness to save its vote to disk.
+
+When the other node goes silent, its vote soon expires. To keep quorum, this node asks the witness ahead of that expiry,
+by this margin plus one network round trip.
+"""
 HEAD_START_S: Final = 0.3
-"""How much earlier a node with lock holders claims the vote, so that it wins a partition."""
+"""A node whose clients hold locks asks for the witness's vote this many seconds earlier than usual.
+
+In a network split, that node therefore normally keeps quorum.
+"""
 
 TAKEOVER_VERSIONS: Final = 1000
-"""A forced takeover raises config_version by this much, above any version that the other node committed alone."""
+"""The amount added to config_version when an operator forces the witness to vote for this node.
+
+The jump makes this node's corosync.conf newer than any version that the other node committed alone.
+"""
 
 _TIMER: Final = "witness"
 
@@ -61,7 +71,8 @@ class WitnessService:
         self._count_vote = count_vote
         self._serials = count(1)
         self._states: dict[NodeId, PeerState] = {}
-        """The latest multicast of each voting member of the current ring."""
+        """The latest announcement from each voting member: its config_version, and whether it has the witness's vote.
+        """
         self._announced: PeerState | None = None
         self._counted: NodeId = 0
         self._takeover_done: Callable[[str | None], None] | None = None
@@ -173,7 +184,10 @@ class WitnessService:
         self.review_soon()
 
     def retry_pending(self) -> None:
-        """Schedule the multicast of this node's witness status, after synchronization or a full send queue."""
+        """Schedule another attempt to tell the members whether this node has the witness's vote.
+
+        Called when synchronization has ended, or when the send queue has room again.
+        """
         self.review_soon()
 
     def status(self) -> dict[str, object] | None:
@@ -217,7 +231,10 @@ class WitnessService:
         return self._lease_ends_at - lead_s
 
     def _shared_version(self) -> int:
-        """Return the config_version that both nodes have on disk; 0 if they differ or a change is in progress."""
+        """Return the config_version that both nodes of a two-node cluster have on disk.
+
+        Return 0 if their versions differ or a change is in progress.
+        """
         state, own = self._states.get(self._peer), self._changes.stored_version
         return own if state is not None and state.stored_version == own and not self._host.between_rings else 0
 
@@ -281,7 +298,7 @@ class WitnessService:
         return Action.CLAIM if needed or exchange.is_recorded_holder else Action.POLL
 
     def _record_is_ahead(self) -> bool:
-        """Return whether the witness knows a newer config_version than this node's, while neither node has its vote."""
+        """Return whether the witness's vote is free, and the witness has seen a newer config_version than this node."""
         record = self.exchange.record
         return record is not None and not record.holder and record.config_version > self._changes.current().version
 

@@ -45,9 +45,9 @@ class EventRateLimiter:
         self._known: dict[object, _Repeated] = {}
 
     def record_occurrence(self, what: object, note: Note) -> None:
-        """Call `note` to write a history entry, or defer it if the event repeats too often.
+        """Record an event in the cluster history. The entry is delayed if the event repeats too often.
 
-        Calls with an equal `what` count as repeats of one event.
+        `note` is the callback that writes the entry. Calls with an equal `what` count as repeats of one event.
         """
         # Frequent repeats are combined into one delayed call of the latest `note`.
         now = self._host.now

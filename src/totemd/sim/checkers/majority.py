@@ -116,10 +116,10 @@ def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
 def _with_majority(
     chronicle: IndexedHistory, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Yield (event, the nodes that must have quorum after the event) for a test run, in time order.
+    """Yield each relevant event of a test run, in time order, with the nodes that must have quorum after it.
 
-    Fault-free nodes that hold a majority of the votes must keep quorum once they have gained it in one ring. The events
-    are daemon exits and changes of membership, quorum or node health.
+    The relevant events are daemon exits and changes of membership, quorum or node health. Fault-free nodes that hold a
+    majority of the votes must keep quorum once they have gained it in one ring.
     """
     # That set of nodes forms when healthy nodes with a majority of the votes are quorate in one ring. Nodes drop out
     # when they become faulty. The set is empty while there is no such majority.

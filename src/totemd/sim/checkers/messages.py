@@ -28,8 +28,8 @@ def integrity(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
             if source.safe != event.safe:
                 yield (
                     (
-                        f"the delivery guarantee changed: {where} was sent {_word(source.safe)} and is delivered "
-                        f"{_word(event.safe)}"
+                        f"the delivery guarantee changed: {where} was sent as {_guarantee_name(source.safe)} "
+                        f"but delivered as {_guarantee_name(event.safe)}"
                     ),
                     event.time,
                 )
@@ -42,10 +42,11 @@ def integrity(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
             if other.digest != event.digest:
                 yield f"{where} has different content than on node {other.node}", event.time
             if other.sender != event.sender:
-                yield f"{where} has the sender {event.sender}, but {other.sender} on node {other.node}", event.time
+                text = f"{where} has the sender {event.sender}, but node {other.node} saw the sender {other.sender}"
+                yield text, event.time
 
 
-def _word(safe: bool) -> str:
+def _guarantee_name(safe: bool) -> str:
     return "safe" if safe else "agreed"
 
 
@@ -69,12 +70,12 @@ def _own_messages(story: IncarnationLog) -> Iterator[Finding]:
             came += 1
         elif isinstance(event, GroupChanged) and story.process is not None and came < len(story.accepted):
             waiting = story.accepted[came]
-            if (*story.process, "leave") in event.left and _before(story, waiting, event):
+            if (*story.process, "leave") in event.left and _accepted_before_leave(story, waiting, event):
                 yield f"{where} left the group before its own message {waiting.message} was delivered", event.time
                 return
 
 
-def _before(story: IncarnationLog, accepted: Accepted, left: GroupChanged) -> bool:
+def _accepted_before_leave(story: IncarnationLog, accepted: Accepted, left: GroupChanged) -> bool:
     """Return whether a client's message was accepted for sending before the client left the process group."""
     # Equal times do not count, because the client may have left, rejoined and sent the message in the same instant.
     return accepted.time < left.time

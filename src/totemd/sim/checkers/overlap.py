@@ -41,9 +41,10 @@ def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
 
 
 def _simultaneous_claims(chronicle: IndexedHistory) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
-    """Yield (event, event, end time) for each period in which two daemons were both quorate.
+    """Yield each period of a test run in which two daemons were quorate at the same time.
 
-    The events are their reports of quorum. The end time is infinite if both lasted to the end of the recording.
+    Each item holds the two events in which the daemons reported quorum, and the time at which the overlap ended. That
+    time is infinite if the overlap lasted to the end of the run.
     """
     claims: dict[LifeId, QuorumChanged] = {}
     for event in chronicle.history:

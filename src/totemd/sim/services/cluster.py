@@ -1,6 +1,6 @@
-"""Keeps a service runner on each simulated host, and carries out the schedule's actions on services.
+"""Simulates highly available services, with one totemd-services process (runner) on each host.
 
-Services are numbered. The actions are:
+Services are numbered. A simulation's schedule can contain these actions:
 
     service_add S G K W NODE BACK  add or replace service S: grace period, stop timeout, watchdog timeout, preferred
                                    node, and failback (1) or not (0)
@@ -39,7 +39,10 @@ from totemd.sim.stores import FileChecker
 REVIEW_S: Final = 0.2
 REBOOT_S: Final = 3.0
 RECOVERY_S: Final = 15.0
-"""The time, besides the wait before a takeover, within which all services must run once the cluster has settled."""
+"""Seconds allowed for all highly available services to start once a simulated cluster has recovered.
+
+The time that a node must wait before it takes over a service is added to this.
+"""
 
 _COMMANDS: Final[dict[str, Callable[..., None]]] = {
     "service_add": Administrator.add,
@@ -52,7 +55,10 @@ _COMMANDS: Final[dict[str, Callable[..., None]]] = {
 
 
 class ServiceCluster:
-    """The service runners of all hosts. `act` carries out a schedule action, such as powering a host off."""
+    """The simulation of highly available services, with one totemd-services process (runner) on each host.
+
+    `act` is a callback that makes the simulator carry out an action, such as powering a host off.
+    """
 
     def __init__(
         self, sim: Simulation, lives: Mapping[NodeId, Daemon], files: FileChecker, act: Callable[[Action], None]
@@ -73,11 +79,11 @@ class ServiceCluster:
         self._tick()
 
     def _tick(self) -> None:
-        self._review()
+        self._update_runners()
         self._sim.at(self._sim.now + REVIEW_S, self._tick)
 
-    def _review(self) -> None:
-        """Start and end the runners according to their hosts' state."""
+    def _update_runners(self) -> None:
+        """Start or restart the simulated totemd-services on hosts that are on, and kill it on hosts that are off."""
         self.checker.read_clocks()
         for nodeid in self._lives:
             systemd, runner = self._hosts[nodeid], self._runners.get(nodeid)
@@ -102,9 +108,12 @@ class ServiceCluster:
             sim.at(back_at, self._act, Action(back_at, "start", nodeid))
 
     def perform(self, action: Action) -> None:
-        """Start or end the runners to match their hosts' state, then carry out `action` if it concerns services."""
+        """Carry out a scheduled simulator action if it concerns highly available services.
+
+        For any action, first start or kill totemd-services on the hosts that have been powered on or off.
+        """
         sim = self._sim
-        self._review()
+        self._update_runners()
         if action.verb not in SERVICE_VERBS:
             return
         first, *rest = map(float, action.arguments)
@@ -113,7 +122,7 @@ class ServiceCluster:
         elif action.verb == "service_policy":
             self._admin.set_policy(first, *rest)
         elif action.verb == "service_steady":
-            self._expect_running("at the start of a period without faults of its owner")
+            self._expect_running("at the start of a period in which all services must keep running")
             self.checker.steady_until = sim.now + first
         elif action.verb == "service_leaves":
             sim.at(sim.now + first, self._expect_running, f"{first:g} s after node {action.node} failed", action.node)
@@ -138,7 +147,7 @@ class ServiceCluster:
                 for workload in runner.workloads.values():
                     workload.fail()
 
-    def _missing(self, without: NodeId = 0) -> list[str]:
+    def _not_running(self, without: NodeId = 0) -> list[str]:
         """Return the services that are not running, ignoring node `without`."""
         running = {
             name
@@ -151,7 +160,7 @@ class ServiceCluster:
         return sorted((known if snapshot is None else snapshot.definitions.keys()) - running)
 
     def _expect_running(self, when: str, without: NodeId = 0) -> None:
-        if missing := self._missing(without):
+        if missing := self._not_running(without):
             self._sim.violated("a service fails over", "OWN-5", f"service {missing[0]} has no new owner {when}")
 
     def finish(self) -> None:
@@ -168,10 +177,10 @@ class ServiceCluster:
             for name, found in snapshot.owners.items():
                 if found.owner.instance and found.terms.mode != AUTOMATIC and not self._lives[found.owner.nodeid].alive:
                     sim.hosts[found.owner.nodeid].is_on = False
-                    self._review()
+                    self._update_runners()
                     admin.take_over(name)
             within_s = RECOVERY_S + self.checker.takeover_s
-            sim.run_until(sim.now + within_s, lambda: not (admin.pending or self._missing()))
+            sim.run_until(sim.now + within_s, lambda: not (admin.pending or self._not_running()))
             self._expect_running(f"{within_s:.1f} s after the cluster has settled")
         self._is_finished, self.checker.steady_until = True, 0.0
-        self._review()
+        self._update_runners()

@@ -34,9 +34,9 @@ def assume_previous_grants(core: Core, bound_s: float) -> None:
 
 
 def report(core: Core) -> None:
-    """Tell the quorum service whose votes count now, and schedule the next check.
+    """Tell votequorum which members' votes count towards quorum now, and schedule the next check.
 
-    A member's vote stops counting if the member does not confirm it in time.
+    Each member must renew its vote regularly. A vote that is not renewed in time stops counting.
     """
     detector, lease, membership, now = core.detector, core.detector.lease, core.membership, core.now
     counted: frozenset[NodeId] | None = None
@@ -67,16 +67,19 @@ def report(core: Core) -> None:
 
 
 def may_grant(core: Core, holder: NodeId) -> bool:
-    """Return whether this node may extend the time for which member `holder` can count this node's vote.
+    """Return whether this node may renew the time-limited permission for member `holder` to count its vote.
 
-    Members that this node considers failed get no extension.
+    The permission is not renewed for members that this node considers failed.
     """
     membership = core.membership
     return holder in membership.proc and holder not in membership.failed
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return for how many seconds member `holder` may count this node's vote, which it requested at `asked_at`."""
+    """Return for how many seconds this node allows member `holder` to count its vote towards quorum.
+
+    `asked_at` is the time at which that member asked for permission.
+    """
     # The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
     # if quorum needs this node's vote. It never exceeds the maximum recorded on disk, because a restarted daemon waits
     # only that long for its old leases to expire.
@@ -91,9 +94,10 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """Record that node `holder` has stopped counting this node's vote, so that another ring may count it.
+    """Record that node `holder` has stopped counting this node's vote towards its quorum.
 
-    `ring_seq` is the ring in which `holder` stopped. `gone` means that its daemon has left or crashed.
+    A ring without `holder` then need not wait for that node before it counts the vote. `ring_seq` identifies the ring
+    in which `holder` stopped counting. `gone` means that `holder` has left or crashed.
     """
     # Nothing is released if this node has granted `holder` a quorum lease in a newer ring.
     detector = core.detector
@@ -106,7 +110,7 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
     """Return the time until which this node delays forming a ring of `candidates`, or -inf for no delay.
 
-    The delay lasts until the nodes left out of that ring can no longer count this node's vote towards their own quorum.
+    Nodes left out of the new ring may count this node's vote for a little longer. The delay lets that time run out.
     """
     # A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
     # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
@@ -124,10 +128,10 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether it is crash-safe to let peers count this node's vote for about `bound_s` seconds.
+    """Return whether this node would wait at least `bound_s` seconds before voting again after a crash.
 
-    A restarted daemon must know to wait that long. If its configured failure timeout and the duration saved on disk are
-    both shorter, this starts saving `bound_s`.
+    Only then is it safe to let other nodes count its vote for that long. The wait is the longer of the configured
+    failure timeout and a duration saved on disk. If both are too short, this function starts saving `bound_s` to disk.
     """
     # `bound_s` is the failure timeout plus any planned pause (`totemctl pause`).
     # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
@@ -152,7 +156,7 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Record that the disk now holds the time for which this node must withhold its vote after a restart.
+    """Handle the completion of the disk write that saves how long this node must wait to vote after a restart.
 
     `seconds` is the saved value: the failure timeout plus any planned pause (`totemctl pause`).
     """
