@@ -75,10 +75,16 @@ examples:
 
 LOCK_EPILOG: Final = """\
 The command receives a fencing token in TOTEMD_LOCK_TOKEN: a number larger than that of any previous holder.
-The lock is kept through failures and pauses of other nodes, with any --lease, if the ring has a quorum lease, all
-nodes run 0.2.0 or later, and this node reaches a majority of the votes (without a quorum device) and half of the
-replicas. Otherwise, and to survive a message lost just before the failure, choose a --lease of more than twice the
-failover time (`totemctl status`). With two nodes and no witness, the lock is lost if the other node is gone.
+
+With any --lease, the lock survives failures and pauses of other nodes if:
+  - all nodes run totemd 0.2.0 or later,
+  - the ring has a quorum lease (`totemctl status` says if it has none),
+  - this node reaches a majority of the votes, not counting a quorum device, and
+  - this node reaches half of the replicas of the shared files.
+
+Otherwise, set --lease to more than twice the failover time shown by `totemctl status`. Such a lease also protects the
+lock if a message is lost just before a failure. With two nodes and no witness, the lock is lost if the other node is
+gone.
 
 Exit status: that of COMMAND; 75 the lock is taken, 124 the lock was lost and COMMAND was stopped, 126 COMMAND cannot
 be run, 127 COMMAND not found, 1 error, 2 no quorum, 64 usage error.
@@ -242,7 +248,7 @@ one object per line unless --once is given, or {time, error} while the daemon do
     expected = commands.add(
         "expected",
         "cli.commands_ring:expected",
-        "`cluster expected` without confirmation or time limit",
+        "set expected votes without confirmation or time limit",
         "Alias of `totemctl cluster expected` that needs no confirmation and has no time limit: set the expected\n"
         "votes on all members.",
         """\
@@ -347,10 +353,16 @@ def _add_why(commands: Commands) -> None:
         """\
 If the daemon is not running, the command reports the configuration error or how the daemon exited.
 With --json: cause, sentence, undecided, remedy, nodes, evidence (events, as in `totemctl history`), and others (further
-problems). The cause is one of left, crash, hang, silence, cut, isolated, key, file, unseen, refused, mtu,
-quarantined, excluded, lease, disk, loss, overload, frozen, no_quorum, no_daemon, stopped; or the kind of a warning; or
-the id of a failed check of `totemctl health`; or unknown, if a check could not be evaluated; or, in a healthy cluster,
-back, nothing, or the kind of the last event.""",
+problems).
+
+The value of "cause" is one of:
+  - left, crash, hang, silence, cut, isolated, key, file, unseen, refused, mtu,
+    quarantined, excluded, lease, disk, loss, overload, frozen, no_quorum,
+    no_daemon or stopped
+  - the kind of a warning in `totemctl status`
+  - the id of a failed check of `totemctl health`
+  - unknown, if a check could not be evaluated
+  - in a healthy cluster: back, nothing, or the kind of the last event""",
     )
     add_file_options(why)
     report = commands.add(
@@ -368,7 +380,12 @@ Run it as root, or the log may be missing.""",
 
 
 def _add_cpg_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
-    cpg = commands.add("cpg", None, "process groups: list, join, send", "Process groups: messages in one agreed order.")
+    cpg = commands.add(
+        "cpg",
+        None,
+        "process groups: list, join, send",
+        "List, join and send to process groups, whose members all receive messages in the same order.",
+    )
     actions = Commands(cpg, common, "actions")
     actions.add("groups", "cli.commands_data:cpg_groups", "list all groups and their members")
     join = actions.add(
@@ -689,31 +706,34 @@ def _add_simulate(commands: Commands) -> None:
 Runs are deterministic: they depend only on the seed, --nodes and --faults. After a violation, the fault schedule is
 minimized, printed and saved; you can edit it and replay it with --schedule.
 
-FAULTS names one or more fault sets, separated by commas. Sets that do not combine are refused.
+FAULTS names one or more fault sets, separated by commas. Incompatible sets are refused. In the descriptions,
+"all" means the set of that name.
 
 Runs of seconds, mostly with short timeouts:
   none, loss, partitions, crashes, pauses, interfaces
-                       one kind of fault; all: these together
-  wills, wills-sealed  all, with last wills of killed daemons
+                       no faults, or only the named kind of fault
+  all                  the faults above together
+  wills, wills-sealed  all, with crash notices sent for killed daemons
   links                single knet links fail
   knet, knet-keys      all, with failing knet links; knet-keys adds key changes
   sealed               all, with an attacker on the wire
-  managed              all, while the configuration changes;
-                       cluster: sealed and managed
+  managed              all, while the configuration changes
+  cluster              sealed and managed together
   nodelists, nodelists-sealed
                        all, while the nodelists differ
   device, files, history, programs
                        all, with a quorum device, shared files, event history,
                        busy clients
   lies                 all, with failure detectors that accuse healthy nodes
-  locks                a lock's holder and its bystanders fail (runs alone)
+  locks                a lock's holder and other nodes fail (cannot be combined)
   cuts                 links stay cut (a long run if combined)
   machines             hosts lose power or stall (a long run if combined)
 
 Runs of minutes with production timeouts:
   witness              two nodes and a witness, with faults of all three
   services             highly available services; nodes, runners and units fail
-  disturbed            healthy nodes stall or are cut off briefly (runs alone)
+  disturbed            healthy nodes stall or are cut off briefly
+                       (cannot be combined)
   sick                 one node is lossy, slow, flapping or half reachable,
                        then healed
   lossy, delayed, flapping
@@ -721,8 +741,8 @@ Runs of minutes with production timeouts:
                        single nodes
   blackhole, stolen, firewall
                        an MTU black hole, a stolen address, a rejecting firewall
-  restarts, announced  restarts and announced pauses, with a change of sides in
-                       a partition
+  restarts, announced  restarts and announced pauses, while nodes move from one
+                       partition to another
   overlap              firewall, restarts and announced
   everything           the sets from lossy to overlap, with all, wills, cuts,
                        machines and services

@@ -53,7 +53,10 @@ def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     yield text
     yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"
     if timeout.ring_seconds is None:
-        yield f"no quorum lease or quarantine, and failover takes token + consensus timeouts: {_why_no_lease(timeout)}"
+        yield (
+            "failover waits for the token and consensus timeouts, and there is no quorum lease or quarantine: "
+            f"{_why_no_lease(timeout)}"
+        )
 
 
 def _why_no_lease(timeout: FailureTimeout) -> str:

@@ -223,10 +223,10 @@ class FailureTimeout:
     - "managed_guest": the default for such a cluster when this node is a virtual machine.
     """
     ring_seconds: float | None
-    """Seconds after which the ring declares an unreachable node failed: the longest timeout that any member has set.
+    """Seconds after which the ring declares an unreachable node failed: the longest timeout of any member.
 
-    None if the ring does not use quorum leases, the rule that a member's vote counts only while the member keeps
-    renewing it (see `QuorumLease`).
+    None if the ring relies on the token and consensus timeouts alone, for example because a member runs corosync. Such
+    a ring has no `QuorumLease`.
     """
     failover_seconds: float
     """The time from a host failure until the other nodes start to install a ring without that host."""
@@ -262,8 +262,8 @@ class QuorumLease:
     blocks_quorum: str = ""
     """A message that explains why this node is inquorate although its ring has enough votes, or "".
 
-    A member's vote counts only while the member keeps renewing a short-lived grant (a lease). The message is set only
-    if missing grants are the cause: members are withholding them, or have not renewed them in time.
+    A vote counts only while its member keeps confirming it to this node. The message is set only if quorum is missing
+    because such confirmations are late or withheld.
     """
 
 
@@ -344,7 +344,10 @@ class Vitals:
     waiting_for_all: bool
     """Whether wait_for_all currently blocks quorum."""
     quorum_device: str
-    """One of "none", "unregistered", "unresponsive", "not_voting" and "voting". More values may be added."""
+    """The state of the quorum device: "none", "unregistered", "unresponsive", "not_voting" or "voting".
+
+    More values may be added.
+    """
     client_backlog_bytes: int
     """The output that is queued for all clients together."""
     client_backlogs: tuple[ClientBacklog, ...] = ()
@@ -377,42 +380,45 @@ class PathEvidence:
     absent_s: float | None = None
     """Seconds for which the node has been absent; None for a member."""
     heard_ago_s: float | None = None
-    """The age of the node's latest echo, if one has arrived since it left or joined."""
+    """Seconds since the last diagnostic ping or reply arrived from the peer's daemon.
+
+    None if there has been none since the peer last left or joined the ring.
+    """
     rounds: int = 0
-    """The number of recent rounds of probes on which the results are based."""
+    """The number of recent test rounds behind these results. Each round sends several pings to the peer."""
     answered_rounds: int = 0
     partial_rounds: int = 0
-    """The rounds in which only some of several identical probes were answered."""
+    """The number of test rounds in which the peer answered some, but not all, of three identical pings."""
     outages: int = 0
     dropouts: bool = False
     """Whether the node has dropped out of the ring as unreachable three times in 30 s."""
     round_trip_ms: float | None = None
-    """The shortest recent round trip."""
+    """The shortest round-trip time of the recent pings to the peer's daemon, in milliseconds."""
     unicast: bool | None = None
-    """Whether small unicasts to the ring's port are answered."""
+    """Whether the peer answers small unicast packets sent to its Totem UDP port."""
     full_size: bool | None = None
     reduced_mtu_bytes: int | None = None
     """knet's path MTU, if it has shrunk in the last ten minutes."""
     multicast: bool | None = None
     side_port: bool | None = None
-    """Whether the daemon answers on a UDP port other than the ring's."""
+    """Whether the peer's daemon answers on its diagnostic UDP port, which is separate from the Totem port."""
     sends_steadily: bool = False
-    """Whether the node's own probes have kept arriving since it last answered."""
+    """Whether the peer's pings have kept arriving here since it last answered a ping from this node."""
     host: bool | None = None
-    """Whether the host answers with ICMP. None if it has never done so, or answers only over TCP."""
+    """Whether the peer's host sends ICMP replies. None if it never has, or if it responds only over TCP."""
     port_closed: bool = False
     prohibited: bool = False
     """Whether probes of the ring's port get an ICMP "administratively prohibited"."""
     stall_ms: int = 0
-    """The length of the daemon's latest stall, if it reports repeated stalls."""
+    """The duration of the peer daemon's latest stall, in milliseconds. 0 unless it has stalled repeatedly."""
     new_hardware_address: str | None = None
     """The MAC address for the node's IP address, if it has changed since the node last answered."""
     other_address: str | None = None
-    """An unlisted address from which packets with the node's id have come."""
+    """An IP address that is not in the nodelist, but has sent packets with the peer's node id."""
     duplicate: bool = False
-    """Whether two daemons use the node's id."""
+    """Whether two daemons are using the peer's node id at the same time."""
     encrypts: bool | None = None
-    """Whether the node encrypts, if it differs from this node in that."""
+    """Set only if the peer and this node disagree on encryption: True if the peer encrypts, False if not."""
 
 
 @record
@@ -423,8 +429,17 @@ class WitnessStatus:
     address: str
     port: int
     state: str
-    """One of connecting, unreachable, unknown (the witness has no record of this node), enrolling, ready, holding
-    (this node has the witness's vote), stale (this node cannot get it), retiring and observer (this node has no vote).
+    """The state of the witness as seen from this node.
+
+    - "connecting": the witness has not answered yet.
+    - "unreachable": the witness no longer answers.
+    - "unknown": the witness has no record of this node.
+    - "enrolling": the witness is being added to the cluster.
+    - "ready": either node can continue if the other fails.
+    - "holding": this node has the witness's vote.
+    - "stale": this node cannot get the witness's vote, because its data may be out of date.
+    - "retiring": the witness is being removed from the cluster.
+    - "observer": this node has no vote, and does not contact the witness.
     """
     message: str
     """An explanation of `state` for users, with the fix if one is needed."""
@@ -432,9 +447,15 @@ class WitnessStatus:
     error: str
     """The reason why the witness is unreachable; empty otherwise."""
     holder: NodeId | None
-    """The node that had the witness's vote at the last contact; None if both nodes were up to date."""
+    """The node that the witness was voting for when it was last contacted.
+
+    None if its vote was not in use, because both nodes were up to date.
+    """
     covers_files: bool
-    """Whether both file stores have registered with the witness, so that files and locks survive a node's failure."""
+    """Whether the witness also keeps the shared files and locks available if one of the two nodes fails.
+
+    This requires totemd-files on both nodes to have registered with the witness.
+    """
     round_trip_s: float | None
 
 
@@ -486,11 +507,17 @@ class Status:
     paths: tuple[PathEvidence, ...] = ()
     """Probe results for absent nodes and suspect members. Empty in a healthy cluster."""
     witness: WitnessStatus | None = None
-    """The state of the witness. None if the cluster has none."""
+    """The state of the witness, the tie-breaker of a two-node cluster. None if the cluster has no witness."""
     quorum_overlap: str = ""
-    """Why two partitions could both have quorum, which rules out automatic takeover of services; otherwise empty."""
+    """The reason why two partitions of this cluster could be quorate at once, or "" if they cannot.
+
+    While it is set, highly available services do not fail over automatically.
+    """
     service_runners: Mapping[str, NodeId] | None = None
-    """The node of each connected totemd-services process, by instance id. None if the daemon is too old."""
+    """Maps the instance id of each connected totemd-services process to the node on which it runs.
+
+    None if the daemon is too old to report this.
+    """
 
 
 @record

@@ -164,14 +164,14 @@ def _resolved(table: Table, key: str, written: str, ip_version: IpVersion, resol
             )
         address = str(literal)
     else:
-        address = _looked_up(table, key, written, ip_version, resolve)
+        address = _look_up_name(table, key, written, ip_version, resolve)
     parsed = numeric(address)
     if parsed is None or parsed.is_unspecified or parsed.is_multicast or address == "255.255.255.255":
         raise table.error(key, f"{address} is not the address of a single host; give the node's own address")
     return without_zone(address)
 
 
-def _looked_up(table: Table, key: str, name: str, ip_version: IpVersion, resolve: Resolve) -> str:
+def _look_up_name(table: Table, key: str, name: str, ip_version: IpVersion, resolve: Resolve) -> str:
     node = table.text("name") or f"at line {table.line}"
     try:
         found = resolve(name, ip_version)
@@ -286,7 +286,7 @@ def find_local(
     """
     # Without --node, take the node that has one of this host's addresses. If several or none do, the host name decides.
     if override is not None:
-        chosen = _overridden(document, nodes, override)
+        chosen = _by_node_option(document, nodes, override)
     else:
         chosen = _by_address(document, nodes, local_addresses, hostname)
     if not _is_here(chosen, local_addresses):
@@ -339,7 +339,7 @@ def _by_address(
     )
 
 
-def _overridden(document: Document, nodes: Sequence[NodeEntry], override: str) -> NodeEntry:
+def _by_node_option(document: Document, nodes: Sequence[NodeEntry], override: str) -> NodeEntry:
     fits: tuple[Callable[[NodeEntry], bool], ...] = (
         lambda node: node.name == override,
         lambda node: str(node.nodeid) == override,

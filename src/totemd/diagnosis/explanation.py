@@ -45,7 +45,7 @@ STALL_S: Final = 1.0
 """The minimum length of a daemon stall that is reported even if no token was lost."""
 # A shorter stall cannot have caused the loss.
 SHORT_STALL_S: Final = 0.5
-"""The minimum length of a daemon stall that is reported if it coincided with a token loss."""
+"""The minimum duration at which a daemon stall is reported, if the token was lost at the same time."""
 
 LOST_TOKEN_S: Final = 5.0
 """The maximum time between a daemon's stall and a token loss for the stall to be considered the cause."""
@@ -93,9 +93,12 @@ class Explanation:
     evidence: tuple[HistoryEvent, ...] = ()
     """The history events on which the diagnosis is based, oldest first."""
     root_cause: str = ""
-    """A finer code than `cause`, such as "partition" for "silence"; empty if there is none."""
+    """A more specific code for the problem than `cause`, or "" if there is none.
+
+    For example, `cause` may be "silence" (nodes are unreachable) while `root_cause` is "partition".
+    """
     ruled_out: tuple[str, ...] = ()
-    """The faults that probes have disproved, if the cause is unknown."""
+    """The faults that the daemon's network tests have ruled out. Set only if the cause is unknown."""
 
 
 def explain(
@@ -239,11 +242,11 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
     found = [_with_consequence(each, status, absences) for each in _findings(status, probed, len(nodes))]
     rest = [each for each in absences if all(path.nodeid != each.nodeid for path in probed)]
     if rest or not found:
-        found += [_refined(each, status) for each in _unprobed_absences(status, rest, len(nodes))]
+        found += [_with_cause_details(each, status) for each in _unprobed_absences(status, rest, len(nodes))]
     yield from sorted(found, key=lambda each: "unknown" in (each.cause, each.root_cause))
 
 
-def _refined(found: Explanation, status: Status) -> Explanation:
+def _with_cause_details(found: Explanation, status: Status) -> Explanation:
     """Return the diagnosis `found` with more detail about its cause.
 
     If a node was excluded for bad links, name the fault: loss, delay, MTU or a broken link. If the cause is unknown,
@@ -277,10 +280,10 @@ def _unprobed_absences(status: Status, absences: Sequence[Absence], node_count: 
     """
     if status.excluded_by and not any(rule_for(path_to(nodeid, status)) for nodeid in status.excluded_by):
         # The others only seem absent. A broken link is the more precise reason, so it comes first.
-        yield from _grouped([each for each in absences if each.cause == "cut"])
+        yield from _group_absences([each for each in absences if each.cause == "cut"])
         yield _excluded(status)
         others = [each for each in absences if each.nodeid not in status.excluded_by]
-        yield from _grouped([each for each in others if each.cause not in ("cut", "quarantined")])
+        yield from _group_absences([each for each in others if each.cause not in ("cut", "quarantined")])
         return
     if len(status.members) < 2 and len(absences) == node_count - 1 > 1:
         causes = {absence.cause for absence in absences}
@@ -291,7 +294,7 @@ def _unprobed_absences(status: Status, absences: Sequence[Absence], node_count: 
     if len(unreachable) > 1 and _left_together(status, unreachable):
         yield _partition(status, unreachable)
         absences = [each for each in absences if each.cause != "silence"]
-    yield from _grouped(absences)
+    yield from _group_absences(absences)
 
 
 def _left_together(status: Status, absences: Sequence[Absence]) -> bool:
@@ -321,7 +324,7 @@ def _excluded(status: Status) -> Explanation:
     return Explanation("excluded", exclusion_text(status), remedy, "", (status.nodeid,))
 
 
-def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
+def _group_absences(absences: Sequence[Absence]) -> Iterator[Explanation]:
     """Turn the per-node diagnoses of why nodes are missing from the ring into explanations for the operator.
 
     Nodes that left at the same time and for the same reason are combined into one explanation.
@@ -404,7 +407,7 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
         return [lost if status.lease and status.lease.withheld_by else _unexplained(lost, status), *found]
     count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
     if votes.total >= votes.quorum > 0:
-        return _despite_votes(status, found)
+        return _inquorate_despite_votes(status, found)
     if refusal := missing_vote(status):
         return _without_witness(f"there is no quorum ({count}): {refusal[0]}", refusal[1], found)
     if (
@@ -439,7 +442,7 @@ def _without_witness(sentence: str, remedy: str, found: list[Explanation]) -> li
     return [replace(first, sentence=f"{sentence}; {first.sentence}", remedy=remedies), *others]
 
 
-def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:
+def _inquorate_despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:
     """Explain why there is no quorum although enough votes are present.
 
     Return that explanation, followed by the other diagnosed problems (`found`).

@@ -1,7 +1,10 @@
-"""An administrator's operations on highly available services, for the commands and the HTTP API.
+"""Administration of highly available services (add, start, stop, move ...) for totemctl and the HTTP API.
 
-An operation only writes the shared files; the runners carry it out, and `Admin.wait` follows them. A rejected or failed
-operation raises Refused, with a code of the file store or one of: not_found, exists, invalid, failed, timeout.
+An operation only stores a request in the replicated file system. The totemd-services processes on the nodes carry it
+out, and `Admin.wait` waits for them.
+
+A rejected or failed operation raises Refused. Its error code is "not_found", "exists", "invalid", "failed" or
+"timeout", or is passed on from totemd-files.
 """
 
 import time
@@ -37,27 +40,39 @@ POLL_S: Final = 0.1
 ATTEMPTS_MAX: Final = 20
 """Maximum number of attempts for a read or write that conflicts with other clients' changes."""
 REPORTS_S: Final = 10.0
-"""How long to wait for all ring members to examine a new service. Their runners may have to start first."""
+"""Seconds to wait for the members to report whether they can run a new highly available service.
+
+This includes the time that totemd-services may need to start on those nodes.
+"""
 
 _DIRECTORIES: Final = (ROOT, DEFINITIONS, OWNERS, NODES)
-_DEAD_ENDS: Final = ("blocked", "lost", "invalid")
-"""The states of a service that only an administrator's repair ends."""
+_STATES_NEEDING_REPAIR: Final = ("blocked", "lost", "invalid")
+"""The error states in which a highly available service stays until an administrator repairs it."""
 
 Writes: TypeAlias = Mapping[str, Definition | Policy | OwnerRecord | None]
-"""The new content of shared files by path. None removes the file."""
+"""A set of changes to the replicated files: maps each path to its new content, or to None to delete it."""
 
 
 @record
 class Operation:
-    """An operation that has been written to the shared files. `changed` is False if nothing had to be written."""
+    """A submitted change to the highly available services, which the nodes may still be carrying out.
+
+    `changed` is False if the request changed nothing.
+    """
 
     changed: bool
     pending: Callable[[View], str] = lambda _: ""
-    """Returns what the operation still waits for, or "" when it is complete. Raises Refused if it has failed."""
+    """A function that describes what the operation is still waiting for, or returns "" if it is complete.
+
+    It raises Refused if the operation has failed.
+    """
 
 
 class Admin:
-    """Reads and changes the services through the local daemon and file store. All operations are idempotent."""
+    """A client for inspecting and changing the cluster's highly available services.
+
+    It talks to the local totemd and totemd-files. All operations are idempotent.
+    """
 
     def __init__(self, daemon: BlockingClient, files: Files) -> None:
         self._daemon = daemon
@@ -71,7 +86,7 @@ class Admin:
         return self.view().overview()
 
     def view(self) -> View:
-        """Return the current service definitions, owners and node reports, together with membership and quorum."""
+        """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
         store, snapshot, ring = self._files.status(), self._snapshot(), self._daemon.status()
         present = ring.service_runners or {}
         return View(snapshot, ring, self._daemon.nodes(), present, "" if store["writable"] else store["text"])
@@ -119,7 +134,10 @@ class Admin:
     # Operations
 
     def add(self, name: str, settings: Definition, *, replaces: bool = False) -> Operation:
-        """Define and start a service. `replaces` allows changing an existing one; a stopped service stays stopped."""
+        """Define and start a highly available service.
+
+        With `replaces`, an existing service of that name gets the new settings. If it was stopped, it stays stopped.
+        """
 
         def decide(view: View) -> Writes:
             _validate(view, name, settings)
@@ -147,7 +165,7 @@ class Admin:
             silent = sorted(view.members - view.placement(name).fitness.keys())
             if version and silent and time.monotonic() < until:
                 return f"waiting for {view.label(*silent)} to examine {name}"
-            return _unsettled(name, version, view)
+            return _why_pending(name, version, view)
 
         return Operation(bool(version), pending)
 
@@ -199,7 +217,7 @@ class Admin:
         return Operation(moving.changed, pending)
 
     def remove(self, name: str) -> Operation:
-        """Delete a service that has stopped. An unknown name is no error."""
+        """Delete a stopped service. Do nothing if there is no service of that name."""
 
         def decide(view: View) -> Writes:
             if name not in view.names:
@@ -211,7 +229,10 @@ class Admin:
         return Operation(bool(self._write(decide)))
 
     def takeover(self, name: str, nodeid: NodeId) -> Operation:
-        """Let other nodes start a service whose node `nodeid` is gone. The caller guarantees that it has stopped."""
+        """Let other nodes take over a highly available service from the failed node `nodeid`.
+
+        The caller must make sure that the service is no longer running on that node.
+        """
 
         def decide(view: View) -> Writes:
             found, path = view.held(name), f"{OWNERS}/{name}"
@@ -224,7 +245,7 @@ class Admin:
             previous = view.snapshot.versions[path]
             return {path: OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)}
 
-        return Operation(bool(self._write(decide)), partial(_unsettled, name, 0))
+        return Operation(bool(self._write(decide)), partial(_why_pending, name, 0))
 
     def drain(self, nodeid: NodeId) -> Operation:
         """Move all services off a node, and keep them off. Refused if one of them could run nowhere else."""
@@ -244,13 +265,13 @@ class Admin:
 
         def pending(view: View) -> str:
             left = view.owned_by(nodeid)
-            texts = [_unsettled(name, 0, view) for name in view.names if name in (*moved, *left)]
+            texts = [_why_pending(name, 0, view) for name in view.names if name in (*moved, *left)]
             return next(filter(None, texts), f"waiting for {', '.join(left)} to move" if left else "")
 
         return Operation(bool(version), pending)
 
     def undrain(self, nodeid: NodeId) -> Operation:
-        """Let a drained node run services again. Only those with failback return to it."""
+        """Let a drained node run services again. A service moves back to it only if failback is enabled."""
 
         def decide(view: View) -> Writes:
             policy = view.snapshot.policy
@@ -260,7 +281,7 @@ class Admin:
         return Operation(bool(self._write(decide)))
 
     def maintenance(self, *, on: bool) -> Operation:
-        """Freeze all services where they are, even if quorum is lost; or resume managing them."""
+        """Turn maintenance mode on or off. While it is on, services stay where they are, even without quorum."""
 
         def decide(view: View) -> Writes:
             policy = view.snapshot.policy
@@ -281,7 +302,10 @@ class Admin:
         return Operation(bool(self._write(decide, switches_maintenance=True)), pending)
 
     def _wait_for_report(self, name: str, nodeid: NodeId) -> None:
-        """Give a ring member that has just booted some time to report whether it can run a service."""
+        """Wait up to REPORTS_S seconds for member `nodeid` to report whether it can run service `name`.
+
+        The report may still be missing if the node has just booted.
+        """
         until = time.monotonic() + REPORTS_S
         while time.monotonic() < until:
             view = self.view()
@@ -291,21 +315,25 @@ class Admin:
             time.sleep(POLL_S)
 
     def _settle(self, name: str, decide: Callable[[View], Writes]) -> Operation:
-        """Write the changes that `decide` returns for service `name`.
+        """Submit a change to service `name`. The callback `decide` computes the files to write.
 
         The returned operation completes when the service is in its requested state, running or stopped.
         """
         version = self._write(decide)
-        return Operation(bool(version), partial(_unsettled, name, version))
+        return Operation(bool(version), partial(_why_pending, name, version))
 
     def _write(self, decide: Callable[[View], Writes], *, switches_maintenance: bool = False) -> int:
-        """Call `decide` with the current state, and write the files that it returns in one transaction.
+        """Update the replicated files that define the highly available services, in one transaction.
 
-        Returns the new file version, or 0 if nothing changed. In maintenance mode, a write is refused unless
-        `switches_maintenance` is true.
+        The callback `decide` gets the current state and returns the files to write. In maintenance mode, the update is
+        refused unless `switches_maintenance` is true.
+
+        Return the file system's new version, or 0 if there was nothing to write.
         """
         if "lease_poll" not in self._daemon.welcome.features:
-            raise Refused("invalid", "the running daemon is too old for services: upgrade and restart it")
+            raise Refused(
+                "invalid", "the running daemon is too old for highly available services: upgrade and restart it"
+            )
         for _ in range(ATTEMPTS_MAX):
             self._files.barrier()
             view = self.view()
@@ -385,35 +413,41 @@ def _validate(view: View, name: str, settings: Definition) -> None:
 
 
 def _changeable(view: View, name: str, despite: str = "") -> Definition:
-    """Return the definition of a service that is about to be changed.
+    """Check that the highly available service `name` may be changed, and return its definition.
 
-    Raises Refused if the service is unknown, or in a state that needs repair. The state `despite` is accepted.
+    Raise Refused if the service is unknown, or if its state is "blocked", "lost" or "invalid". `despite` names one of
+    these states to allow anyway.
     """
     service = find_service(view, name)
-    if service.definition is None or (service.state in _DEAD_ENDS and service.state != despite):
+    if service.definition is None or (service.state in _STATES_NEEDING_REPAIR and service.state != despite):
         raise Refused("failed", summary(service))
     return service.definition
 
 
 def _request(view: View, name: str, definition: Definition, target: NodeId = 0) -> Writes:
-    """Return the write that makes the runners reset a service's failure counts, and move it to `target` if given."""
+    """Build the file update that stores a service's `definition` and asks the nodes to act on it.
+
+    The nodes then reset the service's failure counts. If `target` is given, they also move the service to that node.
+    """
     found = view.snapshot.owners.get(name)
     request = max(definition.request, found.request if found else 0) + 1
     return {f"{DEFINITIONS}/{name}": replace(definition, request=request, target=target)}
 
 
 def _successor(view: View, name: str) -> NodeId:
-    """Return the best node for a service other than its owner. Raise Refused if there is none."""
+    """Return the best node to move service `name` to. Raise Refused if no other node can run it."""
     service = view.service(name)
     for nodeid in view.placement(name).candidates:
         if nodeid != service.nodeid:
             return nodeid
-    causes = problems(service.nodes) or "the cluster has one node"
-    raise Refused("invalid", f"no other node can run {name} ({causes}); to do without it: totemctl service stop {name}")
+    causes = problems(service.nodes) or "the cluster has only one node"
+    raise Refused(
+        "invalid", f"no other node can run {name} ({causes}); to stop it instead: totemctl service stop {name}"
+    )
 
 
 def _obstacle(service: ServiceStatus, nodeid: NodeId) -> str:
-    """Return a node's name followed by the reason why it does not run the service."""
+    """Return "NODE: REASON" for an error message that explains why a service is not running on that node."""
     for node in service.nodes:
         if node.nodeid == nodeid:
             hint = f"; `totemctl service start {service.name}` resets the failure counts" if node.failures else ""
@@ -421,10 +455,10 @@ def _obstacle(service: ServiceStatus, nodeid: NodeId) -> str:
     return f"node {nodeid}: it is not available"
 
 
-def _unsettled(name: str, written: int, view: View) -> str:
-    """Return why a service has not yet reached its requested state (running or stopped), or "" if it has.
+def _why_pending(name: str, written: int, view: View) -> str:
+    """Return why a service is not yet running or stopped as requested, or "" if it is.
 
-    `written` is the file version at which the request was stored.
+    `written` is the version that the replicated file system had once the request was stored.
     """
     definition, service, found = _changeable(view, name), view.service(name), view.held(name)
     if not definition.started:

@@ -1,4 +1,7 @@
-"""Selects the files about services that only root can have written. Runners act on them with root's privileges."""
+"""The permission check for the files that define highly available services.
+
+totemd-services acts on these files as root, so it must ignore any that another user could have written.
+"""
 
 from collections.abc import Sequence
 
@@ -6,6 +9,9 @@ from totemd.client.files import FileEntry
 
 
 def root_only(entries: Sequence[FileEntry]) -> list[FileEntry]:
-    """Return the entries that only root can write, and that are not below a listed directory that others can write."""
+    """Return those of the files and directories in `entries` that only root can modify.
+
+    If other users can write to a directory in `entries`, everything below that directory is left out too.
+    """
     exposed = tuple(f"{entry.path}/" for entry in entries if entry.owner != "root" or entry.mode & 0o022)
     return [entry for entry in entries if not f"{entry.path}/".startswith(exposed)]

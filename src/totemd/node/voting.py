@@ -67,7 +67,10 @@ class NodeVoting:
         self._active_configuration = active_configuration
         self._restarted = restarted
         self.witness: WitnessService | None = None
-        """The client of the witness; None unless the cluster is managed."""
+        """This node's client for the witness, the tie-breaker of a two-node cluster.
+
+        None unless the cluster is managed with `totemctl cluster`.
+        """
         self._configuration: Configuration | None = None
         self._votes: Mapping[NodeId, int] = {}
         self._granted: Collection[NodeId] | None = None
@@ -81,7 +84,10 @@ class NodeVoting:
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """After a restart, keep this node's vote out of other rings while its former peers may still be counting it."""
+        """After a restart, delay this node's quorum vote for as long as its former ring may still be counting it.
+
+        This keeps the vote from counting in two partitions at once.
+        """
         # The maximum duration of such promises (quorum leases) is also stored for the next restart.
         context = self._context
         bound_s = max(self._stored_s, context.configuration.totem.silence_s)
@@ -126,7 +132,7 @@ class NodeVoting:
         return -inf if self.witness is None else self.witness.seek_vote(candidates)
 
     def review_witness(self) -> None:
-        """Update the witness's vote after a change of the active or the stored configuration."""
+        """Recheck whether the witness's vote counts, after a new corosync.conf has been stored or activated."""
         if self.witness is not None:
             self.witness.review()
 
@@ -166,9 +172,9 @@ class NodeVoting:
     def _plan_lowering(self) -> None:
         context = self._context
         if self._asked_s > context.configuration.totem.silence_s + 0.001:
-            context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._lower)
+            context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._shorten_restart_wait)
 
-    def _lower(self) -> None:
+    def _shorten_restart_wait(self) -> None:
         """Shorten the time for which this node would have to wait before voting after a restart, if that is now safe.
 
         The time is saved on disk. It must cover the period in which other members may still count this node's vote.

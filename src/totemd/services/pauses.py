@@ -18,10 +18,9 @@ GRANT_POLL_S: Final = 0.02
 # Their agreement lets the node keep quorum during the pause. After the last check, the client that announced the pause
 # gets its reply even without that agreement.
 GRANT_POLLS_MAX: Final = 150
-"""Maximum number of times that a node polls for the members' consent to a planned stall of its host.
+"""How many times the daemon checks whether the members have agreed to a `totemctl pause` of this node.
 
-`totemctl pause` announces such a stall, as for a VM snapshot, so that the members wait for the node. The command gets
-its reply when they have agreed, or after this many polls.
+After this many checks, the daemon replies to the command anyway.
 """
 
 PAUSE_FUNCTION: Final = 2

@@ -48,7 +48,7 @@ class Attacker:
         self._old: deque[Heard] = deque(maxlen=HEARD_MAX)
 
     def hear(self, source: NodeId, target: NodeId, life: int, data: bytes) -> None:
-        """Capture a datagram."""
+        """Capture a datagram from the simulated network, for use in later attacks."""
         self._heard.append(Heard(source, target, life, data))
 
     def life_is_over(self, life: int) -> None:

@@ -74,7 +74,10 @@ class HealthLog:
     # Events
 
     def started(self, nodeid: NodeId) -> None:
-        """Record that a simulated daemon has started. The checkers treat it as unhealthy until its vote can count."""
+        """Record that a simulated daemon has started.
+
+        The node is not considered healthy at first, because after a restart its vote may not count for a while.
+        """
         # A restarted node's vote may not count until one quorum lease period has passed.
         self._suspend(nodeid, self._timeouts.lease_s)
 

@@ -10,7 +10,7 @@ __all__ = ["totemd_cluster"]
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker that configures the fixture."""
+    """Register the pytest marker `totemd_cluster`, which configures the fixture of the same name."""
     config.addinivalue_line("markers", "totemd_cluster(size, **options): the arguments for totemd.testing.Cluster")
 
 

@@ -28,7 +28,7 @@ Random: TypeAlias = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
 LOAN_RETRANSMITS: Final = 10
-"""The divisor that shortens totem.token_retransmit for a lent token.
+"""The retransmit timeout for a lent token is at most totem.token_retransmit divided by this number.
 
 An idle ring lends its token by sending it directly to a node that wants to send.
 """
@@ -58,7 +58,7 @@ class Core:
         # the network.
         self.loopback: deque[bytes] = deque()
         self.answers_echoes = False
-        """Whether joins announce that this node answers diagnostic path probes."""
+        """Whether this node advertises in its join messages that it answers totemd's diagnostic pings."""
         self.stats = RingStats()
         self.recorder = Recorder(self.stats)
         self.membership = Membership(nodeid, stored_ring_seq, ring_seq_margin)

@@ -28,7 +28,11 @@ HEADERS: Final = {
 }
 
 PROBES: Final = ("/healthz", "/readyz")
-"""The paths for load balancers, which send any Host header. They reveal only a verdict."""
+"""The URL paths of the health checks for load balancers.
+
+They are exempt from the Host header check, because a load balancer may send any host name. This is safe because they
+reveal only the overall result.
+"""
 
 
 class Guard:

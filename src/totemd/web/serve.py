@@ -96,7 +96,7 @@ def _listen(address: str, port: int) -> socket.socket:
 
 
 def _certificate(arguments: Namespace, names: list[str]) -> tuple[Path, bytes]:
-    """Return the path of the file with certificate and key, and the certificate's fingerprint."""
+    """Return the path of the file that holds the TLS certificate and key, and the certificate's fingerprint."""
     from totemd.host.certificates import fingerprint, own_certificate
 
     if arguments.certificate is None:

@@ -33,10 +33,11 @@ def forget(arguments: Namespace) -> int:
     """Run `totemctl witness forget`."""
     clusters = ask_server(arguments.state_dir, "status")["clusters"]
     found = [cluster for cluster in clusters if arguments.cluster in (cluster["id"], cluster["name"])]
-    if len(found) != 1:
-        problem = "matches several records, so give the id" if found else "is not served by this witness"
-        known = ", ".join(map(_label, found or clusters)) or "none"
-        raise CommandError(f"cluster {arguments.cluster!r} {problem}; records: {known}")
+    known = ", ".join(map(_label, found or clusters)) or "none"
+    if not found:
+        raise CommandError(f"cluster {arguments.cluster!r} is not served by this witness; known clusters: {known}")
+    if len(found) > 1:
+        raise CommandError(f"{arguments.cluster!r} matches several clusters; give the id of one: {known}")
     (cluster,) = found
     label = _label(cluster)
     if any(node["connected_from"] for node in cluster["nodes"]):

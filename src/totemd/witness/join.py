@@ -115,7 +115,10 @@ class _Enrolment:
             time.sleep(POLL_S)
 
     def _ask(self, *, stored: bool) -> Message:
-        """Send a request to the inviting node and return its reply. Retry temporary failures until the deadline."""
+        """Send a join request to the node that invited this witness, and return the reply.
+
+        Temporary failures are retried until the deadline.
+        """
         while True:
             try:
                 return self._ask_once(stored)

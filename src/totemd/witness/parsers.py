@@ -28,12 +28,12 @@ def add_host_commands(witness: argparse.ArgumentParser) -> None:
         "witness.host_commands:status",
         "list the clusters that this witness serves",
         "List the clusters that this witness serves, which nodes are connected, and which have current data.",
-        "Exit status: 0 done, 1 not running, or a record is unusable, 64 usage error.",
+        "Exit status: 0 done, 1 the witness is not running or a cluster's record is unusable, 64 usage error.",
     )
     forget = actions.add(
         "forget",
         "witness.host_commands:forget",
-        "delete the record of a cluster",
+        "delete this witness's record of a cluster",
         "Delete the record of a cluster that no longer uses this witness. Refused while one of its nodes is "
         "connected: first run `totemctl cluster witness remove` on a node.",
     )
@@ -77,7 +77,10 @@ example:
         help="IP address at which the nodes reach this host (default: detected)",
     )
     join.add_argument(
-        "--port", metavar="P", type=_PORT, help="TCP port that the nodes connect to, if a router forwards another port"
+        "--port",
+        metavar="P",
+        type=_PORT,
+        help="TCP port at which the nodes reach this host, for port forwarding (default: the listening port)",
     )
     _add_timeout(join)
 

@@ -76,7 +76,7 @@ def _accept(
 
 
 def _certificate(directory: Path) -> tuple[ssl.SSLContext, bytes]:
-    """Return the server's TLS context and fingerprint, creating the certificate at the first start."""
+    """Return the witness's TLS context and certificate fingerprint, creating a certificate if there is none."""
     if not (directory / CERTIFICATE_FILE).exists():
         # Use a child process, because the X.509 library would stay in memory. A failure recurs below and is reported.
         child = os.fork()

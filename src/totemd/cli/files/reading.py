@@ -26,10 +26,10 @@ READ_ONLY: Final = 2
 _LETTERS: Final = {"file": "-", "directory": "d", "link": "l"}
 
 _WITNESS_STATES: Final = {
-    "ready": "covers the files; both replicas are up to date",
+    "ready": "will keep the files writable if a node fails; both replicas are up to date",
     "alone": "votes for this replica; new writes may be on this node's disk only",
     "pending": "waiting until both replicas are up to date and the witness has recorded that",
-    "upgrade": "does not cover the files, because totemd-files on another node is too old: upgrade and restart it",
+    "upgrade": "not used for the shared files, because totemd-files on another node is too old: upgrade and restart it",
 }
 
 
@@ -224,7 +224,7 @@ def verify(arguments: Namespace) -> int:
         return 0 if equal else 1
     for replica in replicas:
         repaired = f"; corrupt entries repaired: {replica.mended}" if replica.mended else ""
-        result = printable(replica.problem or _compared(replica, *majority))
+        result = printable(replica.problem or _comparison_text(replica, *majority))
         print(f"{replica.name} ({replica.nodeid}): {result}{repaired}")
     if absent:
         print(f"Absent, so not checked: {', '.join(map(printable, absent))}")
@@ -238,10 +238,10 @@ def verify(arguments: Namespace) -> int:
     return 0 if equal else 1
 
 
-def _compared(replica: VerifiedCopy, digest: str, version: int) -> str:
+def _comparison_text(replica: VerifiedCopy, digest: str, version: int) -> str:
     if replica.digest == digest:
         return "equal"
-    return "differs from the majority" if replica.version == version else "not caught up yet: try again"
+    return "differs from the majority" if replica.version == version else "not caught up yet: verify again later"
 
 
 def log(arguments: Namespace) -> int:

@@ -20,9 +20,9 @@ from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 
 NOBODY: Final[NodeId] = 0
-"""An id that no node has, used to rotate the cluster's encryption key without locking any node out.
+"""A node id that no node has, used to request a key rotation that excludes nobody.
 
-A rotation is requested by naming the node that must not get the new key, in the argument `new_key_without`.
+It is passed as `new_key_without`, the argument that names a node which must not get the new encryption key.
 """
 
 ACTIVATED_OUTCOMES: Final = ("committed", "superseded", "reverted", "rolled-back")
@@ -74,8 +74,9 @@ def _check(current: str, text: str, remedy: str) -> None:
     if replaced:
         raise ServiceError(
             Code.INVALID_PARAM,
-            f"the proposed configuration would undo the replacement of {', '.join(replaced)}, so an old disk could "
-            "rejoin. Edit the current version instead, and keep uuid, public_key and replaced_in",
+            f"the proposed configuration would undo the replacement of {', '.join(replaced)}, so a host with the "
+            "old disk could rejoin. Edit the current version instead, and leave the nodelist keys uuid, public_key "
+            "and replaced_in unchanged",
         )
     if gone:
         raise ServiceError(

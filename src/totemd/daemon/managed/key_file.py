@@ -65,7 +65,7 @@ class KeyFile:
         if self.path is None or (found is not None and _sending_key_id(found) == _sending_key_id(key_ring)):
             return
         self._check_ours(self.path, found, key_ring)
-        self.write(key_ring if found is None else _rotated(found, key_ring))
+        self.write(key_ring if found is None else _with_new_sending_key(found, key_ring))
 
     def use(self) -> None:
         """Save the SHA-256 of the encryption key file in use, so that the daemon can recognize the file later.
@@ -156,7 +156,7 @@ class KeyFile:
         return None if path is None else read_file(path, FILE_SIZE_MAX)
 
 
-def _rotated(found: bytes, key_ring: bytes) -> bytes:
+def _with_new_sending_key(found: bytes, key_ring: bytes) -> bytes:
     """Return the content of a key file, updated so that outgoing packets are encrypted with the cluster's new key.
 
     A key file holds several keys, one of which is used for sending. `found` is the file's current content. `key_ring`

@@ -38,9 +38,10 @@ def own_node(text: str, state_dir: Path, option: str | None) -> str | None:
 
 
 class AddressSearch:
-    """Repeatedly asks the other nodes whether this node has a new address, and stores the answer in `state_dir`.
+    """Asks the other nodes whether the cluster's configuration has a new IP address for this node.
 
-    `configuration` is this node's parsed copy of the committed `text`. Progress messages are passed to `tell`.
+    The query is repeated, and the answer is saved in `state_dir`. `text` is this node's corosync.conf, and
+    `configuration` is its parsed form. The callback `tell` gets progress messages.
     """
 
     def __init__(self, configuration: Configuration, text: str, state_dir: Path, tell: Callable[[str], None]) -> None:

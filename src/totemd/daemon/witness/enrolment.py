@@ -125,9 +125,10 @@ class WitnessEnroller:
         return Welcome()
 
     async def _record_use(self, hello: WitnessHello, ticket: IssuedTicket, reply: Message) -> None:
-        """Log the result of a witness's join attempt in its ticket's usage history.
+        """Record the result of a witness's join attempt in the usage log of its invitation ticket.
 
-        The history is bounded, so attempts after a successful one are not logged: they could push that entry out.
+        Nothing more is recorded after a successful attempt. The log has a limited size, so later entries could displace
+        that one.
         """
         if isinstance(reply, WitnessOffer) or any(use.what == _ENROLLED for use in ticket.uses):
             return

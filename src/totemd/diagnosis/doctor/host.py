@@ -87,12 +87,12 @@ def input_filters() -> list[str] | None:
     try:
         listed = subprocess.run(command, capture_output=True, timeout=NFT_TIMEOUT_S, check=True).stdout
         objects = json.loads(listed)["nftables"]
-        return _dropping(objects)
+        return _dropping_chains(objects)
     except (OSError, subprocess.SubprocessError, ValueError, LookupError, TypeError, AttributeError):
         return None
 
 
-def _dropping(objects: list[dict[str, dict[str, object]]]) -> list[str]:
+def _dropping_chains(objects: list[dict[str, dict[str, object]]]) -> list[str]:
     """Return the nftables input chains that may drop packets.
 
     A chain counts if its policy is drop, or if its table has any drop or reject rule.

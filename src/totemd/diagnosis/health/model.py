@@ -10,7 +10,7 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 UNRESPONSIVE_S: Final = 2.5
-"""The timeout for delivering a status request to all file stores, and for each store's reply."""
+"""Timeout for a status request to totemd-files on all nodes. It applies to delivery, and to each reply."""
 
 
 class Outcome(StrEnum):
@@ -59,7 +59,7 @@ class StoreReport:
 
     nodeid: NodeId
     silent_s: float | None = None
-    """The time spent waiting for this store's reply to a status request; None if it has replied."""
+    """Seconds for which that node's totemd-files has left a status request unanswered; None if it has replied."""
     stored: int | None = None
     behind: bool = False
     disk_error: str = ""
@@ -78,7 +78,7 @@ class SurveyResults:
 
     stores: tuple[StoreReport, ...]
     undelivered_s: float | None = None
-    """The time spent waiting for the ring to deliver the local store's survey message; None once delivered."""
+    """Seconds for which this node's health report has been waiting for delivery by the ring, or None."""
 
     @property
     def is_stalled(self) -> bool:
@@ -123,9 +123,16 @@ class StoreStatus:
     locks: int = 0
     limits: StoreLimits = _NO_LIMITS
     survey: SurveyResults | None = None
-    """None if the store is too old for surveys."""
+    """The health reports of all nodes' replicas. None if the local totemd-files is too old to collect them."""
     witness: str = ""
-    """The witness's state for the files: "ready", "alone", "pending" or "upgrade"; empty without a witness."""
+    """Whether the witness of a two-node cluster can keep the shared files writable if a node fails.
+
+    - "ready": yes, and both replicas are up to date.
+    - "alone": the witness is voting for this node's replica now.
+    - "pending": not until the witness has recorded that both replicas are up to date.
+    - "upgrade": no, because totemd-files on another node is too old.
+    - "": the cluster has no witness.
+    """
 
     @property
     def offline(self) -> tuple[NodeId, ...]:
@@ -149,12 +156,12 @@ class Measured:
     nodes: tuple[Node, ...]
     events: tuple[HistoryEvent, ...]
     delivery: Observation
-    """Whether the ring delivers messages."""
+    """The result of checking that the ring delivers messages."""
     store_reply: Observation
-    """Whether the local store answers."""
+    """The result of checking that the local totemd-files process answers requests."""
     store: StoreStatus | None = None
     commit: Observation | None = None
-    """Whether writes are committed. None unless the store accepts writes."""
+    """The result of checking that writes to the shared files are committed. None unless they are writable."""
     services: Overview | None = None
     """The state of the highly available services. None if they are not in use, or could not be read."""
     services_error: str = ""

@@ -16,7 +16,10 @@ from totemd.files.core.operation_bytes import unpack
 from totemd.record import record
 
 REUSE_S: Final = 1.0
-"""How long all nodes cache the stores' status reports. This limits the traffic that any user can cause."""
+"""Seconds for which nodes reuse the file replicas' health reports instead of requesting new ones.
+
+This limits the network traffic that a user can cause by running health checks.
+"""
 
 ERROR_CHARS_MAX: Final = 200
 
@@ -26,7 +29,7 @@ class Report:
     """A node's health report on its replica of the shared files: saved version, disk errors, latency and free space."""
 
     stored: int
-    """The version of the files that is on disk."""
+    """The latest version of the replicated file system that this replica has saved to disk."""
     behind: bool
     disk_error: str
     disk_write_us: int
@@ -68,7 +71,10 @@ class Survey:
         self._owed_since: dict[Member, float] = {}
         self._started_at = -inf
         self._sent_at: float | None = None
-        """When this store sent the report that is still undelivered. At most one is in flight."""
+        """When this node multicast its health report, or None once the ring has delivered it.
+
+        At most one report is in flight at a time.
+        """
 
     def set_members(self, members: Collection[Member]) -> None:
         """Handle a membership change of the cpg group `totemd.survey`, in which replicas exchange health reports.
@@ -110,7 +116,10 @@ class Survey:
             self._send(encode_report(self._measure(), asks=asks), asks)
 
     def results(self, now: float) -> dict[str, object]:
-        """Return each replica's latest health report, and how long any new report is overdue, for a client."""
+        """Build the reply to a client that has asked for the health of all file replicas.
+
+        It contains each replica's latest report, and says how long any outstanding report has been awaited.
+        """
         return {
             "undelivered_s": None if self._sent_at is None else now - self._sent_at,
             "stores": [self._result(member, report, now) for member, report in self._reports.items()],

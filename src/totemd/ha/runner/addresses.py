@@ -1,4 +1,7 @@
-"""Floating IP addresses: added with a lifetime that the runner renews, and announced to the neighbours."""
+"""Adds and removes the floating IP addresses of highly available services, and announces them on the LAN.
+
+The kernel removes an address when its lifetime expires, so totemd-services keeps renewing the lifetime.
+"""
 
 import errno
 import socket
@@ -14,7 +17,7 @@ from totemd.ha.host_files import RUN
 from totemd.host.addresses import FOREVER, add_address, interface_addresses, remove_address
 
 EXPIRY_DELAY_S: Final = 1.0
-"""How much later than its lifetime the kernel may remove an address."""
+"""The longest delay between the expiry of an IP address's lifetime and its removal by the kernel."""
 ANNOUNCE_AFTER_S: Final = (0.0, 0.2, 0.6, 2.0, 5.0)
 
 _INTERFACES: Final = Path("/sys/class/net")
@@ -27,12 +30,15 @@ _TARGET_MAC_OPTION: Final = bytes([2, 1])
 
 
 def lifetime_s(left_s: float) -> int:
-    """Return the lifetime for an address that must be gone in `left_s`. The kernel's minimum is one second."""
+    """Return the lifetime to set on an IP address so that the kernel removes it within `left_s` seconds.
+
+    The result is at least one second, which is the kernel's minimum.
+    """
     return FOREVER if left_s == inf else int(max(1, left_s - EXPIRY_DELAY_S))
 
 
 class FloatingAddress:
-    """One address of a service on this host. The methods raise OSError."""
+    """Manages one floating IP address of a highly available service on this host. Failures raise OSError."""
 
     def __init__(self, text: str, interface: str) -> None:
         address = ip_interface(text)
@@ -40,7 +46,7 @@ class FloatingAddress:
         self._wanted_interface = interface
         self._marker = RUN / f"{self.ip}.address"
         self._index = 0
-        """The interface on which this runner maintains the address; 0 if it does not."""
+        """The index of the network interface to which this process has added the address, or 0 if none."""
         self._needs_route = False
         self._renewed_at, self._lifetime_s = -inf, 0
         self._announcements: list[float] = []
@@ -49,11 +55,14 @@ class FloatingAddress:
         return [found for found in interface_addresses() if found[1] == self.ip.packed]
 
     def remains(self) -> str:
-        """Return a message if totemd-services added the address and the host still has it, otherwise ""."""
+        """Check whether the floating IP address that totemd-services added is still assigned to this host.
+
+        Return a message that says so, or "" if it is not.
+        """
         return f"{self.ip} is still assigned" if self._marker.exists() and self._assignments() else ""
 
     def problem(self) -> str:
-        """Return why this host cannot serve the address, or ""."""
+        """Return why this host cannot use the floating IP address, such as a missing interface; "" if it can."""
         try:
             name = socket.if_indextoname(self._index or self._choose_interface()[0])
             is_down = (_INTERFACES / name / "operstate").read_text().strip().endswith("down")
@@ -62,7 +71,10 @@ class FloatingAddress:
         return f"network interface {name} is down" if is_down else ""
 
     def _choose_interface(self) -> tuple[int, bool]:
-        """Return the index of the interface for the address, and whether it lacks a route to the subnet."""
+        """Choose the network interface for the floating IP address.
+
+        Return the interface's index, and whether a route to the address's subnet must be added.
+        """
         subnets = {}
         for index, packed, prefix in interface_addresses():
             own = ip_address(packed)
@@ -81,7 +93,7 @@ class FloatingAddress:
         return max(subnets, key=subnets.__getitem__), False
 
     def add(self, deadline: float, now: float) -> None:
-        """Add the address and begin to announce it."""
+        """Add the floating IP address to an interface and announce it. Unless renewed, it expires by `deadline`."""
         self._index, self._needs_route = self._choose_interface()
         self._marker.touch()
         self._renewed_at = -inf
@@ -93,7 +105,11 @@ class FloatingAddress:
         self._announcements = [now + delay_s for delay_s in ANNOUNCE_AFTER_S]
 
     def maintain(self, deadline: float, now: float) -> None:
-        """If the address was added, renew it so that it expires by `deadline`, and send due announcements."""
+        """Renew the floating IP address, and send any gratuitous ARP or neighbour advertisement that is due.
+
+        The new lifetime makes the kernel remove the address by `deadline`. This does nothing unless the address has
+        been added.
+        """
         if not self._index:
             return
         wanted_s, age_s = lifetime_s(deadline - now), now - self._renewed_at

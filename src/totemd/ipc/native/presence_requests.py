@@ -55,7 +55,7 @@ def _poll(services: Services, client: Client, ident: int, given: Arguments) -> o
     if endpoint is None:
         raise ServiceError(
             Code.NOT_EXIST,
-            "lease_poll: first join the process group whose name is the argument 'prefix' followed by 'instance'",
+            "lease_poll: the client must first join the process group named by the arguments 'prefix' + 'instance'",
         )
     if services.contenders is None:
         raise ServiceError(Code.NOT_SUPPORTED, "cannot confirm quorum: this node has no failure detector")

@@ -8,7 +8,7 @@ from totemd.errors import OperatorError
 from totemd.managed.editing.editor import INDENT, EditedText, leading
 
 _REPLACED_OPTIONS: Final = ("two_node", "wait_for_all", "expected_votes")
-"""The usual quorum options of a two-node cluster, which a witness replaces."""
+"""The quorum options, such as two_node, that are removed from corosync.conf when a witness is added."""
 
 
 def add_witness(text: str, witness: WitnessSettings) -> str:

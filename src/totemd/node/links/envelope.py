@@ -108,7 +108,7 @@ class Envelope:
         return inf
 
     def handle_timer(self, now: float) -> None:
-        """Run expired timers."""
+        """Run the transport's expired timers."""
 
     # Changes of membership and configuration
 
@@ -179,8 +179,9 @@ class OneLink(Protocol):
         """
 
     def wrap_will(self, data: bytes, /) -> bytes:
-        """Return the datagram for this node's last will: a notice, prepared in advance, that is sent to all nodes if
-        the daemon crashes. It must be sent only after this node's last packet.
+        """Return the datagram that tells all nodes that this daemon has crashed (its "last will").
+
+        The datagram is prepared in advance. It must be sent only after this node's last packet.
         """
 
 

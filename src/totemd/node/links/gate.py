@@ -28,9 +28,7 @@ SEALED = b"tSD\x01"
 
 # These drops are only counted. The difference between the nodelists is logged instead.
 KEPT_OUT = "node is kept out while the nodelists differ"
-"""The drop reason for a packet whose sender is in some node's nodelist, but is excluded from the ring while the
-nodelists differ.
-"""
+"""The reason recorded when a packet is dropped because only some nodes have its sender in their nodelist."""
 
 
 class Gate:
@@ -48,7 +46,10 @@ class Gate:
         """Callback that gets the sender's id and nodelist when a join or merge detect packet carries a nodelist."""
         # Called only for senders that some other known nodelist has.
         self.on_kept_out: Callable[[NodeId], None] = _ignore
-        """Called with the sender's id when a packet is dropped because nodes disagree on whether it is listed."""
+        """A callback for packets that are dropped because only some nodes have the sender in their nodelist.
+
+        It gets the sender's node id.
+        """
         # The message is dropped afterwards. But this node may have leased its vote to the removed node, and the message
         # can end that lease.
         self.on_unlisted_join: Callable[[Join], None] = _ignore
@@ -63,7 +64,7 @@ class Gate:
         self._shut = False
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
-        """The ids in the nodelist. Each is keyed twice: by IP address, and by itself for authenticated packets."""
+        """Maps a packet's sender to its id in the nodelist. The key is an IP address or an authenticated node id."""
         # Unlike `_senders`, this includes members that were removed from the nodelist, until the next ring forms.
         self._accepted: dict[Sender, NodeId] = {}
         """The ids of the nodes whose packets are accepted now, keyed both by IP address and by id."""

@@ -13,7 +13,10 @@ from totemd.record import record
 
 EXPIRES_S: Final = 20.0
 LASTING_S: Final = 5.0
-"""The time for which an anomaly must recur to be more than the overlap at a daemon's restart."""
+"""Seconds for which two daemons must be seen using one node id before it is reported as a duplicate.
+
+A shorter overlap can occur when a daemon restarts.
+"""
 
 
 class Anomaly(Enum):

@@ -28,10 +28,10 @@ LOOK_AT = "check the cables, switches and firewalls between them"
 def link_warnings(
     me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
 ) -> Iterator[RingWarning]:
-    """Yield status warnings about the nodes that broken network paths keep out of the ring.
+    """Yield a status warning for each node that a broken network path keeps out of the ring.
 
-    `cuts` holds the paths as (sender, receiver). Only those between one of `members` and a non-member count. `here`
-    says which side to report as excluded: True for the non-members, False for `members`.
+    `cuts` lists the broken paths as (sender, receiver). Only paths between a node in `members` and a node outside it
+    are considered. If `here` is true, the outside node is reported as excluded. Otherwise the member is.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}

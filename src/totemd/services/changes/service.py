@@ -1,8 +1,13 @@
 """The "changes" service (32): the replicated configuration (protocol/, chapter "Replicated configuration").
 
-    proposal -> PROPOSE -> every member checks it and makes it durable -> PREPARED or REJECTED
-             -> the lowest member sends COMMIT, or WITHDRAW ("no change" is then prepared and committed likewise)
-             -> all activate the new version on delivery of COMMIT; CONFIRM follows once a quorate ring works with it
+A change to corosync.conf is a two-phase commit:
+
+1. A node multicasts the change in a PROPOSE message.
+2. Every member validates the change and saves it to disk. It answers PREPARED, or else REJECTED.
+3. The member with the lowest id sends COMMIT or WITHDRAW. After WITHDRAW, the decision to change nothing is itself
+   prepared and committed.
+4. All members activate the new version when COMMIT is delivered.
+5. CONFIRM is sent once a quorate ring works with the new version.
 
 All decisions are made on message delivery, at the same point in the total order on every member. Durable state outlives
 rings: during synchronization, the next quorate ring finds any change that may already have been decided.
@@ -131,12 +136,12 @@ class ReplicatedConfiguration:
         self._proposals.drop(ident)
 
     def dry_run(self, text: str, done: OutcomeDone) -> None:
-        """Ask every member whether it would accept `text`, without storing or changing anything."""
+        """Ask every member whether it would accept `text` as the new corosync.conf, without changing anything."""
         self._checks.ask(text, done)
         self._proceed()
 
     def history(self) -> list[HistoryEntry]:
-        """Return the latest changes and their outcomes, oldest first."""
+        """Return the latest changes to corosync.conf and their outcomes, oldest first."""
         return list(self._store.history.entries)
 
     def current(self) -> Change:
@@ -229,15 +234,14 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Return whether to apply a corosync.conf downloaded from another node, although this node already has that
-        version.
+        """Return whether to apply a downloaded corosync.conf although this node already has the same version.
 
-        The download consists of `record`, which holds that node's versions of the file and their rollback status, and
-        `key_ring`, its encryption keys. It is worth applying in any of these cases:
+        `record` and `key_ring` are the other node's configuration state and encryption keys. They are applied in any of
+        these cases:
 
         - This node has stored the version, but is not running with it yet.
         - This node does not use those keys yet.
-        - `record` brings the news that the version need not be rolled back.
+        - The other node's state shows that the version need not be rolled back.
         """
         # Adopting forms a new ring, which is disruptive, so it needs a reason.
         own = self._store.ledger
@@ -556,7 +560,7 @@ class ReplicatedConfiguration:
             return True
         fits = change.version == self._synchronization.highest + 1
         if not fits and proposal.uncertain:
-            why = "the membership changed meanwhile; check the history before you try again"
+            why = "the membership changed during the request; check the configuration history before you try again"
             self._proposals.finish(proposal, Outcome(False, why=why, undecided=True))
             return True
         if not fits:

@@ -100,8 +100,10 @@ class Cpg:
     # requests
 
     def connect(self, endpoint: Listener) -> None:
-        """Subscribe a listener to ring membership events (`TotemMembershipChanged`) until `disconnect`, even while it
-        is in no group."""
+        """Register a cpg client for ring membership events (`TotemMembershipChanged`).
+
+        The client gets them until `disconnect`, even while it is in no group.
+        """
         self._connected[id(endpoint)] = endpoint
 
     def join(self, endpoint: Listener, group: bytes, pid: int, *, initial_configuration: bool = False) -> None:
@@ -183,9 +185,9 @@ class Cpg:
         self._multicast(wire.encode_mcast(message), safe=safe)
 
     def whisper(self, endpoint: Listener, nodeid: NodeId, data: bytes) -> None:
-        """Send `data` as an unordered, unreliable unicast to the processes of the listener's group on one node.
+        """Send `data` to the members of a client's group on one node, as an unordered, unreliable unicast.
 
-        Fall back to `multicast` if a unicast is not possible. ServiceError: as for `multicast`.
+        Fall back to `multicast` if a unicast is not possible. Raises the same errors as `multicast`.
         """
         process = self._sending_process(endpoint)
         if not self._host.whisper(nodeid, process.group, process.pid, data):
@@ -510,8 +512,7 @@ class Cpg:
         return True
 
     def sync_activate(self) -> None:
-        """Update the group memberships to match the processes that members announced during synchronization, and notify
-        all clients of the changes."""
+        """Finish synchronization: update the groups from the members' join lists, and notify the clients."""
         if self._round is None:
             return
         self._remove_lost_nodes(self._activated - self._survivors)

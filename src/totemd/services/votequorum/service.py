@@ -125,8 +125,10 @@ class VoteQuorum:
         """Create the votequorum service.
 
         - `keys_changed`: called when the runtime.votequorum cmap keys may have changed.
-        - `listed`: each node's votes, if totemd replicates corosync.conf. They override the votes in NODEINFO messages.
-        - `unlisted_votes(members)`: sums the votes of nodes that those members list but this node does not.
+        - `listed`: each node's configured votes, which override the votes that the node announces. Pass it only if
+          totemd replicates corosync.conf.
+        - `unlisted_votes(members)`: returns the total votes of the nodes that are in those members' nodelists but
+          missing from the local one.
         """
         self._host = host
         self._keys_changed = keys_changed
@@ -655,8 +657,6 @@ class VoteQuorum:
         It must be undone if none of the partitions had quorum, and this node now needs fewer votes for quorum than
         another member does.
         """
-        # This is needed if only inquorate partitions have merged, and this node needs fewer votes for quorum than
-        # another member.
         electorate = self._electorate
         if not electorate.last_man_standing or self._announced_quorate or self.forced.now is not None:
             return False

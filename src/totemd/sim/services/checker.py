@@ -1,4 +1,9 @@
-"""Checks that a service never runs twice, that its fencing tokens rise, and that other hosts' faults do not stop it."""
+"""The simulator's checks of highly available services.
+
+- A service never runs on two nodes at once.
+- Each new owner has a higher fencing token.
+- It is not stopped because of a fault on another host.
+"""
 
 from math import inf
 
@@ -13,45 +18,54 @@ from totemd.sim.trace import NETWORK
 
 
 class OwnerChecker:
-    """Observes the processes on all hosts.
+    """Checks that a highly available service never runs on two simulated hosts at once.
 
-    Two cases are outside the guarantee: a wrong clock, and a lost owner without a watchdog whose processes cannot be
-    killed.
+    An overlap is tolerated in two cases:
+
+    - A host's clock runs too fast or too slow.
+    - The service was taken over from a node that cannot kill its processes, and it uses no watchdog.
     """
 
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
         self.steady_until = 0.0
-        """No service may stop before this time."""
+        """The simulated time before which it counts as a violation if any highly available service stops."""
         self.starts = self.excused = 0
         self._active: set[tuple[str, NodeId]] = set()
         self._blocked: set[tuple[str, NodeId]] = set()
-        """The active services whose failed stop was recorded."""
+        """The (service, node) pairs for which the cluster has recorded that the service failed to stop."""
         self._presumed_dead: set[tuple[str, NodeId]] = set()
-        """The active services that another node has claimed in the belief that killing them works."""
+        """The (service, node) pairs that are still running although another node has begun to take over.
+
+        These services use no watchdog, so the takeover assumes that the old node has killed their processes.
+        """
         self.jammed_until = dict.fromkeys(sim.hosts, 0.0)
         self._newest: dict[str, tuple[int, NodeId]] = {}
         self._readings = dict.fromkeys(sim.hosts, (0.0, 0.0))
-        self._wrong_at = dict.fromkeys(sim.hosts, -inf)
-        """When each host's deadlines were last affected by a wrong clock."""
+        self._clock_fault_at = dict.fromkeys(sim.hosts, -inf)
+        """For each simulated host, the last time at which a faulty clock could have made its failover unsafe."""
         pauses = [float(action.arguments[0]) for action in sim.schedule.actions if action.verb == "announce"]
         self._lease_s = timeouts_of(sim.schedule).lease_s + max(pauses, default=0.0)
         self.takeover_s = 0.0
-        """The longest wait before a takeover that any owner has asked for."""
+        """The longest takeover delay of any service so far: the wait before it may start on another node."""
 
     def read_clocks(self) -> None:
-        """Record which hosts have faulty clocks. A slow clock delays a stop; a fast one allows an early takeover."""
+        """Record which simulated hosts have a clock that runs too fast or too slow.
+
+        Either can make a service run twice: a slow host stops the service too late, and a fast host takes it over too
+        early.
+        """
         now = self._sim.now
         for nodeid, host in self._sim.hosts.items():
             then, reading = self._readings[nodeid]
             self._readings[nodeid] = now, host.clock(now)
             if host.clock(now) - reading < CLOCK_RATES[0] * (now - then) - CLOCK_GRAIN_S:
-                self._wrong_at[nodeid] = now
+                self._clock_fault_at[nodeid] = now
             elif host.clock(now) - reading > CLOCK_RATES[1] * (now - then) + CLOCK_GRAIN_S:
-                self._wrong_at = dict.fromkeys(self._wrong_at, now)
+                self._clock_fault_at = dict.fromkeys(self._clock_fault_at, now)
 
     def _has_wrong_time(self, nodeid: NodeId) -> bool:
-        return self._sim.now <= self._wrong_at[nodeid] + self._lease_s + self.takeover_s
+        return self._sim.now <= self._clock_fault_at[nodeid] + self._lease_s + self.takeover_s
 
     def submitted(self, name: str, old: OwnerRecord | None, new: OwnerRecord) -> None:
         """Record an attempt to change the file that names the owner of service `name`, from `old` to `new`."""

@@ -1,12 +1,11 @@
 """Decides when to form a ring without some nodes (protocol/, chapters "Failure detection" and "Quarantine").
 
-A quorum lease is the limited time for which a node may count a member's vote without hearing from it again. There are
-four verdicts, which are possible in any state of the ring:
+The failure detector can reach four verdicts, in any state of the ring:
 
-    isolated  this node's quorum lease has expired, so it continues with the nodes that still respond
-    down      no member has heard from a node for the length of a quorum lease
-    sick      network measurements blame a node for several ring stalls
-    disputed  GATHER cannot reach consensus, because a node from another ring lists some participants as failed
+    isolated  Too few members have answered for this node to keep quorum. It continues with those that still respond.
+    down      No member has heard from a node for so long that its vote has expired (see `Timing.lease_s`).
+    sick      Network measurements show that a node has stalled the ring several times.
+    disputed  GATHER cannot reach consensus, because a node from another ring lists some participants as failed.
 """
 
 from collections.abc import Collection
@@ -36,8 +35,11 @@ timeout.
 """
 
 
-def _contacts(core: Core) -> dict[NodeId, float]:
-    """Return {node id: time at which it counts as unreachable if it stays silent} for the other live members."""
+def _contact_deadlines(core: Core) -> dict[NodeId, float]:
+    """Return a deadline for each other live member, by node id.
+
+    A member counts as unreachable if nothing is heard from it by its deadline.
+    """
     # That is one lease length after this node sent the last heartbeat that the member answered, whether or not its vote
     # counts. It is never before the member's quorum lease expires.
     detector = core.detector
@@ -54,7 +56,7 @@ def loses_quorum_by(core: Core, time: float) -> bool:
 
     Always False if the whole ring has too few votes for quorum anyway.
     """
-    contacts = _contacts(core)
+    contacts = _contact_deadlines(core)
     left = [nodeid for nodeid, until in contacts.items() if until > time]
     voting = core.detector.voting
     return len(left) < len(contacts) and not voting.suffice([core.me, *left]) and voting.suffice(core.membership.memb)
@@ -72,7 +74,7 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
         )
         gather.give_up(core, Cause(CauseKind.ISOLATED, tuple(lost)), unilateral=True)
         return inf
-    again = min([until for until in _contacts(core).values() if until > now], default=inf)
+    again = min([until for until in _contact_deadlines(core).values() if until > now], default=inf)
     if not late:
         return again
     silent = [nodeid for nodeid in peers if evidence.is_silent_to_all(core, nodeid, peers)]
@@ -115,7 +117,7 @@ def _evict_deaf(core: Core, nodes: list[NodeId]) -> bool:
     """Form a new ring without those of `nodes` that have stopped answering this node. Return True if any have."""
     # A node qualifies once it has answered nothing for the length of a quorum lease.
     # The holder of a witness's vote never finds itself isolated, and no third member can confirm a one-way link.
-    contacts = _contacts(core)
+    contacts = _contact_deadlines(core)
     deaf = [n for n in nodes if contacts.get(n, inf) <= core.now and not evidence.gets_long_timeout(core, n)]
     if deaf:
         core.log("warning", f"node {_listed(deaf)} is running but does not answer this node; continuing without it")
@@ -144,9 +146,10 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 
 
 def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
-    """Resolve a disagreement in GATHER, where a node from another ring lists other participants as failed.
+    """Handle a join message in which a node from another ring lists some of this node's peers as failed.
 
-    Either the accuser or the accused are left out of the next ring. Return True if any node was left out.
+    Such a join blocks consensus in GATHER, so either its sender or the listed nodes are left out of the next ring.
+    Return True if any node was left out.
     """
     # Members of this node's ring are never dropped. Plain Totem ignores such claims by non-members, and would wait for
     # the consensus timeout.
@@ -156,7 +159,7 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
             continue
         accused = [nodeid for nodeid in peers if nodeid in join.failed_list]
         outsiders = tuple([nodeid for nodeid in accused if nodeid not in membership.memb])
-        if any(nodeid in answering and _prefers(core, nodeid, accuser, peers) for nodeid in accused):
+        if any(nodeid in answering and _prefers_accused(core, nodeid, accuser, peers) for nodeid in accused):
             cause = Cause(CauseKind.NO_ANSWER, (accuser,))
         elif outsiders:
             cause = Cause(CauseKind.MEMBER_LOST_NODES, outsiders, (accuser,))
@@ -172,7 +175,7 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
     return False
 
 
-def _prefers(core: Core, accused: NodeId, accuser: NodeId, peers: list[NodeId]) -> bool:
+def _prefers_accused(core: Core, accused: NodeId, accuser: NodeId, peers: list[NodeId]) -> bool:
     """Choose which node to keep in the next ring when node `accuser`'s join message lists node `accused` as failed.
 
     Return True to keep `accused` and drop `accuser`. That is the choice if `accused` is already in this node's ring, or
@@ -211,7 +214,9 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     # A node that cannot hear a peer lacks that peer's report, and leaves the verdict to nodes that have it.
     unheard = [nodeid for nodeid in peers if detector.link(nodeid, now).is_silent(now, timing)]
     detector.suspects = culprits or (unheard if len(unheard) < len(peers) else [])
-    sick = [nodeid for nodeid in culprits if _mark(core, nodeid, is_silent=bool(silent)) >= STALLS_BEFORE_EVICTION]
+    sick = [
+        nodeid for nodeid in culprits if _count_stall(core, nodeid, is_silent=bool(silent)) >= STALLS_BEFORE_EVICTION
+    ]
     # Nodes without a faulty link receive all reports, so they make the decision if there are any such nodes.
     involved = {nodeid for cut, path in measured.items() if path.is_faulty for nodeid in cut}
     if sick and core.me in rest and (core.me not in involved or involved.issuperset(rest)):
@@ -221,7 +226,10 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
 
 
 def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
-    """Start a new ring and return True if the token was lost on its way to a member that asked for it out of turn."""
+    """Start forming a new ring if a lent token was lost, and return whether it was.
+
+    An idle ring lends its token by sending it directly to a member that wants to send.
+    """
     # The token counts as lost if that member does not respond and the ring has stalled for the failure timeout. In any
     # case, unresponsive members get no more loans.
     answering, lending = evidence.responsive(core, peers), core.lending
@@ -235,7 +243,7 @@ def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
     return True
 
 
-def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
+def _count_stall(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
     """Count a ring stall against node `nodeid`, and return its number of recent stalls.
 
     A continuous silence counts as one stall. During a planned pause (`totemctl pause`), count nothing and return 0.
