@@ -123,7 +123,7 @@ def test_two_node_ends_with_the_vote_of_the_third_node() -> None:
         completing.update(world.configuration, members, True, 0.0)
         due = completing.decide(0.0)
         assert due is not None
-        assert ("two_node has ended" in due.what) == (number == 3)
+        assert ("two_node is now disabled" in due.what) == (number == 3)
         world.commit(due.kind, due.edit(world.text, 99))
         if number == 2:
             world.text = world.text.replace("quorum {\n", "quorum {\n    two_node: 1\n")

@@ -43,10 +43,16 @@ SETTLE_S: Final = 5.0
 """How long a problem must last before an alert fires for it."""
 
 MEASURED_S: Final = 15.0
-"""Replaces SETTLE_S for checks that rest on momentary measurements, which a restart or a load peak fails briefly."""
+"""How long a health check that is based on measurements must keep failing before an alert fires.
+
+This is longer than the usual delay, because a restart or a load peak can make such a check fail briefly.
+"""
 
 DISK_S: Final = 75.0
-"""Replaces SETTLE_S for a replica's disk. A single slow write fails that check for a minute, and must not alert."""
+"""How long the health check of a file replica's disk must keep failing before an alert fires.
+
+A single slow write makes the check fail for a minute, and should not cause an alert.
+"""
 
 LEFT_S: Final = 600.0
 """How long a node that left cleanly must be absent before an alert is sent. Most such nodes are just restarting."""
@@ -101,7 +107,7 @@ class Alert:
     found: tuple[Explanation, ...]
     """The descriptions of the problems that this alert reports, most important first."""
     check: str = ""
-    """The id of the health check that found the first problem, in a firing alert."""
+    """The id of the health check that found this alert's first problem. Set only if `state` is "firing"."""
 
 
 @dataclass(slots=True)
@@ -146,7 +152,7 @@ _AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
 """An alert, paired with the id of the node that should send it, or None if any node may."""
 
 _ALONE: Final = 0
-"""Stands for the sender of an alert that no other node knows of. No node has this id."""
+"""A reserved node id meaning that the local node must send an alert, because no other node knows of it."""
 
 
 class AlertPolicy:
@@ -159,7 +165,10 @@ class AlertPolicy:
         self._due: dict[Key, float] = {}
         """A map from each newly detected cluster problem to the time at which to alert the operator, if it persists."""
         self._clears_at: dict[Key, float] = {}
-        """For each problem of an open alert that has gone, the time from which its return counts as a new problem."""
+        """Maps each reported problem that has disappeared to the time at which it will count as over.
+
+        If the problem recurs after that time, it fires a new alert.
+        """
         self._used_idents: deque[str] = deque(maxlen=USED_IDENTS_MAX)
         self._monitors: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
@@ -243,7 +252,9 @@ class AlertPolicy:
             outage = QUORUM if nodeid == self._me else (ABSENT, nodeid)
             ended, before = self._past.get(outage), self._past.get((what.cause, nodeid))
             is_part = outage in outages or (ended is not None and what.evidence[0].time < ended.over_at + CLOCK_SKEW_S)
-            is_new = before is None or (now >= before.over_at + before.steady_s and _time(what) > before.event_at)
+            is_new = before is None or (
+                now >= before.over_at + before.steady_s and _last_observed_at(what) > before.event_at
+            )
             # The alert for a node's absence covers its other problems, except failed writes to the shared files.
             if is_new and (not is_part or what.cause == "file_rescued"):
                 found.append(Problem(what, frozenset({(what.cause, nodeid)})))
@@ -288,7 +299,7 @@ class AlertPolicy:
             return 0.0
         return self._past[key].steady_s if key in self._past and key[0] != ABSENT else HOLD_DOWN_S
 
-    def _new(self, found: Iterable[Problem], now: float) -> list[Problem]:
+    def _due_problems(self, found: Iterable[Problem], now: float) -> list[Problem]:
         """Choose which of the cluster's current problems (`found`) to report now, together in one new alert.
 
         Each problem must persist for a while before it is reported. The result is empty until an unreported problem has
@@ -303,11 +314,11 @@ class AlertPolicy:
         return [each for each in new if any(self._due[key] <= now + SETTLE_S for key in each.keys)]
 
     def _fire(self, found: Iterable[Problem], ring_seq: int, now: float) -> list[_AlertAndSender]:
-        new = self._new(found, now)
+        new = self._due_problems(found, now)
         if not new:
             return []
         first, keys = new[0].what, {key for each in new for key in each.keys}
-        since = _time(first) if first.evidence and QUORUM not in keys else now
+        since = _last_observed_at(first) if first.evidence and QUORUM not in keys else now
         ident = self._allocate_ident(f"{'quorum-' if QUORUM in keys else ''}{_ident(first)}", keys, ring_seq)
         self._clears_at = {key: at for key, at in self._clears_at.items() if key not in keys}
         self._open[ident] = OpenProblem(ident, since, keys, first.cause, first.sentence, first.nodes)
@@ -333,11 +344,11 @@ class AlertPolicy:
         return ident
 
     def _report_incidents(self, found: Iterable[Problem], now: float) -> list[_AlertAndSender]:
-        new = self._new(found, now)
+        new = self._due_problems(found, now)
         for each in new:
             for key in each.keys:
                 steady_s = self._past[key].steady_s if key in self._past else HOLD_DOWN_S
-                self._past[key] = EndedProblem(now, min(2 * steady_s, HOLD_DOWN_MAX_S), _time(each.what))
+                self._past[key] = EndedProblem(now, min(2 * steady_s, HOLD_DOWN_MAX_S), _last_observed_at(each.what))
         if not new:
             return []
         first = new[0].what
@@ -366,7 +377,7 @@ class AlertPolicy:
         return max(self._past[key].steady_s if key in self._past else HOLD_DOWN_S for key in trouble.keys)
 
     def _resolution(self, trouble: OpenProblem, events: Sequence[HistoryEvent]) -> Explanation:
-        """Build the text that announces the end of a problem. If nodes have rejoined, it says why they were absent."""
+        """Build the text of a "resolved" alert. For nodes that have rejoined, include why they were absent."""
         gone = {nodeid for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT}
         # Include this node, because if it was isolated, it is the one that returned.
         back = [
@@ -481,7 +492,7 @@ def _announces_return(alert: Alert, nodes: Collection[NodeId]) -> bool:
     return alert.state == "passed" and all(each.cause == "back" and each.nodes[0] in nodes for each in alert.found)
 
 
-def _time(what: Explanation) -> float:
+def _last_observed_at(what: Explanation) -> float:
     """Return when a diagnosed problem was last observed: the time of the newest event that it cites as evidence."""
     return what.evidence[-1].time
 

@@ -11,10 +11,14 @@ from totemd.ids import NodeId
 from totemd.record import record, replace
 
 Key: TypeAlias = tuple[str, NodeId]
-"""The identity of a problem: its kind and the id of the affected node (0 for the whole cluster).
+"""Identifies a problem as (kind, id of the affected node). Node id 0 means the whole cluster.
 
-The kind is the id of the check, or the cause for a check in `DIAGNOSED`, or CHECK/NAME for a problem of one highly
-available service. Keys are stored across restarts and upgrades.
+The kind is usually the id of the failed health check, with two exceptions:
+
+- For the checks listed in `DIAGNOSED`, it is the diagnosed cause.
+- For a problem of the highly available service NAME, it is "CHECK/NAME".
+
+Keys are stored across restarts and upgrades.
 """
 
 # A missing node has the kind "absent" whatever the cause, so that a revised diagnosis does not count as a new problem.
@@ -22,7 +26,7 @@ ABSENT: Final = "absent"
 QUORUM: Final = ("quorum", 0)
 
 LOCAL: Final = "local:"
-"""The prefix of the kind of a problem that other nodes may not see. The node that has it sends the alert."""
+"""The name prefix for problems that other nodes may not see. The affected node sends such alerts itself."""
 
 DIAGNOSED: Final = (
     "quorum",
@@ -33,11 +37,14 @@ DIAGNOSED: Final = (
     "daemon_warnings",
     "ring_stability",
 )
-"""The checks that report the daemon's own findings. One node can fail such a check for several independent causes."""
+"""The health checks that report problems diagnosed by the daemon itself.
+
+Their problems are tracked by cause, because one node can fail such a check for several independent reasons.
+"""
 
 _LOCAL_CHECKS: Final = ("daemon", "files_store", "slow_clients", "witness")
 _CLUSTER_CHECKS: Final = ("ring_progress", "files_writable")
-"""The checks for which the named nodes are only suspects. The problem stays the same if they change."""
+"""The health checks whose failure counts as one cluster-wide problem, regardless of which nodes are suspected."""
 
 
 @record
@@ -47,7 +54,7 @@ class Problem:
     what: Explanation
     keys: frozenset[Key]
     check: str = ""
-    """The id of the check that failed; empty for an incident that is already over."""
+    """The id of the health check that failed. Empty for a brief problem that is reported after it has ended."""
 
 
 def is_local(keys: Collection[Key]) -> bool:

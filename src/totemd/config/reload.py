@@ -100,7 +100,7 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     written = {*dict(old.lines), *dict(new.lines), *old.after_restart}
     after_restart = tuple(change.key for change in kept if change.key in written)
     transport = _knet_in_force(old.transport, new.transport)
-    if _may_move(old, new):
+    if _may_change_addresses(old, new):
         transport = replace(transport, local_address=new.transport.local_address)
     configuration = replace(
         new,
@@ -117,7 +117,7 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
         seal=old.seal,
         entries=entries,
         after_restart=after_restart,
-        all_at_once=tuple(key for key in after_restart if _reload(key) is Reload.TOGETHER),
+        all_at_once=tuple(key for key in after_restart if _reload_policy(key) is Reload.TOGETHER),
         warnings=(*new.warnings, *warnings),
     )
     before = {node.nodeid for node in old.nodes}
@@ -135,27 +135,26 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
 
 def takes_effect(key: str) -> bool:
     """Return whether a changed value of cmap key `key` takes effect without a restart."""
-    return _reload(key) is Reload.EFFECTIVE
+    return _reload_policy(key) is Reload.EFFECTIVE
 
 
-def _reload(key: str) -> Reload:
+def _reload_policy(key: str) -> Reload:
     directive = SCHEMA.of_key(key)
     # Unknown keys are plain data, and take effect immediately.
     return Reload.EFFECTIVE if directive is None else directive.reload
 
 
-def _may_move(old: Configuration, new: Configuration) -> bool:
+def _may_change_addresses(old: Configuration, new: Configuration) -> bool:
     """Return whether a reload from the configuration `old` to `new` is allowed to change node addresses."""
     same_family = all((":" in address) == old.transport.ipv6 for _, address in new.local.links)
     return old.allows_address_changes and same_family
 
 
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
-    """Return the knet transport settings to run with after corosync.conf is reloaded.
+    """Merge the knet settings of a reloaded corosync.conf (`new`) into the running transport settings (`old`).
 
-    The links and the encryption key come from the reloaded file (`new`), but existing links keep their current UDP
-    ports (`old`). The transport's main address and port are those of the first link. If either side does not use knet,
-    return `old`.
+    The links and the encryption key come from `new`, but existing links keep their UDP ports. The transport's main
+    address and port are those of the first link. Return `old` unchanged unless both use knet.
     """
     if old.knet is None or new.knet is None:
         return old
@@ -179,7 +178,9 @@ def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, .
     """
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
-    bound = [f"totem.interface.{number}.bindnetaddr" for number, _ in new.local.links if _may_move(old, new)]
+    bound = [
+        f"totem.interface.{number}.bindnetaddr" for number, _ in new.local.links if _may_change_addresses(old, new)
+    ]
     return (*protection, *bound, *(f"totem.interface.{number}." for number in sorted(numbers)))
 
 
@@ -222,7 +223,7 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
     reported = {before.nodeid for before, _ in renumbered}
     for node in new.nodes:
         earlier = old.node(node.nodeid)
-        if earlier is not None and node.nodeid not in reported and not _may_move(old, new):
+        if earlier is not None and node.nodeid not in reported and not _may_change_addresses(old, new):
             errors += _address_errors(new, earlier, node)
     if old.local.uuid is not None and new.local.uuid != old.local.uuid:
         text = (
@@ -258,7 +259,7 @@ def _renumbered(
     listed = {node.address: node for node in new.nodes} | {old.local.address: new.local}
     running = [node for node in old.nodes if members is None or node.nodeid in members or node == old.local]
     pairs = [(node, listed[node.address]) for node in running if node.address in listed]
-    if _may_move(old, new):
+    if _may_change_addresses(old, new):
         # A node with another uuid has merely taken over the address.
         pairs = [(before, after) for before, after in pairs if before.uuid == after.uuid]
     return [(before, after) for before, after in pairs if before.nodeid != after.nodeid]
@@ -305,9 +306,9 @@ def _deferral_warnings(new: Configuration, kept: list[Change]) -> list[ConfigWar
 
 def _deferral_text(change: Change) -> str:
     old_value = _shown(change.old)
-    if _reload(change.key) is not Reload.TOGETHER:
+    if _reload_policy(change.key) is not Reload.TOGETHER:
         return f"cannot be changed at run time: {old_value} stays in effect until the daemon is restarted"
-    risk = "both halves could have quorum" if change.key.startswith("quorum.") else "would be isolated"
+    risk = "could cause two partitions to have quorum" if change.key.startswith("quorum.") else "would be isolated"
     return (
         f"cannot be changed at run time: {old_value} stays in effect until all nodes change it at once: stop the "
         "daemons of all nodes, then start them. A node that is restarted alone, even after a crash, uses the new "

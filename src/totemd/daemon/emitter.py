@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Emitter:
-    """The executor of the IO actions (effects) that the protocol state machine requests, such as sending a packet."""
+    """Performs the IO that the protocol state machine requests, such as sending a packet."""
 
     def __init__(
         self,

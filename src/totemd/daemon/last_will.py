@@ -100,9 +100,10 @@ class CrashNotifier:
         self._spawn()
 
     def hand_over(self, words: Sequence[CrashNotice], *, repeat: bool) -> None:
-        """Give the crash notifier the datagrams to send when this process dies, replacing any earlier ones.
+        """Give the helper process the datagrams (`words`) that it must send if the daemon crashes.
 
-        An empty list cancels the announcement.
+        They replace any earlier ones, so an empty list means that nothing is sent. If `repeat` is true, the helper
+        sends them several times.
         """
         # On failure the notifier keeps its previous will, which may be stale but is better than none.
         with suppress(OSError):
@@ -117,9 +118,10 @@ def _packed(words: CrashNotice) -> tuple[object, ...]:
 
 
 def _exec_in_parent(command: list[str]) -> None:
-    """Run `command` under this process's pid, while the caller continues in a forked child.
+    """Fork, then exec `command` in the parent. This function returns only in the child.
 
-    In a container, this hands PID 1 to the helper that reports a daemon crash, so that it can outlive the daemon.
+    This is used when the daemon is PID 1 in a container. The helper that reports a daemon crash takes over PID 1, so
+    that it can outlive the daemon.
     """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     child = os.fork()

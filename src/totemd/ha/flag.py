@@ -10,7 +10,10 @@ FLAG: Final = "services-defined"
 
 
 class ServicesFlag:
-    """Keeps a file in the store's runtime directory for as long as the shared files contain a service definition."""
+    """Maintains a flag file that tells systemd to start totemd-services.
+
+    The file is in the runtime directory of totemd-files. It exists while any highly available service is defined.
+    """
 
     def __init__(self, state: State, directory: Path) -> None:
         self._state = state
@@ -19,7 +22,7 @@ class ServicesFlag:
         self.update()
 
     def update(self, _changes: object = None) -> None:
-        """Create or remove the file, after a change of the shared files."""
+        """Create the flag file if any highly available service is defined, and otherwise remove it."""
         tree = self._state.tree
         directory = tree.find(DEFINITIONS)
         defined = directory is not None and tree.has_children(directory)

@@ -25,9 +25,9 @@ class Peer:
         self.turn = 0
         # That ping told the peer that this node's sequence numbers have started over.
         self.knows_start = False
-        """Whether the peer is known to have learned that this daemon has started, and numbers its packets afresh.
+        """Whether the peer has acknowledged that this daemon has started and has reset its sequence numbers.
 
-        A ping announces this, and the peer's reply confirms it.
+        The start is announced in a knet ping, and the reply serves as the acknowledgement.
         """
         self._highest = SEQUENCE_MAX
         """The highest knet packet sequence number seen from this peer, used to detect duplicate packets.

@@ -101,7 +101,7 @@ Message: TypeAlias = LeaderAnnouncement | Registration | Offer | Ready | OfferRe
 
 
 class WrongCode(OperatorError):
-    """The secret code given to `totemctl cluster adopt` on this node does not match that of the leader."""
+    """Raised when `totemctl cluster adopt` is given a secret code other than the one that the first node printed."""
 
 
 def code_of(secret: bytes) -> str:
@@ -189,7 +189,7 @@ def _public_key(value: object) -> bytes:
     return key
 
 
-def _card(fields: dict[str, Any]) -> Registration:
+def _decode_registration(fields: dict[str, Any]) -> Registration:
     return Registration(
         name=_text(fields["name"]),
         uuid=_octets(fields["uuid"], UUID_SIZE, UUID_SIZE),
@@ -222,7 +222,7 @@ _TYPE_NAMES: Final[dict[type, str]] = {
 }
 _READERS: Final[dict[object, Callable[[dict[str, Any]], Message]]] = {
     "here": lambda fields: LeaderAnnouncement(_octets(fields["digest"], 0, 64)),
-    "card": _card,
+    "card": _decode_registration,
     "offer": _offer,
     "ready": lambda fields: Ready(_ident(fields)),
     "unfit": lambda fields: OfferRejected(_ident(fields), _text(fields["reason"])),

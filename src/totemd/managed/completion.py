@@ -77,7 +77,7 @@ class Completion:
         label = f"node {self.nodeid} ({self.name})"
         if self.kind == "count":
             verb = "joins" if self.joins else "has joined"
-            more = "; two_node has ended, as there are more than two nodes" if self.ends_two_node else ""
+            more = "; two_node is now disabled, as there are more than two nodes" if self.ends_two_node else ""
             more += "; the witness is retired (on its host, run: totemctl witness forget)" if self.ends_witness else ""
             return f"{label} {verb} with {self.votes} vote{'' if self.votes == 1 else 's'}{more}"
         if self.kind == "leave":

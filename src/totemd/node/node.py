@@ -1,14 +1,21 @@
-"""A complete node, without IO: datagrams, client input, configuration and time go in; ordered effects come out.
+"""A complete cluster node, as a state machine that does no IO itself.
 
-    datagrams -> gate -> ring -> groups -+-> sync -> services (cmap, cfg, cpg, quorum, votequorum)
-                                         +-> services -> sessions of local clients
+Its inputs are datagrams, client requests, the configuration and the time. Its outputs are IO requests, called effects.
 
-The daemon and the simulator drive a node the same way: feed it the available input, write the sessions' output to their
-clients, and sleep until there is more input or until `next_deadline()`. The node passes effects to `emit` one at a
-time, in the order in which they must be performed. The driver may perform them immediately, so that the token is
-forwarded before its messages are delivered locally, or after the input has been handled, provided it keeps the order.
-`emit` returns True for a ring number that is not durable yet. Once it is, and all effects waiting for it have been
-performed, the driver calls `effects_performed`.
+    datagrams -> packet filter -> ring -> groups -+-> sync -> services (cmap, cfg, cpg, quorum, votequorum)
+                                                  +-> services -> sessions of local clients
+
+The caller is either the daemon or the simulator. It repeats these steps:
+
+1. Pass all available input to the node.
+2. Write each session's output to its client.
+3. Sleep until more input arrives, or until `next_deadline()`.
+
+The node passes each effect to the callback `emit`, and the caller must perform them in that order. It may do so at once
+or after the input has been handled. Doing so at once forwards the token before messages are delivered locally.
+
+Some effects must wait until the ring sequence number is on disk. `emit` returns True while that write is unfinished.
+When the write and the waiting effects are done, the caller must call `effects_performed`.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -239,7 +246,10 @@ class Node:
         self.gate.on_unlisted_join = lambda join: self.ring.note_release(join, context.now)
 
     def service_host(self, subsystem: str) -> ServiceHost:
-        """Create the interface through which one service uses this node. `subsystem` labels its log lines."""
+        """Create the interface that a service such as cpg uses to multicast, set timers and log.
+
+        `subsystem` is the name under which the service logs.
+        """
         return ServiceHost(
             self.context, self.ring, self.groups, self._registry, self.whispers, self.files, self, subsystem
         )
@@ -540,9 +550,9 @@ class Node:
             self.gate.dropped[error.reason] += 1
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
-        """Handle `data` and return True if it is a token without retransmit requests; otherwise return False.
+        """Handle `data` only if it is a token without retransmit requests. Return whether it was handled.
 
-        Kept for compatibility with earlier releases. `receive_datagrams` handles all packets.
+        This method is kept for compatibility with earlier releases. `receive_datagrams` handles all kinds of packet.
         """
         if len(data) != PLAIN_TOKEN_SIZE or not data.startswith(PLAIN_TOKEN_HEAD) or sender not in self.gate.senders:
             return False
@@ -627,7 +637,7 @@ class Node:
         self._reloads.read(configuration)
 
     def key_found(self, settings: KnetSettings, now: float) -> None:
-        """Try a knet key that was reread from disk because packets failed to decrypt. Handle any that now decrypt."""
+        """Retry the packets that could not be decrypted, using the knet key that was just reread from disk."""
         self.context.now = now
         datagrams = self.envelope.key_found(settings, now)
         if datagrams:
@@ -638,7 +648,7 @@ class Node:
         self._reloads.request(done)
 
     def configuration_checked(self, ident: bytes, configuration: Configuration | str | None, now: float) -> None:
-        """Handle the answer to this node's request `ident` to parse and validate a proposed corosync.conf.
+        """Handle the result of validating a proposed corosync.conf. `ident` identifies the validation request.
 
         `configuration` is the parsed file, an error message, or None if the nodelist omits this node.
         """
@@ -659,11 +669,14 @@ class Node:
 
     @property
     def witness(self) -> "WitnessService | None":
-        """The component that requests the witness's vote; None unless the cluster replicates its own configuration."""
+        """The component that asks the witness for its tie-breaking vote.
+
+        It is None if the administrator distributes corosync.conf by hand.
+        """
         return self.voting.witness
 
     def witness_answered(self, reply: Reply, now: float) -> None:
-        """Handle the witness's reply to an `AskWitness` effect."""
+        """Handle a reply from the witness, the tie-breaker of a two-node cluster."""
         self.set_time(now)
         if self.witness is not None:
             self.witness.answered(reply)
@@ -738,7 +751,7 @@ class Node:
             self.reporter.disk("room", problem)
 
     def effects_performed(self, now: float) -> None:
-        """Tell the node that its ring sequence number has been saved, and that all IO waiting for this is done."""
+        """Tell the node that the ring sequence number is on disk, and that the IO queued behind that write is done."""
         self.context.now = now
         self.ring.effects_performed(now)
 
@@ -876,9 +889,7 @@ class Node:
         return len(self.sessions)
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
-        """Shut the node down, announcing to the other members that it leaves. With `at_once`, exit without that
-        announcement.
-        """
+        """Shut the node down. Unless `at_once` is true, first tell the other members that it is leaving."""
         self._shutdown.shut_down(reason, status=status, at_once=at_once)
 
     # Callbacks from the groups layer

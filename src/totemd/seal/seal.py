@@ -1,10 +1,10 @@
-"""One node's encryption layer between the ring and the network (chapter "Sealed datagrams").
+"""A node's encryption layer, between the ring and the network (protocol/, chapter "Sealed datagrams").
 
-    ring -> seal(packet) -> wire          wire -> open(datagram) -> ring
-                            outbox -> wire    (handshake, catching up)
+`Seal.seal` encrypts outgoing packets, and `Seal.open` decrypts incoming ones. Messages for handshakes and corosync.conf
+downloads are queued in `Seal.outbox` for the caller to send.
 
-For a known session, `open` costs one dictionary lookup and one decryption. Everything else takes the slow path, which
-increments a counter, queues a message in the outbox, or both.
+A packet in an established session costs one dictionary lookup and one decryption. All other datagrams take a slow path,
+which may count them as dropped or queue a reply.
 """
 
 from collections import Counter
@@ -34,7 +34,10 @@ from totemd.seal.window import Window
 
 _COUNTER_SIZE: Final = HEADER_SIZE - PREFIX_SIZE
 OWN_MAX: Final = 1024
-"""Maximum number of ciphers cached for sending. Each receiver needs one, so invented node ids could exhaust memory."""
+"""The maximum number of cipher objects cached for sending, one per key and destination node.
+
+Without a limit, packets with forged node ids could exhaust memory.
+"""
 
 # These datagrams are encrypted in advance and sent after the crash. Ordinary datagrams never reach this value.
 WILL_COUNTER: Final = 1 << 62
@@ -104,7 +107,11 @@ class Seal:
         self.on_resealed: Callable[[], None] = _ignore_change
         """Called when the keys or the session id change. Datagrams encrypted in advance must be encrypted again."""
         self.on_second_session: Callable[[NodeId, bytes], None] = _ignore_session
-        """Called for each authentic datagram from a node of which another session is admitted."""
+        """Callback for each valid datagram whose session id differs from the one that its sender was admitted with.
+
+        A session id identifies one run of a daemon. The arguments are the sender's node id and the unexpected session
+        id.
+        """
         self._log = log
         self._nodeid = nodeid
         self._session = session
@@ -159,7 +166,7 @@ class Seal:
             data = bytes(data)
         opener = self._openers.get(data[:PREFIX_SIZE])
         if opener is None:
-            return self._open_other(data, now)
+            return self._open_uncached(data, now)
         try:
             plain = opener.decrypt(data[NONCE_AT:HEADER_SIZE], data[HEADER_SIZE:], data[:HEADER_SIZE])
         except self._failures:
@@ -177,7 +184,7 @@ class Seal:
         """
         return self.open(data, now) if data[:PREFIX_SIZE] in self._openers else None
 
-    def _open_other(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
+    def _open_uncached(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
         """Decrypt a datagram that has no cached decryption context, such as a handshake message or a peer's first
         packet.
         """

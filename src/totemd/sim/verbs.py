@@ -43,8 +43,8 @@ def off(world: Cluster, life: Incarnation, survives: float) -> None:
 def will(world: Cluster, life: Incarnation, survives: float, late_s: float, older: float) -> None:
     """Crash a daemon, and send its crash notice ("last will") to the other nodes `late_s` seconds later.
 
-    A daemon prepares this notice in advance and replaces it as it runs. `older` picks which one is sent: 0 is the
-    latest, 1 the one before, and so on.
+    A running daemon prepares this notice in advance and keeps updating it. `older` selects the version to send: 0 is
+    the latest, 1 the one before, and so on. `survives` says whether disk writes in progress complete.
     """
     crash(world, life, survives)
     send_will(world, life, late_s, int(older))

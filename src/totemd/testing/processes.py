@@ -38,7 +38,7 @@ class Process:
 
     @property
     def pid(self) -> int:
-        """The process id of the latest start."""
+        """The pid that the process got when it was last started."""
         assert self._process is not None
         return self._process.pid
 

@@ -54,10 +54,10 @@ class Upper(Protocol):
         """Handle a membership change at this position in the total order."""
 
     def token_received(self) -> None:
-        """Called when a valid token arrives. Queue any partly filled packet, so that it can be sent at this visit."""
+        """Called when a valid token arrives. Queue any partly filled packet, so that it can be sent right away."""
 
     def token_sent(self) -> None:
-        """Run the next step of service synchronization, if any. The ring calls this at the end of a token visit."""
+        """Called when this node has finished with the token. Run the next step of service synchronization, if any."""
 
     def waits_for_token(self) -> bool:
         """Return whether the layer above needs the token, to send buffered messages or to advance service sync."""

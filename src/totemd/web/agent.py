@@ -1,8 +1,9 @@
 """The agent, a process that runs totemctl commands on behalf of the web UI.
 
-It is an alternative to a login with a role: a user starts the agent with `totemctl web login --act` and
-leaves it running. The server forwards each action to it. The agent runs only allowlisted commands, with that user's
-privileges, which the daemon checks as usual.
+A user starts the agent with `totemctl web login --act` and leaves it running. The web server then forwards each action
+to it. The agent runs only allowlisted commands, with that user's privileges, which the daemon checks as usual.
+
+This is an alternative to giving the web login a role of its own.
 """
 
 import json

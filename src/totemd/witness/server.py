@@ -27,7 +27,7 @@ ACCEPT_PAUSE_S: Final = 0.005
 """Delay between accepts, so that a flood of TLS handshakes leaves CPU time for the connected nodes."""
 
 UNKNOWN_PAUSE_S: Final = 0.05
-"""Delay before replying to a peer that no record lists, which limits its rate of requests."""
+"""The delay before each reply to a peer that belongs to no registered cluster. This rate-limits such peers."""
 
 LOG_INTERVAL_S: Final = 60.0
 """Minimum interval between log lines about rejected connections."""

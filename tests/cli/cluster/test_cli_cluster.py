@@ -249,7 +249,8 @@ def test_expected_without_yes_is_a_dry_run(run: Run, daemon: FakeDaemon, capsys:
     daemon.on("status", ALONE)
     assert run("expected", "1") == 0
     out = capsys.readouterr().out
-    assert "1 vote present, 3 expected as configured: 2 are needed for quorum; with 1 expected it is 1." in out
+    assert "1 vote present. With the configured expected votes (3), quorum needs 2." in out
+    assert "With expected votes set to 1, it needs 1." in out
     assert "RISK" in out
     assert "  n4 (4), 1 vote, 192.0.2.4\n" in out
     assert "10 minutes" in out
@@ -306,7 +307,7 @@ def test_expected_is_compared_with_what_is_configured(
     forced = {"votes": 1, "configured": 3, "seconds_left": 9.0}
     daemon.on("status", {**ALONE, "votes": {**ALONE["votes"], "expected": 1}, "forced": forced})
     assert run("expected", "2") == 0
-    assert "3 expected as configured" in capsys.readouterr().out
+    assert "configured expected votes (3)" in capsys.readouterr().out
 
 
 # --- waiting for quorum

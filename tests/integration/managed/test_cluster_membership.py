@@ -192,7 +192,7 @@ def test_a_third_node_replaces_a_dead_one_of_two(machines: Machines) -> None:
     wait_until(lambda: tope.status()["votes"]["expected"] == 3 and tope.status()["quorate"], 20, tope.log_tail())
     assert not hake.logged("non-primary")
     assert "two_node" not in hake.run("config", "show")
-    assert "two_node has ended" in hake.run("config", "history")
+    assert "two_node is now disabled" in hake.run("config", "history")
 
     for machine in (hake, tope):
         machine.stop(signal.SIGKILL)

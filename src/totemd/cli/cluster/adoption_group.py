@@ -106,10 +106,9 @@ class _Participant:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Return whether `message` tells this node to start using the new corosync.conf that it saved earlier.
+        """Return whether `message` orders this node to switch to the new corosync.conf. If so, save the order.
 
-        The node that coordinates `totemctl cluster adopt` sends this order (`Go`) once all nodes are ready. A matching
-        order is also recorded on disk.
+        The node that coordinates `totemctl cluster adopt` sends this order once all nodes have stored the file.
         """
         if isinstance(message, Go) and message.ident == self.stored:
             # With the order on disk, an interrupted `totemctl cluster adopt` can finish the switch later.
@@ -129,7 +128,9 @@ class AdoptionFollower(_Participant):
         deadline = time.monotonic() + LEADER_TIMEOUT_S
         leader, digest = self._wait_for_leader(deadline)
         progress(
-            self.arguments, f"{self.machine.name_of(leader)} is leading the adoption; waiting until all nodes are ready"
+            self.arguments,
+            f"{self.machine.name_of(leader)} is leading the conversion to a managed cluster; "
+            "waiting until all nodes are ready",
         )
         for event in self.group:
             if isinstance(event, Delivered):
@@ -251,9 +252,9 @@ class AdoptionLeader(_Participant):
             self.send(offer)
 
     def _handle_event(self, event: Delivered | MembersChanged | None) -> bool:
-        """Handle one cpg event while `totemctl cluster adopt` converts a hand-configured cluster into a managed one.
+        """Handle a cpg message or membership change on the node that coordinates `totemctl cluster adopt`.
 
-        Return True for the final message (`Go`), which tells all nodes to switch to the converted corosync.conf.
+        Return True for the final message, which tells all nodes to switch to the new corosync.conf.
         """
         if event is None:
             return False

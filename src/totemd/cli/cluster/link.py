@@ -43,12 +43,12 @@ def add(arguments: Namespace) -> int:
     """Run `totemctl cluster link add`."""
     from totemd.client import requests
 
-    addresses = _by_node(arguments.addresses)
+    addresses = _parse_node_addresses(arguments.addresses)
     progress(arguments, "testing the link on all members")
     with report_pending_change(arguments):
         found = ask(arguments, requests.cluster_add_link(addresses, force=arguments.force), arguments.timeout)
     if not found["problems"]:
-        _wait_until_seen(arguments)
+        _wait_for_links_up(arguments)
     lines = [f"Added link {found['number']} in configuration version {found['version']}."]
     if found["problems"]:
         lines += ["Remaining problems on this link:", *(f"  {printable(problem)}" for problem in found["problems"])]
@@ -58,7 +58,7 @@ def add(arguments: Namespace) -> int:
     return 0
 
 
-def _wait_until_seen(arguments: Namespace) -> None:
+def _wait_for_links_up(arguments: Namespace) -> None:
     """Wait briefly until the daemon reports all links to the other members as up."""
     # A newly added link is reported as down until its first pings are answered.
     deadline = time.monotonic() + LINK_UP_TIMEOUT_S
@@ -80,7 +80,7 @@ def remove(arguments: Namespace) -> int:
     return 0
 
 
-def _by_node(given: list[str]) -> dict[str, str]:
+def _parse_node_addresses(given: list[str]) -> dict[str, str]:
     """Parse NODE=ADDRESS arguments into a mapping. Raise WrongUsage if they are malformed."""
     found: dict[str, str] = {}
     for words in given:

@@ -53,22 +53,22 @@ def expected(arguments: Namespace) -> int:
 def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: int, seconds: int) -> Iterator[str]:
     present, quorum = status.votes.total, votes // 2 + 1
     yield (
-        f"{counted(present, 'vote')} present, {configured} expected as configured: "
-        f"{configured // 2 + 1} are needed for quorum; with {votes} expected it is {quorum}."
+        f"{counted(present, 'vote')} present. With the configured expected votes ({configured}), "
+        f"quorum needs {configured // 2 + 1}. With expected votes set to {votes}, it needs {quorum}."
     )
     if votes < configured:
         absent = [node for node in nodes if node.state not in ("member", "leaving")]
         names = {node.nodeid: node.name or node.address for node in absent}
-        yield "RISK: if these nodes are running but unreachable, they may have quorum as well."
-        yield "Both sides may then change the same data. Make sure that they are powered off and stay off:"
+        yield "RISK: if the absent nodes are running but unreachable, they may have quorum as well."
+        yield "Both partitions may then change the same data. Make sure that these nodes are powered off and stay off:"
         for node in absent:
             yield f"  {render.node_label(node.nodeid, names)}, {counted(node.votes, 'vote')}, {node.address}"
         if not absent:
-            yield "  (no node is absent: this only lets the cluster survive the loss of more nodes)"
+            yield "  (no node is absent, so lowering the expected votes only lets quorum survive more node failures)"
         elif status.witness is not None:
             yield "Forcing quorum bypasses the witness, and does not make the shared files writable."
             yield "If the witness is reachable, use a takeover instead: totemctl cluster witness takeover --help"
-    yield f"This lasts until enough nodes return for quorum, until a daemon restarts, or for {_duration(seconds)}."
+    yield f"The override ends after {_duration(seconds)}, when enough nodes return for quorum, or if a daemon restarts."
     yield f"Then {configured} votes are expected again. To remove a node permanently: totemctl cluster remove NODE."
 
 

@@ -18,7 +18,7 @@ from totemd.files.core.round import OVERRIDABLE
 from totemd.files.core.tree import Limits
 
 COMPARING_S: Final = 10.0
-"""How long `forget --lost` waits for the replicas to find out whether writes are blocked."""
+"""How long `totemctl files forget --lost` waits for the replicas to finish comparing their states."""
 
 
 def put(arguments: Namespace) -> int:
@@ -212,8 +212,7 @@ def _forget_lost(arguments: Namespace) -> int:
         )
     if status["reason"] == "stale":
         sentences.append(
-            f"Writes that are newer than those of the present replicas {'are' if arguments.yes else 'would be'} "
-            "given up."
+            f"Recent writes that no online replica has {'are' if arguments.yes else 'would be'} given up as lost."
         )
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")

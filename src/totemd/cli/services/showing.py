@@ -22,7 +22,7 @@ _TABLE: Final = Table({"Service": "<16", "State": "<9", "Node": "<12", "Reason":
 
 @contextmanager
 def open_admin(arguments: Namespace) -> Iterator[Admin]:
-    """Connect to the daemon and the file store, and convert refusals in the `with` block to CommandError."""
+    """Connect to totemd and totemd-files. Requests rejected inside the `with` block raise CommandError."""
     with connect(arguments) as daemon, connected(Namespace(socket=arguments.files_socket)) as files:
         yield Admin(daemon, files)
 
@@ -81,7 +81,10 @@ def _details(view: View, service: ServiceStatus) -> str:
             ("Check", parts.check),
             ("Preferred", view.label(*definition.prefer) + (" (with failback)" if definition.failback else "")),
             ("Allowed", view.label(*definition.allow)),
-            ("Without quorum", f"runs on for {terms.grace_s:g} s, then stops within {terms.stop_s:g} s; {watchdog}"),
+            (
+                "Without quorum",
+                f"keeps running for {terms.grace_s:g} s, then stops within {terms.stop_s:g} s; {watchdog}",
+            ),
             ("Takeover", f"not automatic, because {service.no_takeover}" if service.no_takeover else automatic),
         ]
     for node in service.nodes:

@@ -85,14 +85,18 @@ class AsyncElection(_BaseElection):
         return self._campaign(value, timeout_s, cancels=True)
 
     async def leader(self) -> Leader | None:
-        """Return the current leader, or None if none is connected or this node has no quorum. Raises CannotConnect."""
+        """Return the current leader, or None if no leader is connected or this node has no quorum.
+
+        Raises CannotConnect if totemd or totemd-files cannot be reached.
+        """
         async with self.watch() as leaders:
             return await anext(leaders)
 
     def watch(self) -> AbstractAsyncContextManager[AsyncIterator[Leader | None]]:
-        """Follow the result of `leader()`, starting with the current one. The watch survives restarts of the node.
+        """Watch the election: yield the current leader (or None), and then the new value after each change.
 
-        Use as `async with election.watch() as leaders`, then `async for leader in leaders`.
+        Use as `async with election.watch() as leaders`, then `async for leader in leaders`. The watch survives restarts
+        of the node.
         """
         return self._watch()
 
@@ -135,15 +139,19 @@ class Election(_BaseElection):
             leadership.check()
 
     def leader(self) -> Leader | None:
-        """Return the current leader, or None if none is connected or this node has no quorum. Raises CannotConnect."""
+        """Return the current leader, or None if no leader is connected or this node has no quorum.
+
+        Raises CannotConnect if totemd or totemd-files cannot be reached.
+        """
         with self.watch() as leaders:
             return next(leaders)
 
     @contextmanager
     def watch(self) -> Iterator[LeaderWatch]:
-        """Follow the result of `leader()`, starting with the current one. The watch survives restarts of the node.
+        """Watch the election: yield the current leader (or None), and then the new value after each change.
 
-        Use as `with election.watch() as leaders`, then `for leader in leaders`.
+        Use as `with election.watch() as leaders`, then `for leader in leaders`. The watch survives restarts of the
+        node.
         """
         with _in_thread(self._watch()) as (portal, leaders):
             yield LeaderWatch(portal, leaders)

@@ -1,4 +1,4 @@
-"""Slow client requests, each run in its own task and always answered, whether it succeeds or fails."""
+"""Runs each long-running client request in its own task, and replies with the result or the error."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
@@ -34,7 +34,10 @@ CLIENT: Final[ContextVar[Client | None]] = ContextVar("client", default=None)
 
 
 async def answer(node: Node, pump: Callable[[], None], work: Work, done: Done) -> None:
-    """Run a long-running client request (`work`), and pass its result or error to the reply callback `done`."""
+    """Run the long-running client request `work`, and pass its result or error to the callback `done`.
+
+    Then call `pump`, which flushes the daemon's pending output.
+    """
     # An error that escaped from this task would stop the daemon.
     client = Client()
     CLIENT.set(client)

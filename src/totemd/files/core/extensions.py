@@ -1,6 +1,7 @@
-"""Renews the cluster locks of this node's clients locally, without a message to the other nodes.
+"""Renews the cluster locks that local clients hold, without contacting the other nodes.
 
-This keeps the locks from expiring while the ring is stalled. The rules and the safety argument are in docs/locks.md.
+This keeps the locks from expiring while the ring is stalled. docs/locks.md gives the rules and explains why this is
+safe.
 """
 
 from collections.abc import Collection
@@ -55,10 +56,10 @@ class Extensions:
         self._leases = leases
         self._held_locks: dict[str, HeldLock] = {}
         self.term = 0
-        """A number from totemd that stays the same as long as this node has the uninterrupted support of a majority.
+        """The number that totemd last reported for this node's current uninterrupted period of quorum.
 
-        That support is a quorum lease, which nodes with a majority of the votes must keep granting. This attribute
-        holds the latest number reported, or 0 if none can be relied on.
+        It changes whenever a majority of the votes has not been confirmed in time. It is 0 if no number can be relied
+        on.
         """
         self._is_confirmed = False
         self._shortest_s = inf
@@ -98,10 +99,10 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record totemd's answer to whether this node is still in a majority, which it must be to renew locks locally.
+        """Record totemd's reply to a quorum query. Locks may be renewed locally only while quorum is confirmed.
 
-        `nodes` are the nodes that confirm this node's membership. `term` identifies the current unbroken period in a
-        majority; 0 means that totemd cannot confirm one.
+        `term` numbers the current uninterrupted period of quorum, and is 0 if quorum is not confirmed. `nodes` are the
+        nodes that confirm this node's membership.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
         replicas = self._state.copies.values()
@@ -110,10 +111,10 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted or renewed a client's lock, so that this node may now renew it locally.
+        """Record that the cluster has granted or renewed a client's lock, with the fencing token `token`.
 
-        `token` is the lock's fencing token. Local renewals are allowed only while this node stays in a majority without
-        interruption. `term` identifies that period: pass the value that `self.term` had before the lock was requested.
+        This node may now renew the lock by itself, until its quorum is interrupted. So that an interruption is
+        detected, `term` must be the value of `self.term` from before the lock was requested.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:

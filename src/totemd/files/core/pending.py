@@ -128,10 +128,12 @@ class PendingOperations:
             self._pending[number].outcome = outcome
 
     def answer_up_to(self, version: int) -> None:
-        """Send clients the results of all operations that are included in version `version` of the file system.
+        """Reply to the clients of all operations up to and including file system version `version`.
 
-        Call this only when a majority of the replicas has that version on disk, and all replicas have applied it.
-        Replicas that are marked slow or are catching up need not have applied it.
+        Call this only when both conditions hold:
+
+        - A majority of the replicas has that version on disk.
+        - All replicas have applied it, except those that are marked slow or are catching up.
         """
         while self._pending:
             # Operations are applied in order, so the first one has the lowest version.
@@ -172,10 +174,10 @@ class PendingOperations:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Fail the operations that have timed out, and find writes that other replicas are slow to acknowledge.
+        """Fail the operations that have timed out, and check for overdue writes.
 
-        Return the file system version of the newest write that is applied locally but has waited SLOW_S seconds for
-        other replicas; 0 if there is none.
+        A write is overdue if it is applied locally and has waited SLOW_S seconds for other replicas. Return the file
+        system version of the newest overdue write, or 0 if there is none.
         """
         # The caller declares a replica slow if the replica has not applied the returned version.
         late = 0

@@ -41,7 +41,7 @@ EPOCH_BITS: Final = 36
 EPOCH_MAX: Final = (1 << 63 - EPOCH_BITS) - 1
 
 OUTCOMES_MAX: Final = 4096
-"""The number of recent operations whose outcome is kept for retries and queries."""
+"""The number of recent file and lock operations whose results are remembered, to answer retries and queries."""
 
 _SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
 """A lookup table for loading the saved results of recent file and lock operations.
@@ -250,9 +250,9 @@ class State:
             self._events.append(Event(version, what, path, to))
 
     def _apply_control_operation(self, operation: Operation, incarnation: bytes) -> int:
-        """Apply an operation on locks, voting replicas or size limits.
+        """Apply an operation that changes a lock, the list of replicas or the size limits.
 
-        Return the fencing token if the requesting client holds the lock afterwards, otherwise 0.
+        If it leaves the requesting client holding a lock, return the lock's fencing token. Otherwise return 0.
         """
         locks, version = self.locks, self.version
         match operation:
@@ -321,10 +321,9 @@ class State:
         return self._collect_changes(b"", 0, None, common=True)
 
     def common_with(self, version: int) -> int:
-        """Return the last file system version before this replica's history diverged from another's; 0 if unknown.
+        """Return the newest file system version that this replica has in common with another; 0 if unknown.
 
-        `version` is the other replica's current version (change counter). It may include changes that this replica
-        never had.
+        `version` is the other replica's current version. The two replicas' histories may have diverged.
         """
         epoch = version >> EPOCH_BITS
         ends = (end for past, end in self._epochs.items() if past <= epoch)

@@ -29,7 +29,10 @@ def fingerprint_of(data: bytes) -> Fingerprint:
 
 
 class Budget:
-    """The memory budget for file contents. Half of it is reserved for writers, so that readers cannot starve them."""
+    """The FUSE mount's memory budget for the contents of open files.
+
+    Half of it is reserved for writers, so that readers cannot starve them.
+    """
 
     def __init__(self, most_bytes: int = HELD_BYTES_MAX) -> None:
         self.free_bytes = most_bytes

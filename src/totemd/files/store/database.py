@@ -368,9 +368,9 @@ class Database:
             return self._history.since(time_ns, after, limit, now_ns)
 
     def history_contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """Return what files contained before the changes in the given undo log records, up to `bytes_max` in total.
+        """Return the old file content for each undo log record, or None where it is no longer kept.
 
-        Raise OSError if the disk fails.
+        The list is cut short to fit `bytes_max`, but always covers the first record. Raise OSError if the disk fails.
         """
         with self._transaction():
             return self._history.contents(records, bytes_max)
@@ -380,7 +380,7 @@ class Database:
         rows = self._connection.execute(
             f"SELECT {_OLD} FROM old WHERE path = ? OR (path > ? AND path < ?)"
             " ORDER BY until_ns DESC, number DESC LIMIT ?",
-            (path, *_below(path), limit),
+            (path, *_subtree_bounds(path), limit),
         )
         return [OldVersion(*row) for row in rows]
 
@@ -390,8 +390,8 @@ class Database:
         Each call examines up to `paths` paths and returns (versions, cursor). Pass the cursor as `after` to continue.
         It is empty at the end.
         """
-        first, end = _below(path)
-        found = [] if after else self._old_one(path, time_ns)
+        first, end = _subtree_bounds(path)
+        found = [] if after else self._old_version_at(path, time_ns)
         after = max(after, first)
         for _ in range(paths):
             # Step from path to path, because each may have thousands of versions.
@@ -401,10 +401,10 @@ class Database:
             if row[0] is None:
                 return found, ""
             after = str(row[0])
-            found += self._old_one(after, time_ns)
+            found += self._old_version_at(after, time_ns)
         return found, after
 
-    def _old_one(self, path: str, time_ns: int) -> list[OldVersion]:
+    def _old_version_at(self, path: str, time_ns: int) -> list[OldVersion]:
         rows = self._connection.execute(
             f"SELECT {_OLD} FROM old WHERE path = ? AND until_ns > ? ORDER BY until_ns, number LIMIT 1", (path, time_ns)
         )
@@ -418,7 +418,7 @@ class Database:
         return None if row is None else bytes(row[0])
 
 
-def _below(path: str) -> tuple[str, str]:
+def _subtree_bounds(path: str) -> tuple[str, str]:
     """Return the lower and upper string bounds for an SQL range query that matches all paths below a directory."""
     above = path.rstrip("/")
     return f"{above}/", f"{above}0"

@@ -1,8 +1,10 @@
-"""Exclusive ownership of a service or of a leader's role: the rules that prevent two owners at once.
+"""Ensures that at most one process in the cluster, the owner, runs a given service or leads an election.
 
-Writes decide who owns: a process becomes the owner by a compare-and-swap of one shared file, the owner record.
-Quorum decides who may keep running: the owner polls its daemon, and stops if the daemon no longer confirms the quorum
-lease. The rules OWN-n and their proof are in protocol/, chapter "Service ownership".
+A process becomes the owner by writing its identity to a shared file with compare-and-swap. It then polls its daemon,
+and must stop if the daemon no longer confirms that the node has quorum.
+
+Comments refer to the safety rules as OWN-1, OWN-2 and so on. The rules and their proof are in protocol/, chapter
+"Service ownership".
 """
 
 from collections.abc import Callable, Mapping
@@ -16,7 +18,7 @@ from totemd.record import record, replace
 AUTOMATIC: Final = "automatic"
 """The normal mode: an owner stops when it loses quorum, and another node takes over."""
 MANUAL: Final = "manual"
-"""The mode in which an owner stops when it loses quorum, but only an administrator can give the service to another."""
+"""The mode without automatic failover. A service stops if its node loses quorum, and must be moved manually."""
 FROZEN: Final = "frozen"
 """The mode during maintenance: an owner keeps running without quorum, and no node takes over."""
 
@@ -89,9 +91,12 @@ class OwnerRecord:
     owner: Contender
     terms: Terms
     previous: int = 0
-    """The file version that this write replaced. A file that was restored from a backup has an outdated value."""
+    """The version of the file that this record replaced. An outdated value reveals a restore from backup."""
     token: int = 0
-    """The fencing token. It is 0 in an owner's first write, whose own file version is the token."""
+    """The owner's fencing token, which is the file version created by the write that made it the owner.
+
+    That write itself stores 0 here, because the version is not known until the write completes.
+    """
     state: str = ""
     reason: str = ""
     """Why the service is on this node, or why it was stopped."""
@@ -106,36 +111,50 @@ class LeaseState:
     """The quorum state that the daemon reports to a process that runs services or takes part in an election."""
 
     term: str = ""
-    """An id that stays the same while the process is connected and its node holds the quorum lease; else empty."""
+    """Identifies the node's current uninterrupted period of confirmed quorum; empty if quorum is not confirmed.
+
+    The value also changes when the process reconnects to the daemon.
+    """
     quorate: bool = False
     overlap: str = ""
     """Why two partitions of this cluster could both have quorum; empty if they cannot."""
     present: Mapping[str, NodeId] | None = None
-    """The node of each connected contender, by instance id. None without quorum or during a membership change."""
+    """The connected processes that compete to run services or to lead, as {random process id: node id}.
+
+    None without quorum or during a membership change.
+    """
     members: tuple[NodeId, ...] = ()
 
 
 Done: TypeAlias = Callable[[int, float], None]
-"""A callback for the end of a write: (new file version, current time). The version is 0 unless it was acknowledged."""
+"""The callback for a finished write of a shared file. It receives the new file version and the current time.
+
+The version is 0 if the write was not acknowledged.
+"""
 
 
 class Ownership:
     """Decides when this process may take over one service or leader role, and when it must give that up."""
 
     def __init__(self, me: Contender, write: Callable[[OwnerRecord, Done], None]) -> None:
-        """`me` is this process. `write` begins a compare-and-swap of the shared file that names the owner.
+        """Track the ownership of one service or leader role on behalf of this process (`me`).
 
-        The write must fail unless the file still has the version in the record's `previous` field.
+        The callback `write` starts a compare-and-swap of the shared file that names the owner. The write must fail
+        unless the file's version equals the `previous` field of the new record.
         """
         self._me = me
         self._write = write
         self.record: OwnerRecord | None = None
-        """The latest known owner record; None if the file is missing or invalid."""
+        """The last known content of the shared file that names the owner; None if it is missing or invalid."""
         self.version = 0
         self.token = 0
-        """The fencing token while this contender is the owner, otherwise 0."""
+        """The fencing token while this process owns the service or leader role, otherwise 0."""
         self._promises: dict[Terms, tuple[str, float]] = {}
-        """For each record of this owner that others may be relying on: the lease term, and its last confirmation."""
+        """The timeouts within which this process has promised other nodes to stop after losing quorum.
+
+        Each maps to (period, time). `period` is the id of the uninterrupted period of quorum in which the promise was
+        made. `time` is when quorum was last confirmed for it, and the timeouts run from then.
+        """
         self._submitted: tuple[Terms, str, float] | None = None
         self._lease = LeaseState()
         self._polled_at = self._read_at = self._written_at = self._retry_at = -inf
@@ -146,10 +165,13 @@ class Ownership:
     # Input
 
     def observe(self, found: OwnerRecord | None, version: int, terms: Terms, read_at: float, now: float) -> None:
-        """Update who the owner is, after a read of the shared file that names the owner.
+        """Handle a read of the shared file that names the owner of the service or leader role.
 
-        `found` and `version` must come from a writable replica, and `read_at` is when the read began. If the file was
-        deleted or overwritten, the unknown owner is assumed to stop within the deadlines in `terms`.
+        `found` is the file's content and `version` its version. Both must come from a writable replica. `read_at` is
+        when the read began.
+
+        `terms` are the configured stop timeouts. If the file was deleted or overwritten, the owner is unknown, and this
+        process waits at least that long before it takes over.
         """
         if read_at < self._written_at:
             return
@@ -188,28 +210,34 @@ class Ownership:
             self._absent_at = min(self._absent_at, now)
 
     def _confirms(self, terms: Terms, term: str) -> bool:
-        """Return whether the daemon's latest reply lets the owner keep running (OWN-2).
+        """Return whether the daemon's latest quorum report allows the service or leader to keep running here.
 
-        If `terms` allow automatic takeover, the node must still be in `term`, the uninterrupted period of quorum in
-        which it published those terms. Otherwise, having quorum now is enough.
+        With automatic failover, quorum must have been uninterrupted: the report must still name the period of quorum
+        `term`. In the other modes, having quorum now is enough.
         """
+        # Implements rule OWN-2.
         return bool(term) and term == self._lease.term if terms.mode == AUTOMATIC else self._lease.quorate
 
     # Queries
 
     @property
     def stop_at(self) -> float:
-        """The time at which the owner must begin to stop, unless its quorum is confirmed again (OWN-3)."""
+        """The time at which the service or leader must begin to stop, unless quorum is confirmed again first."""
+        # Implements rule OWN-3.
         return min((at + terms.grace_s for terms, at in self._binding()), default=inf)
 
     @property
     def stopped_by(self) -> float:
-        """The time by which the owner must have stopped, unless its quorum is confirmed again (OWN-3)."""
+        """The time by which the service or leader must have stopped, unless quorum is confirmed again first."""
+        # Implements rule OWN-3.
         return min((at + terms.grace_s + terms.stop_s for terms, at in self._binding()), default=inf)
 
     @property
     def watchdog_s(self) -> int:
-        """The timeout that this host's watchdog must have, because other nodes time a takeover by it; 0 for none."""
+        """The timeout that this host's watchdog must have, or 0 if no watchdog is required.
+
+        Other nodes rely on this value when they decide how long to wait before taking over.
+        """
         return min((terms.watchdog_s for terms, _ in self._binding() if terms.watchdog_s), default=0)
 
     def _binding(self) -> list[tuple[Terms, float]]:
@@ -217,11 +245,15 @@ class Ownership:
 
     @property
     def reread(self) -> bool:
-        """Whether this process has read the shared files since its last acknowledged write."""
+        """Whether the shared files have been read again since this process last wrote the file that names the owner.
+
+        Only acknowledged writes count.
+        """
         return self._read_at >= self._written_at
 
     def may_claim(self, now: float) -> bool:
-        """Return whether this process may take over, because no other owner can still be running (OWN-5)."""
+        """Return whether it is safe to take over the service or leader role: no other owner can still be running."""
+        # Implements rule OWN-5.
         if self._read_at == -inf or now < self._distrust_until:
             return False
         if self.record is None or not self.record.owner.instance or self.record.owner == self._me:
@@ -240,7 +272,10 @@ class Ownership:
     # Writes. The caller repeats them at every step; they do nothing while an earlier one is in progress.
 
     def hold(self, wanted: OwnerRecord, now: float) -> None:
-        """Become or remain the owner. Write the record `wanted` if the stored one differs or quorum was interrupted."""
+        """Claim or keep the service or leader role, by writing `wanted` to the shared file that names its owner.
+
+        The write is skipped if the file is already up to date and quorum has not been interrupted.
+        """
         assert wanted.owner == self._me
         assert self.token or self.may_claim(now) or self.may_inherit(now), "another owner may still be running"
         terms, term = wanted.terms, self._lease.term
@@ -257,7 +292,8 @@ class Ownership:
         self._submit(replace(wanted, token=self.token or wanted.token))
 
     def release(self, reason: str, now: float) -> None:
-        """Record that there is no owner. Call this only when the last owner is known to have stopped (OWN-6)."""
+        """Mark the service or leader role as free. Call this only when its last owner is known to have stopped."""
+        # Implements rule OWN-6.
         assert self.token or self.may_claim(now)
         assert self.record is not None
         if now >= self._retry_at:
@@ -267,7 +303,10 @@ class Ownership:
             self._submit(OwnerRecord(owner, self.record.terms, reason=reason, request=self.record.request))
 
     def stopped(self) -> None:
-        """Record that the service or leader has stopped here. If ownership was lost, this clears the stop deadlines."""
+        """Record that the service or leader has stopped on this node.
+
+        If this process is no longer the owner, cancel the deadlines by which it had to stop.
+        """
         if not self.token:
             self._promises = {}
 

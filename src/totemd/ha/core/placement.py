@@ -1,4 +1,7 @@
-"""Chooses the node for a service. There is no manager: all runners compute the same order from the same files."""
+"""Chooses the node on which a highly available service should run.
+
+There is no central manager: every node computes the same ranking from the same shared files.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -7,14 +10,17 @@ from totemd.ha.core.model import Definition, Fitness, Snapshot
 from totemd.ids import NodeId
 
 NO_RUNNER: Final = "its service runner is not running"
-NOT_EXAMINED: Final = "it has not examined the service yet"
+NOT_EXAMINED: Final = "it has not yet checked whether it can run the service"
 
 
 class Placement:
     """The nodes that can run one service now, and why the others cannot."""
 
     def __init__(self, snapshot: Snapshot, present: Mapping[str, NodeId], name: str, definition: Definition) -> None:
-        """`present` maps the random id of each connected totemd-services process to its node id."""
+        """Rank the nodes that can run the service `name`, according to a `snapshot` of the shared files.
+
+        `present` maps the random id of each connected totemd-services process to its node id.
+        """
         self._definition = definition
         self._drained = snapshot.policy.drained
         self._reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
@@ -24,7 +30,10 @@ class Placement:
             for fitness in report.services
             if (fitness.name, fitness.revision) == (name, definition.revision)
         }
-        """The reports of the connected runners that have examined the service's current settings."""
+        """Each node's report on whether it can run the service.
+
+        Reports from disconnected nodes, and reports on outdated settings of the service, are left out.
+        """
         able = [nodeid for nodeid in self.fitness if not self.obstacle(nodeid)]
         found = snapshot.owners.get(name)
         requested = (found.request if found else 0) != definition.request
@@ -33,7 +42,10 @@ class Placement:
         self.candidates = sorted(able, key=lambda nodeid: (nodeid != self.target, self.preference(nodeid)))
         """The nodes that can run the service, best first."""
         self.strays = [nodeid for nodeid, fitness in self.fitness.items() if fitness.stray]
-        """The nodes that run parts of the service without owning it. They must stop before any node starts."""
+        """The nodes on which parts of the service are running although it is not assigned to them.
+
+        The service is not started anywhere until those parts have stopped.
+        """
 
     def preference(self, nodeid: NodeId) -> int:
         """Return the node's position in the list of preferred nodes. Unlisted nodes share the last position."""
@@ -43,7 +55,7 @@ class Placement:
     def ban(self, nodeid: NodeId) -> str:
         """Return why an administrator's settings keep the service off a node, or "" if they do not."""
         if self._definition.allow and nodeid not in self._definition.allow:
-            return "it is not an allowed node"
+            return "it is not one of the service's allowed nodes"
         return "it is drained" if nodeid in self._drained else ""
 
     def obstacle(self, nodeid: NodeId) -> str:

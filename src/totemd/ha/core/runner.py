@@ -1,4 +1,4 @@
-"""The state of one node's service runner: all services, the node's published report, and the watchdog."""
+"""The logic of totemd-services: runs a node's highly available services, reports on them and feeds the watchdog."""
 
 from collections.abc import Mapping
 from math import inf
@@ -14,16 +14,25 @@ from totemd.ids import NodeId
 from totemd.record import replace
 
 WITHDRAW_AFTER_S: Final = 5.0
-"""How long a runner tries to record that it has stopped its services, before it disconnects to trigger a takeover."""
+"""How long totemd-services keeps trying to tell the cluster that it has stopped its services.
+
+After that it disconnects from the daemon, so that other nodes take the services over.
+"""
 INVALID_REPORT_S: Final = 10.0
-"""The interval at which a runner rewrites a report that reads back as invalid, as in a directory with unsafe rights."""
+"""The delay before this node rewrites its service status file, if the file was found to be invalid.
+
+That happens, for example, if the file's directory has unsafe permissions.
+"""
 
 
 class Runner:
-    """Runs highly available services on one node, without IO or a clock.
+    """The state machine that manages a node's highly available services. It does no IO and reads no clock.
 
-    Call `step` after `observe`, `polled` and `leave`, after a write ends or a workload changes, and at the time that
-    the previous `step` returned.
+    The caller must call `step`:
+
+    - after calling `observe`, `polled` or `leave`;
+    - when a write of a shared file finishes, or a service's state changes;
+    - at the time that the previous `step` returned.
     """
 
     def __init__(self, me: Contender, host: Host) -> None:
@@ -79,7 +88,7 @@ class Runner:
 
     @property
     def poll_s(self) -> float:
-        """The interval at which to poll the daemon."""
+        """The interval at which to ask the daemon whether this node still has quorum."""
         return min((service.definition.terms.poll_s for service in self.services.values()), default=POLL_MAX_S)
 
     def owned(self, now: float) -> list[Service]:
@@ -142,9 +151,10 @@ class Runner:
             self._host.write(path, encode(report), None, done)
 
     def _withdraw_if_useless(self, now: float) -> None:
-        """Disconnect briefly if all of this node's services have stopped but remain recorded as its own.
+        """Disconnect briefly from the daemon if this node has stopped all its services but cannot release them.
 
-        This happens when its file store is down, for example. Disconnecting lets other nodes take over.
+        Releasing a service needs a write to the shared files, which fails if totemd-files is down, for example. The
+        disconnect lets other nodes take over anyway.
         """
         owned = self.owned(now)
         useless = owned and all(service.stopped for service in owned) and self._lease.quorate

@@ -1,4 +1,4 @@
-"""One highly available service on one node: when to claim, start, restart, stop and release it."""
+"""Decides when this node takes over, starts, restarts, stops and gives up a highly available service."""
 
 from math import inf
 from typing import Final
@@ -26,15 +26,18 @@ FAILURE_EXPIRY_S: Final = 600.0
 LAST_RESORT_S: Final = 30.0
 """If no node can run a service, a node on which it has failed repeatedly tries again after this long."""
 TURN_S: Final = 1.0
-"""How long each candidate node waits for the one before it to claim a service."""
+"""The delay between successive nodes' attempts to take over a service. Nodes try in order of preference."""
 MOVE_TURNS: Final = 3
-"""The extra turns for which other nodes wait when an administrator has named the target of a move."""
+"""The extra head start that the target node of `totemctl service move` gets over other nodes, in units of TURN_S."""
 WARM_UP_S: Final = 5.0
 """Maximum delay of a service's first start, while ring members have yet to report whether they can run it."""
 FAILBACK_S: Final = 30.0
 """How long a more preferred node must be available before a service with failback returns to it."""
 KILL_LEAD_S: Final = 0.1
-"""The runner kills a service this long before its deadline, at which systemd would kill the runner too."""
+"""How long before its stop deadline a service is killed.
+
+At the deadline itself, systemd would kill both the service and totemd-services.
+"""
 REASON_LENGTH_MAX: Final = 300
 
 _STOPPED_BY_ADMINISTRATOR: Final = "an administrator stopped it"
@@ -43,14 +46,14 @@ _ACTIVE: Final = (Condition.STRAY, Condition.STARTING, Condition.RUNNING, Condit
 
 @record
 class Situation:
-    """The state of a node that affects all of its services."""
+    """The node-wide state that applies to all highly available services, such as quorum and maintenance mode."""
 
     now: float
     lease: LeaseState
     maintenance: bool
     leaving: bool
     watchdog_s: int = 0
-    """The timeout with which the watchdog has just been fed; 0 if it has not."""
+    """The watchdog's current timeout, or 0 if the watchdog was not fed in this iteration."""
     watchdog_error: str = ""
 
 
@@ -94,12 +97,13 @@ class Service:
         return found is not None and found.terms.mode == FROZEN and self.ownership.may_inherit(now)
 
     def watchdog_s(self, situation: Situation) -> int:
-        """Return the watchdog timeout that the service needs now, or 0."""
+        """Return the watchdog timeout that the service currently requires, or 0 if it needs no watchdog."""
         wanted_s = self._terms(situation).watchdog_s if self.ownership.token else 0
         return min(filter(None, (wanted_s, self.ownership.watchdog_s)), default=0)
 
     def needs_reset(self, now: float) -> bool:
-        """Return whether the watchdog must not be fed, because the service should have stopped and has not (OWN-4)."""
+        """Return whether to let the watchdog reset this host, because the service should have stopped but has not."""
+        # Implements rule OWN-4.
         overdue = now >= self.ownership.stop_at or self.workload.condition is Condition.BLOCKED
         return bool(self.ownership.watchdog_s) and overdue and not self.stopped
 
@@ -121,7 +125,10 @@ class Service:
         return self.workload.problem
 
     def _is_blocked(self) -> bool:
-        """Return whether a stop has failed, possibly under an earlier runner, and parts of the service are left."""
+        """Return whether parts of the service are still active after a failed attempt to stop it.
+
+        The attempt may have been made before totemd-services last restarted.
+        """
         found, condition = self.ownership.record, self.workload.condition
         inherited = found is not None and found.state == Condition.BLOCKED.value
         return condition is Condition.BLOCKED or (inherited and condition in (Condition.STRAY, Condition.STOPPING))
@@ -150,7 +157,11 @@ class Service:
                 self.workload = self._host.workload(self._name, self.definition.resources)
         self.workload.expire_at(ownership.stopped_by)
         if now >= ownership.stop_at:
-            self._stop("this node's quorum was not confirmed in time" if ownership.token else "it has another owner")
+            self._stop(
+                "the node could not confirm in time that it still has quorum"
+                if ownership.token
+                else "it has another owner"
+            )
             if now >= ownership.stopped_by - KILL_LEAD_S and self.workload.condition is Condition.STOPPING:
                 self.workload.kill()
         elif ownership.token and not situation.maintenance:
@@ -209,7 +220,8 @@ class Service:
                 workload.start(ownership.token)
 
     def _is_fenced(self, situation: Situation) -> bool:
-        """Return whether the watchdog is armed, or the service needs none (OWN-4)."""
+        """Return True if the watchdog is armed as the service requires, or if the service needs no watchdog."""
+        # Implements rule OWN-4.
         needed_s = self.watchdog_s(situation)
         return not needed_s or 0 < situation.watchdog_s <= needed_s
 
@@ -252,7 +264,11 @@ class Service:
         self.ownership.hold(wanted, situation.now)
 
     def _contend(self, situation: Situation) -> None:
-        """Handle a service that this process does not own: stop its local parts, and claim it if this node is next."""
+        """Handle a service that this process does not own.
+
+        Stop any part of it that is running here. Take it over if it is free and this node is next in order of
+        preference.
+        """
         now, ownership, found = situation.now, self.ownership, self.ownership.record
         self._outranked_since = inf
         if self.workload.condition is Condition.UNKNOWN:
@@ -260,10 +276,12 @@ class Service:
         adopting = self.left_running(now) and not self._is_blocked()
         inherits = ownership.may_inherit(now)
         if not adopting and (inherits or not situation.maintenance):
-            self._stop("it was started outside the cluster's control")
+            self._stop("the service was started outside the cluster's control")
         if found is not None and inherits:
             # The write tells other nodes that this host is alive and cleans up, so they do not take over meanwhile.
-            self._placed_reason = self._placed_reason or "it was on this node before the service runner restarted"
+            self._placed_reason = (
+                self._placed_reason or "the service was already on this node when totemd-services restarted"
+            )
             token = (found.token or ownership.version) if adopting else 0
             state = found.state if adopting or self._is_blocked() else Condition.STARTING.value
             terms = self._terms(situation) if self.stopped else found.terms

@@ -23,7 +23,7 @@ MONITOR_S: Final = 1.0
 STANDBY_MONITOR_S: Final = 3.0
 RETRY_S: Final = 0.1
 STARTUP_S: Final = 120.0
-"""How long the health check may fail after the units have started."""
+"""How long a service has to pass its health check after its systemd units have started."""
 CHECK_FAILURES: Final = 3
 """A service has failed after this many consecutive failures of its health check or its network interface."""
 KILL_WAIT_S: Final = 3.0
@@ -45,7 +45,11 @@ class SystemdWorkload:
         changed: Callable[[], object],
         watchdog: Callable[[], Watchdog | None],
     ) -> None:
-        """`watchdog` returns the device if the service's definition asks for one."""
+        """Prepare to manage the systemd units and floating addresses of the service `name`.
+
+        `changed` is called when the service's state changes. `watchdog` returns the watchdog device, or None if the
+        service is not configured to use one.
+        """
         self._started = RUN / f"{name}.resources"
         # What an earlier runner has started must be stopped first. The core then replaces this workload.
         with suppress(FileNotFoundError, InvalidDocument):
@@ -76,7 +80,10 @@ class SystemdWorkload:
 
     @property
     def deadline(self) -> float:
-        """The time at which systemd must end the service if the runner has not; inf if there is nothing to end."""
+        """The time at which systemd must kill the service, in case this process fails to stop it.
+
+        It is inf if the service has already stopped or is being killed.
+        """
         return inf if self.condition is Condition.STOPPED or self._killer else self._deadline
 
     def start(self, token: int) -> None:
@@ -145,7 +152,7 @@ class SystemdWorkload:
 
     def _remains(self, units: list[Unit]) -> str:
         if self._killer is not None and self._killer.poll() is None:
-            return "systemd has not yet killed the units"
+            return "systemd has not yet killed the service's units"
         return _first(unit.remains() for unit in units) or _first(address.remains() for address in self.addresses)
 
     def _remove_addresses(self) -> None:
@@ -155,7 +162,10 @@ class SystemdWorkload:
                 address.remove()
 
     async def _examine(self) -> list[Unit]:
-        """Install or repair the drop-ins, update `problem` and `warning`, and return the state of the units."""
+        """Check the service's systemd units, install or repair their drop-in files, and return their states.
+
+        Any findings are stored in `problem` and `warning`.
+        """
         units, problem = await self._units(), ""
         await trio.lowlevel.checkpoint_if_cancelled()
         unaware = any(unit["LoadState"] == "loaded" and DROP_IN not in unit["DropInPaths"] for unit in units)

@@ -1,14 +1,18 @@
-"""Probes that test connectivity between a joining node and every member, in both directions, on the ring's addresses.
+"""Test datagrams (probes) that check connectivity between a joining node and every member, in both directions.
+
+Probes use the ring's own sockets, and are as large as the ring's largest datagram. There are three kinds of request:
+
+    ASK_UNICAST    sent by unicast, answered by unicast
+    ASK_MULTICAST  sent by multicast, answered by unicast
+    ASK_ECHO       sent by unicast, answered by multicast
+
+Each probe has a MAC, whose key is derived from the cluster key and the probe id. Members can therefore answer without
+knowing about the join, and they answer no one else. Each reply also contains a proof that only members can compute. The
+joining node must show these proofs to the member that admits it (protocol/, chapter "Joining").
+
+A probe has this layout. In a reply, `asked` is the kind of the request.
 
     "TPRB" | kind | asked | link | probe id (16) | node id (4) | joiner's address (16) | MAC (16) | proof (16) | zeros
-
-The joiner and the members use the ring's own sockets, and a probe is as large as the ring's largest datagram.
-ASK_UNICAST is sent to one member and ASK_MULTICAST to the multicast address; both are answered by unicast. ASK_ECHO
-is sent to one member, which answers to the multicast address.
-
-The MAC key is derived from the cluster key and the probe id. Members can therefore answer without knowing about the
-join, and they answer no one else. Each reply contains a proof that only members can compute, which the joiner must
-present to its sponsor (protocol/, chapter "Joining").
 """
 
 import hmac
@@ -74,7 +78,7 @@ class Probe:
     def to_bytes(self, key: bytes, size: int, proof: bytes = b"") -> bytes:
         """Serialize the connectivity probe, authenticated with `key` and padded to `size` bytes.
 
-        For a reply, pass as `proof` the HMAC with which the joining node can show that the reply arrived.
+        Only replies have a `proof`. It is an HMAC that the joining node later presents as evidence of receipt.
         """
         # The proof is truncated if it does not fit into `size` bytes.
         packed = _packed(self.address)
@@ -93,7 +97,7 @@ class Target:
 
 @record
 class ProbeOrder:
-    """A member's instructions to a joining node: whom to probe on one network link, and with which port, key and size.
+    """The parameters with which a joining node must test its connectivity to the members on one link.
 
     They come from the member that handles the join. `mcast_address` is None if the transport has no multicast.
     """

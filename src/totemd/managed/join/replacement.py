@@ -59,7 +59,7 @@ def quorum_advice(configuration: Configuration, members: Collection[NodeId]) -> 
         return "This node needs the witness's vote; for the cause and the fix, run: totemctl cluster witness status"
     present = sum(node.quorum_votes for node in configuration.nodes if node.nodeid in members)
     if not present:
-        return "Start a node that has a vote"
+        return "No member of this ring has a quorum vote: start a node that has one"
     return (
         "Start the other nodes. If that is impossible, make sure that all absent nodes are powered off, force quorum "
         f"with `totemctl cluster expected {present} --yes`, and invite again"

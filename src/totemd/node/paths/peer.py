@@ -13,15 +13,18 @@ from totemd.wire.echo import Echo
 from totemd.wire.packets import JOIN_ECHO
 
 GREETINGS: Final = 3
-"""The maximum number of attempts to exchange side ports with a new member."""
+"""The maximum number of attempts to exchange diagnostic UDP port numbers with a new member."""
 HOST_PROBES: Final = 3
-"""The number of latest ICMP probes of which one must be answered. Kernels rate-limit their replies."""
+"""The number of consecutive unanswered probes after which a host may be considered down.
+
+One is not enough, because kernels rate-limit their ICMP replies.
+"""
 STALL_VALID_S: Final = 10.0
 DROPOUTS: Final = 3
 DROPOUTS_S: Final = 30.0
 INSTANCES_MAX: Final = 4
 JITTER: Final = 3.0
-"""The maximum ratio between the longest and shortest interval of probes that arrive steadily."""
+"""A peer's pings count as regular if the longest gap between them is at most this many times the shortest."""
 
 
 class Peer:
@@ -31,7 +34,7 @@ class Peer:
         self.nodeid = nodeid
         self.rounds = Rounds()
         self.answers_echoes: bool | None = None
-        """Whether the node's daemon supports echoes; None if unknown."""
+        """Whether the node's daemon answers diagnostic pings; None if unknown."""
         self.greetings = 0
         self.side_port = 0
         self.probed_at = -inf

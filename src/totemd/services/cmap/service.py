@@ -69,7 +69,7 @@ class Cmap:
     # requests of clients
 
     def get(self, key: str) -> CmapEntry:
-        """Return the key's entry. ServiceError: NOT_EXIST."""
+        """Return the key's entry. Raise ServiceError (NOT_EXIST) if there is no such key."""
         self._refresh_live(key)
         entry = self._store.find(key)
         if entry is None:
@@ -77,10 +77,14 @@ class Cmap:
         return entry
 
     def set(self, key: str, entry: CmapEntry) -> None:
-        """Add or modify a key, possibly changing its type. Trackers are not notified if nothing changes.
+        """Add or modify a key, possibly changing its type. Subscribers are notified only of an actual change.
 
-        ServiceError: ACCESS (read-only), NAME_TOO_LONG (invalid key), INVALID_PARAM (the value does not fit its type),
-        NO_MEMORY (the map is full).
+        Raises ServiceError with one of these codes:
+
+        - ACCESS: the key is read-only.
+        - NAME_TOO_LONG: the key's name is invalid.
+        - INVALID_PARAM: the value does not fit its type.
+        - NO_MEMORY: the map is full.
         """
         self.check_writable(key)
         rules.check_key(key)
@@ -96,7 +100,7 @@ class Cmap:
         self.set(key, rules.entry_of(value) if old is None else CmapEntry(old.type, value))
 
     def delete(self, key: str) -> None:
-        """Delete a key. ServiceError: ACCESS (read-only), NOT_EXIST."""
+        """Delete a key. Raise ServiceError if it is read-only (ACCESS) or missing (NOT_EXIST)."""
         self.check_writable(key)
         self.get(key)
         self.withdraw(key)
@@ -104,7 +108,7 @@ class Cmap:
     def adjust(self, key: str, step: int) -> None:
         """Add the signed 32-bit `step` to the integer value of `key`, wrapping around at the limits of its type.
 
-        ServiceError: ACCESS (read-only), NOT_EXIST, INVALID_PARAM (not an integer).
+        Raise ServiceError if the key is read-only (ACCESS), missing (NOT_EXIST) or not an integer (INVALID_PARAM).
         """
         if not -(1 << 31) <= step < 1 << 31:
             raise ServiceError(Code.INVALID_PARAM, f"the increment {step} does not fit in a signed 32-bit integer")
@@ -129,8 +133,10 @@ class Cmap:
         """Subscribe a client to changes of a cmap key, and return a handle for unsubscribing.
 
         If `prefix` is true, all keys that start with `key` are tracked. `kinds` selects additions, modifications or
-        deletions. An invalid key name or empty `kinds` is accepted, but never produces an event. ServiceError:
-        INVALID_PARAM (unknown bit in `kinds`), NO_RESOURCES (too many subscriptions).
+        deletions. An invalid key name or empty `kinds` is accepted, but never produces an event.
+
+        Raise ServiceError if `kinds` has an unknown bit (INVALID_PARAM) or there are too many subscriptions
+        (NO_RESOURCES).
         """
         self._refresh_live(key)
         handle = self._trackers.add(listener, key, kinds, prefix)

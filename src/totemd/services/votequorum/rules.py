@@ -137,7 +137,7 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
 
 
 def _adopt_expected(electorate: Electorate, expected_votes: int) -> Electorate:
-    """Return the quorum state after this node, which lacks quorum, has copied a quorate member's `expected_votes`."""
+    """Adopt a quorate member's `expected_votes` on this inquorate node, and return the new quorum state."""
     # The value is also recorded for the other inquorate members, so that the result does not depend on the order in
     # which members announce their votes.
     if not electorate.settings.expected_votes_tracking:
@@ -183,7 +183,7 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether the option expected_votes_tracking has kept the expected votes from dropping to `votes`.
+    """Return whether the expected votes remain above `votes` because of expected_votes_tracking.
 
     That option holds them at the highest value ever seen.
     """

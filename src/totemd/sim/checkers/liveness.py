@@ -18,7 +18,7 @@ def one_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     if calm is None:
         return
     deadline = calm.time + limits.settle_s
-    stories = _living(chronicle, calm, limits)
+    stories = _survivors(chronicle, calm, limits)
     members = tuple(story.node for story in stories)
     for nodeid in sorted(set(calm.nodes) - set(members) - limits.apart):
         last = chronicle.by_node[nodeid][-1] if nodeid in chronicle.by_node else None
@@ -101,7 +101,7 @@ def all_delivered(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
     calm = chronicle.calm
     if calm is None:
         return
-    stories = _living(chronicle, calm, limits)
+    stories = _survivors(chronicle, calm, limits)
     for story in stories:
         yield from _own_delivered(story, calm, limits)
     members = [story for story in stories if story.hears]
@@ -118,8 +118,8 @@ def all_delivered(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
         if messages != due:
             lacking = sorted(set(due) - set(messages))[:5]
             text = (
-                f"{story.node_label} delivered other messages than {model.node_label} in the last ring: missing "
-                f"{lacking}"
+                f"{story.node_label} and {model.node_label} delivered different messages in the last ring; "
+                f"{story.node_label} is missing {lacking}"
             )
             yield text, calm.time + limits.settle_s
         if story.view != model.view:
@@ -146,7 +146,7 @@ def _own_delivered(story: IncarnationLog, calm: Calm, limits: Limits) -> Iterato
             return
 
 
-def _living(chronicle: IndexedHistory, calm: Calm, limits: Limits) -> list[IncarnationLog]:
+def _survivors(chronicle: IndexedHistory, calm: Calm, limits: Limits) -> list[IncarnationLog]:
     lasts = [chronicle.by_node[nodeid][-1] for nodeid in sorted(calm.nodes) if nodeid in chronicle.by_node]
     return [story for story in lasts if story.ended is None and story.node not in limits.apart]
 

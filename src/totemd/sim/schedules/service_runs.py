@@ -1,4 +1,7 @@
-"""Generates schedules for highly available services: single faults with deadlines, or many faults at once."""
+"""Generates simulation schedules that test highly available services.
+
+A schedule either injects one fault at a time and checks the failover time, or injects many faults at once.
+"""
 
 from dataclasses import replace
 from random import Random
@@ -12,20 +15,23 @@ TERMS: Final = (Terms(), Terms(0.5, 0.5), Terms(0.5, 3.0), Terms(0.5, 0.5, 2), T
 BEGIN_S: Final = 8.0
 """The time by which the cluster has formed and its services run."""
 DETECTION_S: Final = 2.4
-"""The outage allowed besides the wait before a takeover: 8 s in all with the default terms, 4 s with the shortest."""
+"""The time that a simulated failover may take in addition to the mandatory wait before a takeover.
+
+The total is then 8 s with the default service timeouts, and 4 s with the shortest.
+"""
 HANDOVER_S: Final = 1.2
-"""The time allowed for a move, including the simulated unit's stop and start."""
+"""The time allowed for moving a simulated service to another node, including stopping and starting it."""
 
 
 class ServiceRun:
-    """Adds services, an administrator's commands and faults of runners and units to the schedule `base`."""
+    """Extends the simulation schedule `base` with highly available services, administrator commands and faults."""
 
     def __init__(self, base: Schedule) -> None:
         self._base = base
         self._random = Random(f"services {base.seed}")
         self._nodes = range(1, base.nodes + 1)
         self._owner = self._random.choice(self._nodes)
-        """The node that the services prefer at first."""
+        """The preferred node of the simulated services, on which they are expected to run."""
         self._others = [nodeid for nodeid in self._nodes if nodeid != self._owner]
         self._actions = list(base.actions)
         self._now = 2.0
@@ -45,7 +51,7 @@ class ServiceRun:
         return terms
 
     def _fault(self, verb: str, nodeid: NodeId, seconds: float) -> None:
-        """Add a fault of one node, and its end after `seconds`."""
+        """Schedule the fault `verb` on one node, lasting for `seconds`."""
         if verb == "split":
             self._add(verb, 0, f"{nodeid}|{','.join(str(other) for other in self._nodes if other != nodeid)}")
             self._add("heal", 0, after_s=seconds)
@@ -58,7 +64,11 @@ class ServiceRun:
             self._add(verb, nodeid, seconds, *([0] if verb == "respawn" else []))
 
     def timed(self) -> Schedule:
-        """Return a run in which faults of bystanders and stores stop nothing, and the owner is replaced in time."""
+        """Return a simulation schedule that checks a service's availability and failover time.
+
+        First, other nodes or totemd-files fail, and the service must keep running. Then the service is forced off its
+        node, and another node must take over before a deadline.
+        """
         random = self._random
         terms = self._define(0, self._owner)
         self._now = BEGIN_S
@@ -93,7 +103,10 @@ class ServiceRun:
         return within_s
 
     def mixed(self, *, node_faults: bool) -> Schedule:
-        """Return a run with bursts of commands and faults. Without `node_faults`, daemons have only the base's."""
+        """Return a simulation schedule with random bursts of administrator commands and service failures.
+
+        If `node_faults` is true, also add node failures such as crashes and network splits.
+        """
         random, calm_s = self._random, self._base.calm_s
         count = random.randint(1, 2)
         for number in range(count):
@@ -135,7 +148,10 @@ class ServiceRun:
 
 
 def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
-    """Return a schedule of the fault set `services`. Every third has deadlines, and every fourth a witness."""
+    """Generate a simulation schedule that tests highly available services.
+
+    One seed in three checks the failover time. One in four uses a two-node cluster with a witness.
+    """
     random, is_timed = Random(f"service cluster {seed}"), seed % 3 == 0
     count, quorum = max(3, random.randint(*nodes)), {}
     totem = {"token": "3000", "silence": "1000", "token_coefficient": "0", "seqno_unchanged_const": "2"}

@@ -40,11 +40,11 @@ class _Shrinker:
             before = self.best
             self._fewer_nodes()
             self._fewer_actions()
-            self._simpler()
+            self._simplify()
             if self.best == before:
                 return
 
-    def _try(self, candidate: Schedule) -> bool:
+    def _keep_if_failing(self, candidate: Schedule) -> bool:
         if self.runs_left <= 0 or candidate == self.best:
             return False
         self.runs_left -= 1
@@ -55,7 +55,7 @@ class _Shrinker:
 
     def _fewer_nodes(self) -> None:
         while self.best.nodes > 1 and any(
-            self._try(without_node(self.best, nodeid)) for nodeid in range(self.best.nodes, 0, -1)
+            self._keep_if_failing(without_node(self.best, nodeid)) for nodeid in range(self.best.nodes, 0, -1)
         ):
             pass
 
@@ -66,18 +66,20 @@ class _Shrinker:
             position = 0
             while position < len(self.best.actions):
                 actions = self.best.actions
-                if not self._try(replace(self.best, actions=actions[:position] + actions[position + size :])):
+                if not self._keep_if_failing(
+                    replace(self.best, actions=actions[:position] + actions[position + size :])
+                ):
                     position += size
             size //= 2
 
-    def _simpler(self) -> None:
+    def _simplify(self) -> None:
         while self.best.links > 1 and any(
-            self._try(without_link(self.best, number)) for number in range(self.best.links - 1, -1, -1)
+            self._keep_if_failing(without_link(self.best, number)) for number in range(self.best.links - 1, -1, -1)
         ):
             pass
         for candidate in _simplifications(self.best):
             # Each simplification is applied to the best schedule so far, so that they add up.
-            self._try(candidate(self.best))
+            self._keep_if_failing(candidate(self.best))
 
 
 def _simplifications(schedule: Schedule) -> Iterator[Callable[[Schedule], Schedule]]:

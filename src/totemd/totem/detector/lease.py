@@ -1,19 +1,23 @@
-"""The quorum lease, which prevents split brain (protocol/, chapter "Quorum lease"; modelled in protocol/lease.pml).
+"""Quorum leases, which prevent split brain by limiting how long a node may count another node's vote.
 
-A *grant* is a promise by one member to another: "until this time, my vote will not count in any ring without you".
+Each member gives the others a *grant*, a promise that "until this time, my vote will not count in any ring without
+you". There are two rules:
 
-    holder   claims quorum only while it holds unexpired grants from enough votes (`granted`)
-    grantor  withholds its vote in a ring, even from itself, while a node outside that ring holds its grant (`owes`)
+- A node claims quorum only while it holds unexpired grants for enough votes.
+- A node's vote does not count in a ring, even for itself, while a node outside that ring holds its grant.
 
-No node can claim quorum in a newer ring without node A while A still claims it. Suppose one did: both would count a
-majority, so both would count some node G. G's vote counts in the newer ring only from a moment at which G owed nothing
-to A. A's grant had ended by then, because A measures it from before G received A's packet, and stops counting it before
-releasing G. G grants to A again only in a still newer ring with A, and a node that lacks quorum while it helps to form
-a ring cannot regain its old claim (`forfeit`). So A does not count G, which is a contradiction.
+The token renews grants implicitly: when it returns to a node, every member has handled it in the meantime.
 
-The argument assumes only that clock rates differ by less than DRIFT. It needs no bound on delay, loss or stalls.
+As a result, while node A claims quorum, no newer ring without A can claim it too:
 
-The token carries grants implicitly: when it returns, every member has handled it since it left.
+1. Both would count a majority, so both would count the vote of some node G.
+2. G's vote counts in the newer ring only after G's grant to A has expired, or A has given it up.
+3. By then, A has stopped counting G. A starts timing a grant before G does, and stops using it before giving it up.
+4. G gives A another grant only in a still newer ring that includes A. That cannot revive A's old claim: a node that
+   lacks quorum while a ring forms counts no votes until a ring is installed.
+
+This argument assumes only that clock rates differ by less than DRIFT. It needs no bound on delay, loss or stalls. See
+protocol/, chapter "Quorum lease", and the model in protocol/lease.pml.
 """
 
 from collections.abc import Collection
@@ -54,10 +58,10 @@ class Lease:
         # Quorum leases that the member granted before that ring are ignored, because it may have cancelled them while
         # the two nodes were apart.
         self._together_since: dict[NodeId, int] = {}
-        """Member -> sequence number of the ring since which it has continuously shared a ring with this node.
+        """For each member whose vote may count, the ring sequence number at which it last joined this node's ring.
 
-        Only members whose votes may count are listed. Permission to count a vote is ignored if it was given in an
-        earlier ring.
+        This node may count a member's vote only with that member's permission. Permissions from earlier rings are
+        ignored.
         """
         self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
@@ -76,7 +80,7 @@ class Lease:
         """The start time of the token's most recent complete rotation. Every member has handled it since then."""
 
     def check(self) -> None:
-        """Assert that only members' votes count, and that the recorded token times are in order."""
+        """Assert the invariants: only members' votes are counted, and the token timestamps are in order."""
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
         assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
@@ -93,10 +97,10 @@ class Lease:
         self._passed_at = self.lap_begun_at = -inf
 
     def token_arrived(self, now: float, rested_s: float) -> None:
-        """Record that the token has been round all members, which extends the time for which their votes count.
+        """Record that the token has completed a rotation, which keeps the members' votes valid for longer.
 
-        `rested_s` is a lower bound on how long the representative held the token before this rotation because the ring
-        was idle.
+        On an idle ring, the representative holds the token between rotations. `rested_s` is a lower bound on how long
+        it did so before this one.
         """
         self.lap_begun_at = self._passed_at
         self._passed_at = self._visited_at = now
@@ -105,7 +109,8 @@ class Lease:
     def token_released(self, now: float) -> None:
         """Record that this node forwards the token at `now`, after holding it while the ring was idle.
 
-        When the token returns, the time for which the members' votes count is measured from this moment.
+        Each completed rotation keeps the members' votes valid for a fixed time, measured from the rotation's start. For
+        this rotation, the start is `now`.
         """
         self._passed_at = now
 
@@ -213,9 +218,10 @@ class Lease:
     ) -> None:
         """Update whose votes this node may count, now that a new ring of `members` is installed.
 
-        - `stayed` are the members of the transitional configuration. Their permissions to count their votes remain
-          valid; all other members must give theirs again.
-        - `withheld` are the members whose votes cannot count yet, because a node outside the ring may still count them.
+        Counting a member's vote requires that member's permission. Permissions from the members of the transitional
+        configuration (`stayed`) remain valid. All other members must give theirs again.
+
+        The votes of the members in `withheld` cannot count yet, because a node outside the ring may still count them.
         """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
@@ -242,9 +248,10 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Make this node's current permissions to count other members' votes expire within `length_s` seconds.
+        """Shorten the quorum leases that this node holds, so that they expire within `length_s` seconds.
 
-        The limit also applies to permissions that this node requested before `now` but receives later.
+        A lease is a member's permission to count its vote. The limit also applies to leases that were requested before
+        `now` but arrive later.
         """
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
@@ -258,9 +265,10 @@ class Lease:
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return, for each other member, until when it allows this node to count its vote; -inf if it does not.
+        """Map each other member to the time until which this node has permission to count its vote.
 
-        This includes members whose votes cannot be used yet because a node outside the ring may still count them.
+        The time is -inf if the member has given no permission. Members whose votes are temporarily blocked (`withheld`)
+        are included too.
         """
         self._record_token()
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
@@ -274,7 +282,7 @@ class Lease:
         return (valid | {self._me}) - self.withheld
 
     def forfeit(self) -> None:
-        """Count no votes, not even this node's own, until the next ring is installed."""
+        """Give up quorum until the next ring is installed, by counting no votes, not even this node's own."""
         # Needed when this node's quorum leases expire during a membership change: another partition may then gain
         # quorum, so a late renewal must not restore it here.
         self.forfeited = True

@@ -1,4 +1,4 @@
-"""The failure detector's hooks for gather, recovery and installation (protocol/, chapter "Failure detection")."""
+"""Updates the failure detector at each stage of forming a new ring (protocol/, chapter "Failure detection")."""
 
 from collections.abc import Mapping
 from math import inf
@@ -40,10 +40,10 @@ def join_received(core: Core, join: Join) -> None:
 
 
 def recovery_begins(core: Core) -> None:
-    """On entering RECOVERY, start using the new ring's token rotations to confirm the members' votes.
+    """Prepare the failure detector for the new ring when this node enters RECOVERY.
 
-    A vote that is not confirmed in time stops counting towards quorum. This applies only if all members run totemd's
-    failure detector.
+    A member's vote counts towards quorum only as long as it is regularly confirmed. From now on, each rotation of the
+    new ring's token provides that confirmation. This applies only if all members run totemd's failure detector.
     """
     membership = core.membership
     members = membership.new_memb if membership.recovery.timeouts else ()
@@ -74,7 +74,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
     ]
     if accused and membership.recovery.timeouts:
         measured = evidence.paths(core, [nodeid for nodeid in membership.proc if nodeid != core.me], accused)
-        reasons = {nodeid: _open_case(core, nodeid, measured) for nodeid in accused}
+        reasons = {nodeid: _start_quarantine(core, nodeid, measured) for nodeid in accused}
         for nodeid, reason in reasons.items():
             if reason is not Reason.SILENT:
                 departures[nodeid] = Departure.CUT_OFF if reason is Reason.CUT else Departure.QUARANTINED
@@ -90,7 +90,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
     return departures
 
 
-def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
+def _start_quarantine(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
     """Create the quarantine record (a "case") that keeps a node from rejoining, and return the diagnosed fault."""
     detector, ring = core.detector, core.membership.new_memb
     # A fault between two excluded nodes is no evidence against either.

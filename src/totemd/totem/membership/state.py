@@ -78,7 +78,7 @@ class Recovery:
         self.timeouts: tuple[float, ...] = ()
         """The failure timeout (totem.silence) of each member of the ring being formed, in seconds.
 
-        Empty if that ring will work as in corosync, where a member's vote counts without having to be renewed.
+        Empty if that ring will detect failures and count votes as corosync does.
         """
         self.withheld: tuple[NodeId, ...] = ()
         """Members whose votes the new ring must not count yet, because a node outside it may still be counting them."""
@@ -145,8 +145,7 @@ class Membership:
         self.waiting = False
         """Whether this node's join messages ask the other nodes to delay forming the new ring.
 
-        A node left out of that ring may count this node's vote for a limited time, and so still believe that it has
-        quorum. The delay ends when that time is up.
+        The delay lasts until no excluded node can still be counting this node's vote towards its own quorum.
         """
         # A peer asks for that until a departed node's quorum lease has expired.
         self.waited_at = -inf

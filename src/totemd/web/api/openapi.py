@@ -26,7 +26,7 @@ _COMPILED: Final[dict[type, dict[str, Any]]] = {
 _VERDICT: Final = {"text/plain": {"schema": {"type": "string"}}}
 
 _PROBES: Final = {
-    "healthz": "Get the overall health: ok, warning (200), critical or unknown (503).",
+    "healthz": "Get the overall health. The HTTP status is 200 for ok or warning, and 503 for critical or unknown.",
     "readyz": "Test whether this node serves clients: all critical health checks except `services` have passed.",
 }
 

@@ -45,7 +45,7 @@ def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
         store_provisional(state_dir, address)
         text = (
             f"This host now uses the address {new} for {label}.\n"
-            "Run the same command on the other nodes. The address is committed when quorum returns."
+            "Run the same command on the other nodes. The cluster's configuration is updated when quorum returns."
         )
     if daemon_runs:
         with connect(arguments) as client:
