@@ -74,9 +74,9 @@ def test_json_output(run, capsys):
 
 def test_reasons_keep_numbers_that_are_not_node_ids():
     names = {1: "one", 2: "two"}
-    reason = "heard a join of node 2 in ring 1.2c; joined: 1, 2; no longer answers: 3"
+    reason = "received a join from node 2 in ring 1.2c; joined: 1, 2; no longer answers: 3"
     assert reason_text(reason, names) == (
-        "heard a join of two (2) in ring 1.2c; joined: one (1), two (2); no longer answers: node 3"
+        "received a join from two (2) in ring 1.2c; joined: one (1), two (2); no longer answers: node 3"
     )
     assert reason_text("the token was lost (not seen for 1 ms)", names).endswith("for 1 ms)")
 

@@ -78,10 +78,10 @@ def test_trailing_nul_bytes_are_ignored(load_conf: Load, conf: Conf) -> None:
 @pytest.mark.parametrize(
     ("name", "words"),
     [
-        ("lab\u00a0", r'found "lab\xa0"; there is an invisible character in it, U+00A0 (no-break space): remove it'),
+        ("lab\u00a0", r'found "lab\xa0"; remove the invisible character U+00A0 (no-break space)'),
         ("lab\u200b", "U+200B (zero width space)"),
-        ("lab # the old one", '"# the old one" is taken as a part of this line'),
-        ('"lab"', "quotation marks are taken as a part of the value"),
+        ("lab # the old one", '"# the old one" is not treated as a comment here'),
+        ('"lab"', "quotation marks are read as part of the value"),
         ("\u201clab\u201d", "quotation marks"),
         ("lab;", "lines must not end with a semicolon"),
     ],

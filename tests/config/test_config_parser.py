@@ -81,7 +81,7 @@ def test_a_closing_brace_after_a_colon_is_part_of_the_value() -> None:
         ("a {\n}\n}", 3, "unexpected }"),
         ("a {\nb {\n}", 1, "never closed"),
         ("a {\nb {\n", 2, "never closed"),
-        ("a {\nb {\nkey: 2 }\n}\n", 1, "} at the end of line 3 is taken as a part of the value"),
+        ("a {\nb {\nkey: 2 }\n}\n", 1, "} at the end of line 3 is read as part of the value"),
         ("a {\nkey\uff1a 2\n}", 2, "for \uff1a write :"),
         ("a {\nkey: {x}\n}", 2, "after {"),
         ("a { key: x", 1, "after {"),

@@ -91,7 +91,7 @@ def test_tie_breaker_nodes_may_be_unlisted() -> None:
     assert (settings.tie_breaker, settings.tie_breaker_nodes) == (TieBreaker.LIST, (9, 2))
     assert "9 is not in the nodelist (1 2), so only the remaining" in warnings["quorum.auto_tie_breaker_node"]
     _, warnings = _settings("auto_tie_breaker: 1\nauto_tie_breaker_node: 9")
-    assert "no node breaks a tie" in warnings["quorum.auto_tie_breaker_node"]
+    assert "no partition can win a tie" in warnings["quorum.auto_tie_breaker_node"]
 
 
 @pytest.mark.parametrize("word", ["middle", "0", "1,2", "", "-1", "lowest 1", "4294967296", "9" * 400])

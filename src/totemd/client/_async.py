@@ -79,9 +79,9 @@ class Subscription(Generic[E]):
         return self._end or requests.untrack(self.id)
 
     def begun(self, value: object) -> None:
-        """Handle the daemon's reply (`value`) to the request that started this subscription.
+        """Queue the subscription's initial events, such as the current membership.
 
-        The reply may describe the current state, such as the membership. That state is queued as the first events.
+        They are decoded from `value`, the daemon's reply to the subscribe request.
         """
         for event in self.begin.decode(value) or ():
             self.put(event, EVENT_COST_BYTES)

@@ -24,7 +24,7 @@ from totemd.client.protocol import socket_path
 from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20
-"""Followed files that are larger than this are reported as empty, which bounds the memory that each one takes."""
+"""The largest shared file that `Follower` reads. To limit memory use, it reports larger files as empty."""
 
 Socket: TypeAlias = str | os.PathLike[str] | None
 Failed: TypeAlias = Callable[[TotemdClientError], object]
@@ -76,11 +76,12 @@ class Follower:
         failed: Failed = lambda error: None,
         trusted: Callable[[Sequence[FileEntry]], Sequence[FileEntry]] = lambda entries: entries,
     ) -> None:
-        """Prepare to watch the shared files at or below `path`.
+        """Prepare to watch the shared files at or below `path`. They are read again after each change or write.
 
-        The files are read after each change or write. The callback `observe` then gets ({path: (version, content)},
-        start time of the read, current time). The callback `trusted` selects which files to read; the rest are reported
-        as empty.
+        `observe(files, started, now)` is called after each read. `files` maps each path to (version, content), and
+        `started` is the time at which the read began.
+
+        `trusted(entries)` returns the files that may be read. The others are reported as empty.
         """
         # Only a writable replica is read, since any other may be outdated.
         self._socket = socket_path(socket, TOTEMD_FILES)

@@ -94,12 +94,12 @@ def remark(value: str) -> str:
         import unicodedata
 
         name = unicodedata.name(hidden, "control character").lower()
-        return f"; there is an invisible character in it, U+{ord(hidden):04X} ({name}): remove it"
+        return f"; remove the invisible character U+{ord(hidden):04X} ({name})"
     found = _TRAILING_COMMENT.search(value)
     if found:
-        return f'; a comment needs a line of its own: "{found.group(1)}" is taken as a part of this line'
+        return f'; a comment needs a line of its own: "{found.group(1)}" is not treated as a comment here'
     if _QUOTED.fullmatch(value):
-        return "; quotation marks are taken as a part of the value: remove them"
+        return "; quotation marks are read as part of the value: remove them"
     return "; lines must not end with a semicolon: remove it" if value.endswith(";") else ""
 
 
@@ -112,7 +112,7 @@ def _swallowed_brace(text: str, begin: int) -> str:
     for number, line in enumerate(text.split("\n")[begin:], begin + 1):
         line = line.strip(_BLANKS)
         if line.endswith("}") and ":" in line and "{" not in line and not line.startswith("#"):
-            return f". The }} at the end of line {number} is taken as a part of the value: it needs a line of its own"
+            return f". The }} at the end of line {number} is read as part of the value: move it to a line of its own"
     return ""
 
 

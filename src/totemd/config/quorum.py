@@ -28,7 +28,7 @@ def read_quorum(
     provider = quorum.text("provider")
     witness = read_witness(document, nodes)
     if provider is None:
-        text = "missing: this node will never report quorum; write provider: corosync_votequorum in section quorum"
+        text = "missing: this node will never report quorum; set quorum.provider to corosync_votequorum"
         document.warn(quorum.warning("provider", text))
         return QuorumSettings(provider=None, votes=local.quorum_votes)
     problem = _device_problem(document, nodes)
@@ -41,7 +41,7 @@ def read_quorum(
     # A managed cluster has no corosync member to agree with, and may still have two_node set after growing.
     wait_for_all = quorum.flag("wait_for_all", two_node if _is_managed(nodes) else quorum.flag("two_node"))
     last_man_standing = _last_man_standing(document, nodes)
-    tie_breaker = _odd_votes(document, nodes, tie_breaker, wait_for_all)
+    tie_breaker = _safe_tie_breaker(document, nodes, tie_breaker, wait_for_all)
     device_model, device_votes, expected_votes = _votes(document, nodes)
     uncast_votes = 0
     if problem is not None and not keeps_device:
@@ -113,11 +113,11 @@ def _tie_breaker(document: Document, nodes: Sequence[NodeEntry]) -> tuple[TieBre
     known = {node.nodeid for node in nodes}
     for word in words:
         if not (word.isascii() and word.isdecimal() and len(word) <= 10 and 0 < int(word) < 2**32):
-            text = f'found "{word}"; allowed are lowest, highest or ids of the nodelist ({_ids(known)})'
+            text = f'found "{word}"; expected lowest, highest or node ids from the nodelist ({_ids(known)})'
             document.refuse_start(quorum.error("auto_tie_breaker_node", text))
             return TieBreaker.NONE, ()
     if not words:
-        text = "empty value; allowed are lowest, highest or a list of node ids"
+        text = "empty value; expected lowest, highest or a list of node ids"
         document.refuse_start(quorum.error("auto_tie_breaker_node", text))
         return TieBreaker.NONE, ()
     chosen = tuple(int(word) for word in words)
@@ -132,7 +132,7 @@ def _warn_unlisted(document: Document, chosen: tuple[NodeId, ...], known: set[No
     if not unlisted:
         return
     effect = (
-        "only the remaining tie breaker nodes are used" if known.intersection(chosen) else "no node breaks a tie now"
+        "only the remaining tie breaker nodes are used" if known.intersection(chosen) else "no partition can win a tie"
     )
     text = (
         f"the tie breaker node {_ids(unlisted)} is not in the nodelist ({_ids(known)}), so {effect}; use only ids "
@@ -151,11 +151,11 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
     if not quorum.flag("two_node"):
         return False
     if tie_breaker is not TieBreaker.NONE:
-        text = "ignored: auto_tie_breaker is set, which excludes two_node; remove one"
+        text = "ignored: two_node cannot be combined with auto_tie_breaker; remove one of them"
     elif (count := sum(not node.votes_later for node in nodes)) > 2:
         text = f"ignored: the nodelist has {count} nodes, and two_node with more than two could cause split brain"
         if quorum.number("wait_for_all") is None and not _is_managed(nodes):
-            text += ". Remove two_node: it still enables wait_for_all, so quorum needs all nodes after a start"
+            text += ". Remove two_node: it still enables wait_for_all, which blocks quorum until all nodes have started"
     else:
         return True
     document.warn(quorum.warning("two_node", text))
@@ -178,7 +178,7 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
     return True
 
 
-def _odd_votes(
+def _safe_tie_breaker(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
     """Return the configured auto_tie_breaker mode (`tie_breaker`), or NONE (off) if it could cause a split brain.
@@ -190,7 +190,7 @@ def _odd_votes(
         return tie_breaker
     quorum = document.table("quorum")
     if quorum.flag("last_man_standing"):
-        text = "needs wait_for_all when combined with last_man_standing and an odd number of votes; set wait_for_all: 1"
+        text = "with last_man_standing and an odd number of votes, this option needs wait_for_all; set wait_for_all: 1"
         document.refuse_start(quorum.error("auto_tie_breaker", text))
         return TieBreaker.NONE
     text = "ignored: the number of votes is odd and wait_for_all is not set; set wait_for_all: 1"

@@ -1,12 +1,12 @@
-"""The local files through which systemd enforces the service runner's decisions, even when the runner is gone.
+"""The local files through which systemd enforces the decisions of totemd-services, even if that process has died.
 
 /etc/systemd/system/UNIT.d/zz-totemd-service.conf   lets the unit start only while NAME.owner exists
-/run/totemd-services/NAME.owner                     this node may start the service
-/run/totemd-services/NAME.env                       the environment of its units
+/run/totemd-services/NAME.owner                     exists while this node may start the service NAME
+/run/totemd-services/NAME.env                       the environment of the service's units
 /run/totemd-services/NAME.resources                 what was started, in case the definition has changed since
-/run/totemd-services/NAME.kill                      a script that ends it, which systemd runs when the runner exits
+/run/totemd-services/NAME.kill                      kills the service; systemd runs it when totemd-services exits
 /run/totemd-services/NAME.kill.frozen               maintenance mode: systemd skips that script
-/run/totemd-services/IP.address                     the runner has added this address, so it may remove it
+/run/totemd-services/IP.address                     totemd-services added this address, and so may remove it
 """
 
 import shlex
@@ -18,7 +18,7 @@ from typing import Final
 RUN: Final = Path("/run/totemd-services")
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-totemd-service.conf"
-"""This name sorts after an administrator's override.conf, so its settings take precedence."""
+"""The file name of totemd's systemd drop-in. It sorts after override.conf, and so takes precedence over it."""
 
 _KILL_ALL_BUT_STOP_COMMAND: Final = """\
 kill_all_but_stop_command() {
@@ -70,12 +70,15 @@ def _heading(name: str) -> str:
 
 
 def drop_ins() -> list[Path]:
-    """Return all installed drop-ins."""
+    """Return the paths of the systemd drop-ins that totemd has installed for highly available services."""
     return list(UNITS.glob(f"*.d/{DROP_IN}"))
 
 
 def remove_drop_ins(keep_units: Collection[str] = (), keep_services: Collection[str] = ()) -> bool:
-    """Remove all drop-ins except those of the given units and services. Return whether systemd must reload."""
+    """Remove totemd's systemd drop-ins, except those of `keep_units` and `keep_services`.
+
+    Return whether `systemctl daemon-reload` is needed.
+    """
     changed, headings = False, tuple(map(_heading, keep_services))
     for path in drop_ins():
         if path.parent.stem not in keep_units and not path.read_text(errors="replace").startswith(headings):
@@ -87,9 +90,10 @@ def remove_drop_ins(keep_units: Collection[str] = (), keep_services: Collection[
 
 
 def kill_script(name: str, units: Sequence[str], need_stop_command: Collection[str], ips: Sequence[str]) -> str:
-    """Return shell commands that end a service at once. Starting Python would take too long for that.
+    """Return a shell script that immediately kills a service's systemd `units` and removes its IP addresses.
 
-    A running stop command is killed too, except for the units in `need_stop_command`.
+    A shell script is used because Python would take too long to start. It also kills any stop command (such as
+    ExecStop) in progress, except in the units listed in `need_stop_command`.
     """
     lines = [_KILL_ALL_BUT_STOP_COMMAND, "unset NOTIFY_SOCKET", "exec 2>/dev/null", f"rm -f {RUN}/{name}.owner"]
     lines += (f"[ ! -e {RUN}/{ip}.address ] || ip address flush to {ip} &" for ip in ips)

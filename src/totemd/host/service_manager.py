@@ -51,7 +51,10 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
 
 
 async def notify_when_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
-    """Send READY=1 to systemd as soon as the daemon can serve clients, a timeout expires, or the daemon stops."""
+    """Send READY=1 to systemd once the daemon can serve clients.
+
+    Send it anyway if the daemon stops first, or after FIRST_RING_S seconds.
+    """
     # On READY=1, systemd starts corosync's clients. They do not retry their connection, so an earlier notification
     # would make them fail.
     if not os.environ.get("NOTIFY_SOCKET"):

@@ -4,8 +4,9 @@ from totemd.groups.layer import Groups
 
 
 class Upcalls:
-    """The ring's callbacks into the message packing layer above it. They are filled in later, because the ring is
-    created before that layer.
+    """The callbacks from the ring to the layer above it, which corresponds to corosync's totempg.
+
+    The ring is created before that layer, so they are set afterwards, by `connect`.
     """
 
     def connect(self, groups: Groups) -> None:

@@ -54,7 +54,7 @@ class Transfer:
         return self._expected is not None
 
     def send(self, contents: bytes) -> None:
-        """Multicast `contents`. Raise ValueError if it exceeds TRANSFER_BYTES_MAX bytes."""
+        """Multicast a service's state (`contents`) in chunks. Raise ValueError if it exceeds TRANSFER_BYTES_MAX."""
         if len(contents) > TRANSFER_BYTES_MAX:
             raise ValueError(
                 f"state transfer too large: {len(contents)} bytes exceed the limit of {TRANSFER_BYTES_MAX} bytes"
@@ -67,7 +67,7 @@ class Transfer:
         self._expected, self._parts, self._size = digest, [], 0
 
     def stop(self) -> None:
-        """Abort the transfer after a membership change. The service must determine senders and receivers again."""
+        """Abort the state transfer after a membership change. The service must start a new one if it needs it."""
         self._expected, self._parts, self._size = None, [], 0
         self._sending, self._sent, self._in_flight = b"", 0, 0
 

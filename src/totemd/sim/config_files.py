@@ -1,4 +1,4 @@
-"""The configuration files of the simulated nodes, and the edits that a schedule makes to them."""
+"""The corosync.conf files of the simulated nodes, and the edits that a simulation can make to them."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -127,9 +127,9 @@ class ConfigFiles:
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes that mismatched nodelists may keep apart from the rest of the cluster.
+        """The nodes that may be unable to join the ring because the simulated nodes' nodelists differ.
 
-        These are the nodes whose own nodelist is not the most common one, and the nodes that some nodelist omits.
+        A node is included if its own nodelist is not the most common one, or if any nodelist omits it.
         """
         lists = {
             nodeid: (self._listed.get(nodeid, tuple(self._nodes)), self._renumbered.get(nodeid, (0, 0))[1])

@@ -214,15 +214,18 @@ class Links:
             # A node without crypto takes an HMAC for trailing bytes of the packet, which are never read.
             return
         elif not sent or self._are_connected(life.nodeid, sender):
-            what = f"{sent + 1} copies of a packet sent {sent} times" if sent else "a packet that was never sent"
-            text = f"knet on node {life.nodeid} delivered {what} by node {sender}"
+            text = (
+                f"knet on node {life.nodeid} duplicated a packet from node {sender}: {sent} sent, {sent + 1} delivered"
+                if sent
+                else f"knet on node {life.nodeid} delivered a packet that was never sent by node {sender}"
+            )
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether two simulated nodes have had a working link for so long that knet must see them as connected.
+        """Return whether knet must consider two simulated nodes connected by now.
 
-        Both daemons and the link must have been up for more than USED_S seconds. The result is always False if the
-        simulation injects anything besides link faults and crashes.
+        It must if both daemons, and a link between them, have been up for more than USED_S seconds. The result is
+        always False if the simulation injects anything besides link faults and crashes.
         """
         # Only then must knet filter out duplicate packets. After an outage or a stall, knet may assume that the peer
         # has restarted, and accept old sequence numbers again.
@@ -251,15 +254,16 @@ class Links:
                 ]
                 for link in known:
                     if not link.up:
-                        self._unused(life, link, "is still marked down")
+                        self._report_unused_link(life, link, "is still marked down")
                 sure = [link for link in known if lossless or not link.doubted]
                 best = min(sure, key=_rank, default=None)
                 if best is not None and settings.mode is LinkMode.PASSIVE and min(map(_rank, peer.ways)) > _rank(best):
-                    self._unused(life, best, "is not used")
+                    self._report_unused_link(life, best, "is not used")
 
-    def _unused(self, life: Daemon, link: Link, what: str) -> None:
+    def _report_unused_link(self, life: Daemon, link: Link, what: str) -> None:
         text = (
-            f"link {link.number} of node {life.nodeid} to node {link.nodeid} has worked for {USED_S:.0f} s, but {what}"
+            f"link {link.number} from node {life.nodeid} to node {link.nodeid} has worked for {USED_S:.0f} s, "
+            f"but {what}"
         )
         self._sim.violated("links are used again", "KNET-20", text)
 

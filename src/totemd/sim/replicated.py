@@ -200,7 +200,9 @@ def try_change(sim: Simulation, replicas: Sequence[Replicated], settled: Callabl
         return
     for other in replicas:
         if other.unanswered:
-            _stuck(sim, f"a client of node {other.life.nodeid} never got a reply to its configuration change")
+            _report_stuck_change(
+                sim, f"a client of node {other.life.nodeid} never got a reply to its configuration change"
+            )
     end = sim.now + CHANGE_S
     while True:
         replicated.edit(sim.schedule.token_ms + 1, 30)
@@ -210,14 +212,14 @@ def try_change(sim: Simulation, replicas: Sequence[Replicated], settled: Callabl
             break
         if sim.now >= end:
             why = "" if answer is None else f": {answer.why} {dict(answer.reasons)}"
-            _stuck(sim, f"the cluster has recovered, but accepts no configuration change{why}")
+            _report_stuck_change(sim, f"the cluster has recovered, but accepts no configuration change{why}")
             break
         # A node whose disk was full may not have stored the version in force yet.
         sim.run_until(sim.now + CHANGE_AGAIN_S)
     sim.run_until(sim.now + CHANGE_S, settled)
 
 
-def _stuck(sim: Simulation, text: str) -> None:
+def _report_stuck_change(sim: Simulation, text: str) -> None:
     sim.violated("changes go on", "CHG-26", text)
 
 

@@ -15,11 +15,14 @@ from totemd.errors import TotemdError
 from totemd.testing.processes import Process, configuration_text, daemon_arguments
 
 NODES_MAX: Final = 16
-"""The relay needs two sockets per ordered pair of nodes, and a process may usually open 1024 files."""
+"""The maximum size of a test cluster, chosen to fit the usual limit of 1024 open files per process.
+
+The process that relays the cluster's packets needs two sockets for each (sender, receiver) pair of nodes.
+"""
 WAIT_S: Final = 60.0
 POLL_S: Final = 0.05
 TMPDIR_BYTES_MAX: Final = 55
-"""A longer TMPDIR is not used, because the path of a Unix socket is limited to 107 bytes."""
+"""If $TMPDIR is longer than this, /tmp is used instead, because Unix socket paths are limited to 107 bytes."""
 
 
 class ClusterError(TotemdError):
@@ -169,10 +172,13 @@ class Cluster:
         self.partition()
 
     def wait(self, timeout_s: float = WAIT_S) -> None:
-        """Wait until the running nodes of each partition form a ring, and only a majority has quorum and can write.
+        """Wait until the cluster has settled.
 
-        Quarantined nodes are readmitted. Raises ClusterError after `timeout_s`, or if a process has exited by itself.
-        This blocks, so async tests should call it in a thread: `await asyncio.to_thread(cluster.wait)`.
+        The running nodes of each partition must have formed a ring. A majority partition must have quorum and writable
+        files, and the others must not. Nodes that were quarantined for network faults are readmitted.
+
+        Raises ClusterError after `timeout_s`, or if a process has exited by itself. This blocks, so async tests should
+        call it in a thread: `await asyncio.to_thread(cluster.wait)`.
         """
         deadline = time.monotonic() + timeout_s
         while True:

@@ -177,7 +177,7 @@ class Ring:
     def use_token(self, now: float) -> None:
         """Send queued packets if this node is holding the token, or else request the token.
 
-        Call this after each batch of inputs. If the call is omitted, an immediate timer does the same work.
+        Call this after handling a batch of packets or client requests. Otherwise a timer with zero delay does it.
         """
         core = self._core
         if core.lending.wanted:
@@ -196,9 +196,9 @@ class Ring:
             direct.want_token(core)
 
     def leave(self, now: float, gone: Callable[[], None] = lambda: None) -> None:
-        """Send a leave and stop taking part in the ring.
+        """Send a leave message and stop taking part in the ring.
 
-        `gone` is called when the other nodes have acknowledged the leave, or the wait for them has timed out.
+        The callback `gone` runs when the other nodes have acknowledged the message, or after a timeout.
         """
         core = self._core
         core.now = now
@@ -282,7 +282,7 @@ class Ring:
             self._core.broadcast(packet, to_self=False)
 
     def shown(self) -> bytes | None:
-        """Build the merge detect message that `show` sends. It includes the ring's nodelist.
+        """Build a merge detect message, which announces this ring and its nodelist to other rings.
 
         Return None unless this node is the representative and the ring is OPERATIONAL.
         """
@@ -304,7 +304,7 @@ class Ring:
         return self._core.detector.guards
 
     def check_lease(self, now: float) -> None:
-        """Stop counting the votes of members that have not confirmed them in time.
+        """Stop counting expired votes. A member's vote expires unless that member renews it in time.
 
         Call this before handling any other input, because a vote may have expired while this process was suspended.
         """
@@ -322,19 +322,18 @@ class Ring:
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return the timeout, in seconds, that the caller must save to disk in case this daemon crashes.
+        """Return about how many seconds other nodes could go on counting this node's vote if it crashed now.
 
-        It limits how long other nodes can go on counting this node's vote. After a restart, pass it to
-        `assume_previous_grants`.
+        The caller must save the value to disk, and pass it to `assume_previous_grants` after a restart.
         """
         self._core.now = now
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Tell the ring that the disk write requested by `Voting.store_bound` is complete.
+        """Tell the ring that `seconds`, the time to withhold this node's vote after a restart, is now on disk.
 
-        The saved value, `seconds`, limits how long this node may let peers count its vote without hearing from it. It
-        is the failure timeout plus any planned pause (`totemctl pause`).
+        The value is the failure timeout plus any planned pause (`totemctl pause`). Peers may count the vote for no
+        longer than that without hearing from this node. Call this when `Voting.store_bound` has finished writing.
         """
         self._core.now = now
         grants.bound_stored(self._core, seconds)
@@ -361,17 +360,17 @@ class Ring:
         self._core.detector.quarantine.readmit(nodeid, now)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Record an ICMP reply from a node's host.
+        """Record that a node's host is up, because it has answered a probe by ICMP.
 
-        `has_daemon` is False if the daemon's UDP port is reported closed. That can happen only if the probe carried a
-        packet (`ProbeHosts.data`).
+        `has_daemon` is False if the reply says that the daemon's UDP port is closed. That port is probed only if
+        `ProbeHosts.data` supplies a packet for it.
         """
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
-        """Tell the ring that its sequence number is now on disk, so that the protocol can continue.
+        """Tell the ring that the ring sequence number is now on disk, so that the protocol can continue.
 
-        Before calling this, perform all IO requests that were waiting for that write.
+        Call this only after performing all of the ring's IO requests that were queued behind that disk write.
         """
         core = self._core
         core.now = now

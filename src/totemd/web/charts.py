@@ -20,7 +20,7 @@ _SERIES: Final = {
     "latency_ms": ("Highest latency", " ms"),
     "loss_percent": ("Highest packet loss", " %"),
 }
-"""The title and unit of the chart for each field of a sample."""
+"""The web UI's charts, as {field of `Sample`: (title, unit)}."""
 
 
 @record
@@ -45,7 +45,7 @@ class Chart:
 
 
 class Samples:
-    """The measurements of the last hour."""
+    """The last hour of measurements for the web UI's charts: members, message rate, latency and packet loss."""
 
     def __init__(self) -> None:
         self._samples: deque[Sample] = deque(maxlen=int(SPAN_S / INTERVAL_S))
@@ -64,7 +64,7 @@ class Samples:
         self._samples.append(Sample(time, len(status.members), rate, latency_ms, loss_percent))
 
     def latest(self) -> tuple[Sample, ...]:
-        """Return the samples, oldest first."""
+        """Return the stored measurements for the charts, oldest first."""
         return tuple(self._samples)
 
 

@@ -76,8 +76,8 @@ class Logins:
     def link(self, user: str, now: float, agent: Agent | None = None, token: str = "") -> str:
         """Create a single-use link that logs `user` in to the web UI, and return the link's secret.
 
-        The login gets the rights of the API `token`, if given. `agent` is the user's `totemctl web login --act`
-        process, if any.
+        The login gets the rights of the API `token`, if given. `agent` is an optional helper process that runs commands
+        for the user, started by `totemctl web login --act`.
         """
         return self._links.give(user, now, agent, token)
 

@@ -1,8 +1,10 @@
-"""Encodes `totemctl cluster witness takeover` as a special version number of the shared files.
+"""The special file system version that lets one node of a two-node cluster take over from the other.
 
-The witness stores the oldest version with which a replica may continue alone, called the floor. A version consists of
-an epoch and a counter. A takeover raises the floor above all epochs that the absent node can have used, and sets the
-counter to its maximum. The file store recognizes such a floor, and continues in the next epoch.
+The witness, the cluster's tie-breaker, stores the lowest version that a replica needs in order to continue alone.
+`totemctl cluster witness takeover` replaces that version with a special one.
+
+A version consists of an epoch and a counter. The special one has the maximum counter, and an epoch higher than any that
+the absent node can have used. totemd-files recognizes it, and continues in the next epoch.
 """
 
 from typing import Final
@@ -21,8 +23,8 @@ def takeover_floor(floor: int) -> int:
 
 
 def is_takeover(floor: int) -> bool:
-    """Return whether `floor`, the version of the shared files that the witness has recorded, marks a takeover.
+    """Return whether `floor`, the file system version stored on the witness, was set by a manual takeover.
 
-    `totemctl cluster witness takeover` records a special value instead of the version of a committed write.
+    Normally it is the version of a committed write. `totemctl cluster witness takeover` stores a special value instead.
     """
     return floor & _COUNTER_MAX == _COUNTER_MAX

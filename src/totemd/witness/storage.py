@@ -1,6 +1,7 @@
-"""The witness's durable records: one file per cluster, STATE_DIR/ID.record.
+"""Stores the witness server's voting state on disk, in one file per cluster: STATE_DIR/ID.record.
 
-A file holds a SHA-256 checksum, then msgpack of [format, cluster name, ticket id, node names by public key, record].
+A file holds a SHA-256 checksum, followed by a msgpack list: format version, cluster name, join ticket id, node names by
+public key, and voting state.
 """
 
 import threading
@@ -27,7 +28,7 @@ REWRITE_S: Final = 300.0
 
 Log = Callable[[str], None]
 Sources = Mapping[tuple[bytes, bytes], str]
-"""The addresses of the connected nodes, by witness id and public key."""
+"""The IP addresses of the nodes connected to this witness, by (witness id of their cluster, node's public key)."""
 
 
 class _Cluster:
@@ -41,13 +42,13 @@ class _Cluster:
         self.ticket = ticket
         self.node_names: dict[bytes, str] = {}
         self.record: WitnessRecord | None = None
-        """The last record that was written successfully; None if the file is damaged or deleted."""
+        """The cluster's voting state as last saved to disk; None if the file is damaged or deleted."""
         self.problem = ""
         """The error from reading the file or from the last write."""
         # After a restart, assume that the holder is running until it has had time to reconnect.
         self.holder_seen = time.monotonic()
         self.rewrite_at = 0.0
-        """The time from which the record must be written before the next reply, even if it is unchanged."""
+        """After this time, the next request rewrites the state file even if nothing has changed, to test the disk."""
 
     def load(self) -> None:
         try:
@@ -62,7 +63,7 @@ class _Cluster:
             self.name, self.ticket, self.node_names, record = fields
             self.record = WitnessRecord.decode(record)
         except MachineError as error:
-            self.problem = f"{error}; fix that and restart the witness"
+            self.problem = f"{error}; fix the file, then restart the witness"
         except (ValueError, TypeError, BadPacket) as error:
             self.problem = f"{self.file} is damaged ({error}); remove the witness from that cluster and add it again"
 

@@ -249,7 +249,7 @@ def test_a_manually_changed_config_version_is_corrected(disk: Disk) -> None:
     disk.config.write_text("# mine\n" + with_version(TEXT, 6))
     state = files.look()
     assert not state.edited
-    assert "had a config_version other than the current version 1" in state.problem
+    assert "had the wrong config_version, which has been reset to 1" in state.problem
     assert disk.config.read_text() == "# mine\n" + TEXT
     assert not files.look().problem
 

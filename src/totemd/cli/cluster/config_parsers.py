@@ -198,7 +198,8 @@ examples:
         "Apply the text of an earlier version as the next version. Version numbers only increase: rolling back from "
         "8 to 7 creates version 9 with the content of 7.",
         f"""\
-Removed nodes stay removed and keys do not change. A version from before a node's removal is refused.
+A rollback does not change the encryption keys. It cannot bring back a removed node either, so a version from before
+a node's removal is refused.
 
 {_EXIT}""",
     )
@@ -252,7 +253,7 @@ provided they are still in the nodelist. After that, the old key can be used nei
         "Start a new encryption session on this node. A virtual machine that was cloned or restored with its memory "
         "would reuse packet counters, and anyone who recorded both streams could decrypt and forge packets.",
         """\
-Call it inside the virtual machine as soon as it resumes, from a hypervisor or backup hook. It is not needed after a
+Run this inside the virtual machine as soon as it resumes, from a hypervisor or backup hook. It is not needed after a
 restart, or with a vmclock device (/dev/vmclock0), which lets the node detect the event itself. The other nodes accept
 the new session within a second.
 

@@ -123,9 +123,9 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
     if version.committed_version > version.version:
         yield "", f"version {version.committed_version} had no quorum: this node has rolled back"
     elif not version.confirmed and not quorate:
-        yield "", "not confirmed by a quorate ring yet"
+        yield "", "the ring has not had quorum with this configuration version yet"
     if version.edited:
-        yield "", f"{version.file} was edited and differs: see totemctl cluster config diff"
+        yield "", f"{version.file} has manual edits that are not applied: see totemctl cluster config diff"
     if version.problem:
         yield "", f"problem: {version.problem}"
 
@@ -225,7 +225,7 @@ def nodes(arguments: Namespace) -> int:
         found = client.status()
         known = client.nodes() if arguments.all or arguments.json or arguments.versions else ()
     configuration = found.configuration
-    rows = [_with_join(node, configuration) for node in known]
+    rows = [_mark_if_joining(node, configuration) for node in known]
     shown = [row for row in rows if arguments.all or row.state in ("member", "leaving", "joining")]
     if arguments.json:
         removed = configuration.removed if arguments.all and configuration is not None else ()
@@ -250,7 +250,7 @@ def _versions_text(nodes: Iterable[Node], local_version: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _with_join(node: Node, configuration: ConfigurationInForce | None) -> Node:
+def _mark_if_joining(node: Node, configuration: ConfigurationInForce | None) -> Node:
     if configuration is None or node.nodeid not in configuration.joining:
         return node
     return replace(node, state="joining")

@@ -161,7 +161,7 @@ def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
     if mtu >= needed:
         return ok("mtu", text)
     remedy = f"set totem.netmtu: {mtu - (needed - netmtu)} on all nodes, or raise their interfaces' MTU to {needed}"
-    text += ": packets are fragmented, which is slower, and full packets from nodes with a larger MTU are lost"
+    text = f"{text}. Packets are fragmented, which is slower, and full packets from nodes with a larger MTU are lost"
     # A raised netmtu implies a jumbo-frame network, so an interface with a smaller MTU is misconfigured.
     return problem("mtu", text, remedy) if mtu < netmtu > NET_MTU_DEFAULT else advice("mtu", text, remedy)
 
@@ -179,7 +179,7 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
             f"run `echo 1 > {where}/multicast_querier` (one querier in the network is enough), or use transport: udpu"
         )
         yield advice(
-            "igmp", f"the bridge {bridge} uses snooping but is not a querier: {snooping_warning(ipv6=ipv6)}", remedy
+            "igmp", f"the bridge {bridge} snoops multicast but is not a querier: {snooping_warning(ipv6=ipv6)}", remedy
         )
     elif found[1]:
         yield ok("igmp", f"the bridge {bridge} is a querier for multicast groups")
@@ -202,7 +202,9 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
     text = "; ".join(timeout_lines(timeout))
     if status is not None and running is None:
         yield advice(
-            "time-outs", f"{text}; the running daemon is an older totemd with other timeouts", "restart the daemon"
+            "time-outs",
+            f"{text}; the daemon still runs an older totemd version, whose timeouts differ",
+            "restart the daemon",
         )
     elif timeout.ring_seconds is None:
         yield advice("time-outs", text, "run this version of totemd on all nodes, and do not set totem.silence to 0")
@@ -224,21 +226,28 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
         if len(votes) == 2:
             yield ok("quorum", "two nodes and a witness: while all are healthy, any one of the three may fail")
         else:
-            yield advice("quorum", "the witness serves only one voting node", "add a node: totemctl cluster invite")
+            yield advice(
+                "quorum",
+                "a witness is meant for two voting nodes, but this cluster has only one",
+                "add a node: totemctl cluster invite",
+            )
         return
     any_of_them = may_fail(votes, sum(votes) + quorum.device_votes - quorum.expected_votes // 2 - 1)
     witness = "a witness (totemctl cluster invite --witness)"
     if configuration.cluster_id is None:
-        witness += ", which needs a managed cluster (totemctl cluster adopt)"
+        witness = "a witness (run totemctl cluster adopt, then totemctl cluster invite --witness)"
     if len(votes) == 2 and not quorum.two_node and quorum.device_model is None:
-        remedy = f"add a third node or {witness}; for quorum only, a quorum device or two_node with fencing will do"
+        remedy = (
+            f"add a third node or {witness}. If you do not use the shared files or locks, a quorum device or "
+            "two_node with fencing is enough"
+        )
         yield advice("quorum", "two nodes: if one fails, the other loses quorum", remedy)
         return
     text = f"{counted(quorum.expected_votes, 'vote')} expected; any {counted(any_of_them, 'node')} may fail"
     if quorum.two_node:
         text = (
-            "two_node: if either node fails, the other continues; both continue if they only lose contact with each "
-            f"other, so configure fencing. The shared files and locks still need both nodes, unless you add {witness}"
+            "two_node: if either node fails, the other continues. If the network between them fails, both continue, "
+            f"so configure fencing. The shared files and locks still need both nodes, unless you add {witness}"
         )
     yield ok("quorum", text)
     if quorum.device_model is not None:

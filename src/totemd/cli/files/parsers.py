@@ -236,8 +236,8 @@ def _add_administration(commands: Commands) -> None:
         "verify",
         "cli.files.reading:verify",
         "check that all replicas are equal, and repair them",
-        "Make every replica that is present check its data in memory and on disk. Corruption in one is repaired from\n"
-        "the other. Requires root.",
+        "Make every online replica check its data in memory and on disk. Corrupt data in memory is repaired from\n"
+        "the disk, and vice versa. Requires root.",
         """\
 Exit status: 0 equal, 1 not equal or error, 2 no quorum, 64 usage error, 130 interrupted.""",
     )
@@ -263,7 +263,7 @@ Exit status: 0 equal, 1 not equal or error, 2 no quorum, 64 usage error, 130 int
     limits = commands.add(
         "limits",
         "cli.files.changing:limits",
-        "show or set the size limits",
+        "show or set the size limits of the shared files",
         epilog=f"""\
 The limits apply to all nodes, and each node keeps all shared files in memory. Setting them requires root.
 

@@ -67,10 +67,10 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
 
 
 def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
-    """Upload `items` into the existing directory `path` of the shared files. Return whether the upload was atomic.
+    """Upload `items` into the existing directory `path` of the shared files. Return whether it was atomic.
 
-    If `replaces` is True, existing names are overwritten. Otherwise they raise CommandError: with False the error
-    suggests --replace, and with None it does not.
+    Raise CommandError if this would overwrite anything, unless `replaces` is True. If `replaces` is False rather than
+    None, the error suggests the option --replace.
     """
     status = uploader.files.status()
     check_items(items, path, status)
@@ -157,7 +157,7 @@ class _TreeUpload:
         if not (growth + replaced + Usage(len(staging_paths))).fits(status):
             obstacle = "the size limits leave no room for a temporary copy of the upload"
         elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
-            obstacle = "the paths are too long for a staging directory"
+            obstacle = "the uploaded paths would be too long inside a temporary directory"
         elif PRIVATE_PATH in self._top_level or (len(staged) > RECURSIVE_ENTRIES_MAX and not self._uploader.is_root):
             obstacle = "the uploaded directory cannot be moved to its destination in one rename"
         else:

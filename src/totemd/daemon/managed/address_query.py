@@ -1,7 +1,8 @@
-"""Asks the other nodes for this node's current address, while the daemon waits at startup for the configured one.
+"""Finds out from the other nodes whether this node's IP address was changed while it was stopped.
 
-The address may have been changed while this node was stopped (protocol/, chapter "Changing a node"). The query
-authenticates and downloads the configuration as any outdated node does, but it never takes part in a ring.
+The daemon does this at startup, while its configured address is missing from the host. It authenticates to the other
+nodes and downloads the cluster's current configuration, without joining a ring. See protocol/, chapter "Changing a
+node".
 """
 
 import os
@@ -34,7 +35,7 @@ BATCH_MAX: Final = 200
 
 
 class AddressQuery:
-    """One attempt to download the cluster's current configuration without having this node's configured address."""
+    """One attempt to download the cluster's configuration, to learn whether this node's address has changed."""
 
     def __init__(self, configuration: Configuration, identity: Identity | None) -> None:
         """Load the key and listen on the ring's port at all of the host's addresses. Raises OSError or TotemdError."""
@@ -42,13 +43,13 @@ class AddressQuery:
         assert settings is not None
         assert cluster_id is not None
         self.answer: Change | None = None
-        """The newer configuration, once a node has sent it."""
+        """The newer configuration that another node has sent in reply to the query; None until then."""
         self.version = configuration.config_version
         self._configuration = configuration
         nodeid = configuration.local.nodeid
         self._peers = {node.nodeid: node.address for node in configuration.nodes if node.nodeid != nodeid}
         self._sources: dict[NodeId, str] = {}
-        """The addresses from which the other nodes have sent, since they may have moved too."""
+        """The source address of each peer's packets. It may differ from the one in this node's outdated nodelist."""
         self._hello_at = 0.0
         self._download = CatchUp(self, cluster_id=cluster_id, nodeid=nodeid, identity=identity, random_bytes=os.urandom)
         # With version 0, older releases also keep this node out of the ring.
@@ -117,4 +118,4 @@ class AddressQuery:
         return self.version
 
     def log(self, level: str, text: str) -> None:
-        """Discard a log line, because repeated queries for this node's address would log many expected rejections."""
+        """Discard a log message. The query is retried often, so its expected rejections would flood the log."""

@@ -107,7 +107,7 @@ class ClusterFront:
         self._cluster_id = cluster_id
         self._responder = Responder(node.nodeid, cluster_id, self._secrets)
         if node.sealing is not None:
-            node.sealing.on_unencrypted = self._stranger
+            node.sealing.on_unencrypted = self._handle_join_probe
         assert node.trials is not None, "managed"
         self._trier = LinkTester(node, node.trials, cluster_id, self._secrets, pump)
         self._editor = NodeEditor(
@@ -125,7 +125,7 @@ class ClusterFront:
             self._trier.serve(nursery)
             nursery.start_soon(self._editor.commit_provisional, lambda: self._changed)
         nursery.start_soon(self._invitations.run)
-        await self._complete()
+        await self._run_follow_up_changes()
 
     def push(self, event: object) -> None:
         """Receive a membership or quorum event, and wake the tasks that are waiting for one."""
@@ -461,15 +461,15 @@ class ClusterFront:
             secret for secret in self._secrets() if probe_key(secret, self._cluster_id, order.probe_id) == order.key
         )
         secret = next(of_order, b"")
-        proving = [target.nodeid for target in order.members if self._proves(target.nodeid)]
+        proving = [target.nodeid for target in order.members if self._sends_probe_proof(target.nodeid)]
         ways = [(nodeid, asked) for nodeid in proving for asked in order.kinds]
         wanted = (answer_proof(secret, self._cluster_id, order.probe_id, way, address) for way in ways)
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
-    def _proves(self, nodeid: NodeId) -> bool:
-        """Return whether member `nodeid` includes a secret value when it answers a test packet from a joining host.
+    def _sends_probe_proof(self, nodeid: NodeId) -> bool:
+        """Return whether member `nodeid` can verify that its packets reach a joining host.
 
-        The host must present that value to prove that the answer reached it. Older totemd releases send none.
+        To do so, the member sends a secret value, which the host must then present. Older totemd releases cannot.
         """
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
@@ -481,10 +481,10 @@ class ClusterFront:
         )
 
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Propose adding a joining host to corosync.conf, or removing it again if `kind` is "abort-join".
+        """Propose a corosync.conf change that adds a joining host, or removes it if `kind` is "abort-join".
 
-        The outcome goes to `sponsor`, the state machine that talks to the host. Return its next actions, such as
-        messages to send.
+        `sponsor` is the state machine that handles this host's join. Tell it the outcome, and return the actions that
+        it requests next, such as sending a reply.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "abort-join" if kind == "abort-join" else "join"
@@ -509,19 +509,19 @@ class ClusterFront:
 
     # Completion of joins and removals
 
-    async def _complete(self) -> None:
+    async def _run_follow_up_changes(self) -> None:
         while True:
             changed = self._changed
             now = trio.current_time()
             self._completing.update(self.configuration, self._members(), self.quorate, now)
             due = self._completing.decide(now)
             if due is not None:
-                await self._complete_one(due)
+                await self._propose_follow_up(due)
                 continue
             with trio.move_on_at(self._completing.next_deadline()):
                 await changed.wait()
 
-    async def _complete_one(self, due: Completion) -> None:
+    async def _propose_follow_up(self, due: Completion) -> None:
         try:
             outcome = await self._proposer.propose(
                 due.kind,
@@ -561,7 +561,7 @@ class ClusterFront:
     def _secrets(self) -> list[bytes]:
         return self._node.envelope.keys.secrets()
 
-    def _stranger(self, data: bytes, source: str) -> bool:
+    def _handle_join_probe(self, data: bytes, source: str) -> bool:
         """Handle a datagram if it is a connectivity probe from a node that wants to join. Return whether it is one.
 
         Only valid probes get a reply.

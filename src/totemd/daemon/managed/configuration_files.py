@@ -246,11 +246,11 @@ class ConfigurationFiles:
             return FileState(str(self.file), edited=True, problem=f"cannot be read: {error.strerror}")
         seen = (found.st_mtime_ns, found.st_size, found.st_ino, committed.version)
         if seen != self._last_stat:
-            self._state = self._compared(committed)
+            self._state = self._compare_with(committed)
             self._last_stat = seen
         return self._state
 
-    def _compared(self, committed: Change) -> FileState:
+    def _compare_with(self, committed: Change) -> FileState:
         path = str(self.file)
         try:
             data = read_file(self.file, FILE_SIZE_MAX) or b""
@@ -266,10 +266,10 @@ class ConfigurationFiles:
         return FileState(path, edited=True, problem=problem)
 
     def _restore_version(self, data: bytes, version: int) -> str:
-        """Reset a hand-edited config_version in the local corosync.conf to `version`, the number that the cluster uses.
+        """Undo a manual edit of config_version in the local corosync.conf, by setting it back to `version`.
 
-        `data` is the file's current content; comments in it are kept. Call this only if no other setting was edited.
-        Returns a message for the log, or "".
+        Call this only if no other setting was edited. `data` is the file's current content, whose comments are kept.
+        Return a message for the log, or "".
         """
         text = _text(data)
         corrected = with_version(text, version)
@@ -278,8 +278,8 @@ class ConfigurationFiles:
         try:
             replace_file(self.file, corrected.encode(), *self._mode_and_owner())
         except MachineError as error:
-            return f"has a config_version other than the current version {version}: {error}"
-        return f"had a config_version other than the current version {version}, and has been reset to it"
+            return f"has the wrong config_version, which could not be reset to {version}: {error}"
+        return f"had the wrong config_version, which has been reset to {version}"
 
     def _adopt(self, configuration: Configuration) -> None:
         assert configuration.cluster_id is not None

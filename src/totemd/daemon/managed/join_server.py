@@ -43,7 +43,10 @@ Log = Callable[[str, str], None]
 ProposeJoinChange = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
 """A callback that proposes a configuration change for a new node: either to add it or to abort its join."""
 EnrolWitness = Callable[[WitnessHello], Awaitable[Message]]
-"""A callback that answers a joining witness. It must not wait if the ticket is unknown."""
+"""A callback that answers a host's request to become the cluster's witness (its external tie-breaker).
+
+If the host presents an unknown join ticket, the callback must reply immediately.
+"""
 
 
 class _Connection:

@@ -38,7 +38,10 @@ class ExtraLinks:
         self._sockets: dict[int, RingSockets] = {}
         self._receivers: dict[int, socket.socket] = {}
         self.standby = StandbySockets(self._watch, self._unwatch)
-        """The sockets at this node's other address during a move, also for link 0. `receive` reads them too."""
+        """Temporary sockets that let this node listen on both its old and its new address during an address change.
+
+        They serve all links, including link 0, and are read by `receive`.
+        """
 
     def configure(self, configuration: Configuration) -> None:
         """Open the configured links where possible, and close all others."""
@@ -90,7 +93,7 @@ class ExtraLinks:
         del self.outlets[number]
 
     def receive(self, errors: Counter[str]) -> tuple[list[tuple[bytes, str]], bool]:
-        """Return the waiting datagrams with their source addresses, and whether the sockets were drained."""
+        """Read the sockets without blocking. Return the (datagram, source address) pairs, and True if none remain."""
         datagrams: list[tuple[bytes, str]] = []
         exhausted = True
         for descriptor, _ in self._ready.poll(0) if self._receivers else ():

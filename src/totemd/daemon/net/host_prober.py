@@ -1,9 +1,10 @@
-"""The host prober, which checks whether other hosts are alive, independently of their daemons.
+"""Checks whether other nodes' hosts are up, even if their daemons are not running.
 
-It sends a datagram to an unused port, which a live kernel answers with ICMP "port unreachable". Such a reply counts
-only as evidence that the host is up. Forging one therefore cannot get a live node declared failed.
+A probe is a datagram to an unused UDP port, which a live kernel answers with ICMP "port unreachable". Such a reply
+counts only as evidence that the host is up. Forging one therefore cannot get a live node declared failed.
 
-The prober's own port is the "side port", on which daemons exchange echo probes when the ring's port does not work.
+Daemons also use the probing socket to ping each other when the ring's port does not work. Its port is called the "side
+port".
 """
 
 import socket
@@ -55,10 +56,10 @@ def endpoints_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry 
             for number, address in links
             if (":" in address) == settings.ipv6
         ]
-    return [(_zoned(address, own_address), port) for address, port, own_address in places]
+    return [(_with_ipv6_zone(address, own_address), port) for address, port, own_address in places]
 
 
-def _zoned(address: str, own_address: str) -> str:
+def _with_ipv6_zone(address: str, own_address: str) -> str:
     if not needs_zone(address):
         return address
     index = LOOPBACK_INDEX

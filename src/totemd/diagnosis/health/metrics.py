@@ -24,7 +24,7 @@ class Gauge:
 
 
 def metrics_text(state: Measured, metrics: Iterable[Metric]) -> bytes:
-    """Render all metrics of a node in the Prometheus text format. `metrics` are the daemon's own."""
+    """Render the daemon's `metrics`, plus the health gauges computed from `state`, in Prometheus text format."""
     results = evaluate(state)
     gauges = [prometheus.gauge(each.name, each.help, each.labels, each.read(state, results)) for each in GAUGES]
     return prometheus.text(state.status, metrics, state.nodes, gauges)

@@ -10,7 +10,7 @@ from totemd.ha.status import Overview, ServiceStatus, problems
 from totemd.record import replace
 
 NAMED_MAX: Final = 5
-"""The number of services that the result of a passed check names."""
+"""The maximum number of services that a passed health check lists by name. The rest appear as "and N more"."""
 
 
 def of_services(check: Callable[[Overview], list[Observation]]) -> Callable[[Measured], list[Observation]]:
@@ -64,7 +64,7 @@ def failover(overview: Overview) -> list[Observation]:
     ]
     if overview.maintenance:
         text = "maintenance is on, so no service is restarted or moved"
-        return [*found, Observation(Outcome.FAILED, text, "when the work is done: totemctl service maintenance off")]
+        return [*found, Observation(Outcome.FAILED, text, "to end maintenance, run totemctl service maintenance off")]
     for service in overview.services:
         if risks := "; it ".join(_risks(service, overview)):
             found.append(_failure(service, f"{service.name} {risks}"))

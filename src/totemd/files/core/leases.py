@@ -27,10 +27,9 @@ GRACE_S: Final = 0.2
 """A safety margin, in seconds, that is added to a lock's lease before the lock is expired."""
 
 STALE_MAX: Final = 1000
-"""The slack, in entries, before the priority queue of lock expiry times is rebuilt to drop obsolete ones.
+"""The heap of lock expiry times is rebuilt when its size exceeds 2 * (valid entries) + this number.
 
-Renewing or releasing a lock leaves its old expiry time in the queue. The queue may grow to twice the number of valid
-entries plus this many.
+Rebuilding drops the obsolete entries that renewed or released locks leave behind.
 """
 
 SHARED_MAX: Final = 1000
@@ -79,18 +78,17 @@ class Leases:
         """
         self._heap: list[tuple[float, str]] = []
         self._deferred: list[tuple[bytes, Countdown]] = []
-        """Other nodes' reports of when locks expire, saved until this node's own table of locks is up to date.
+        """Lock expiry times received from other nodes, saved until this node's lock table is up to date.
 
-        Each is paired with the id of the replication round (a period of unchanged membership and quorum) in which it
-        was sent, so that obsolete reports can be ignored.
+        Each is stored with its round id. That id changes with membership or quorum, which reveals obsolete entries.
         """
 
     # Membership
 
     def set_watched(self, members: Collection[Member]) -> None:
-        """Record which totemd-files processes are monitored for hangs: the members of the cpg group `totemd.locks`.
+        """Record which totemd-files processes may renew locks locally, without asking the other nodes.
 
-        Only these processes may renew locks without asking the other nodes.
+        These are the members of the cpg group `totemd.locks`. Each is monitored for hangs by the daemon on its node.
         """
         self._watched = frozenset(members)
 
@@ -106,9 +104,9 @@ class Leases:
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
-        """Return whether the totemd-files process with the id `incarnation` might still be renewing its clients' locks.
+        """Return whether a totemd-files process might still be renewing locks locally, unseen by other nodes.
 
-        Such renewals send no message, so silence does not prove that the locks have expired.
+        `incarnation` is the random id that the process chose at startup.
         """
         # A process can do so while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member
         # that has not announced its incarnation yet could be the process in question, and so counts too.

@@ -59,7 +59,7 @@ class WitnessView:
     ident: bytes = b""
     """The id of the witness; empty if the cluster has none."""
     covers: bool = False
-    """Whether the witness's record names this replica's file system. Only then does its vote count for writes."""
+    """Whether the witness has recorded this file system's id. Until it has, its vote does not count for writes."""
     floor: int = 0
     """A committed file system version that the witness has recorded. A replica with an older version lacks writes."""
     has_vote: bool = False
@@ -140,10 +140,10 @@ class Progress:
 
 @record
 class Slow:
-    """A message that tells all nodes to stop waiting for the replica `member`, which is late in applying a write.
+    """A message that tells all nodes to acknowledge writes without waiting for the slow replica `member`.
 
-    Normally a write is acknowledged to its client only after all up-to-date replicas have applied it. This replica is
-    exempt until it next reports its progress.
+    Normally a write is acknowledged only after all up-to-date replicas have applied it. The nodes start waiting for
+    `member` again when it next reports its progress.
     """
 
     round: bytes
@@ -298,7 +298,7 @@ Message = (
 
 
 def encode_message(message: Message) -> bytes:
-    """Encode a message as its type number followed by its fields."""
+    """Encode a file replication message as a msgpack list: its type number, followed by its fields."""
     fields: list[object]
     if isinstance(message, TransferChunk):
         fields = [message.round, [[bucket, [one.encode() for one in entries]] for bucket, entries in message.buckets]]
@@ -321,9 +321,9 @@ def encode_message(message: Message) -> bytes:
 
 
 def encode_submitted(message: Submitted) -> tuple[bytes, bytes]:
-    """Encode a message of operations as two byte strings that are to be sent one after the other.
+    """Encode a batch of file or lock operations as two byte strings that together form one message.
 
-    The second is the last operation, which may be large and so is not copied.
+    The second string is the batch's last operation. It may be large, so it is kept separate to avoid copying it.
     """
     *others, (number, last) = message.operations
     fields = [_KINDS.index(Submitted), message.round, message.time_ns, [*others, (number, b"")]]
@@ -336,7 +336,7 @@ def encode_log(entries: Iterable[LogEntry]) -> list[list[object]]:
 
 
 def decode_message(data: bytes) -> Message:
-    """Decode a message. Raise BadPacket if `data` is malformed."""
+    """Decode a file replication message. Raise BadPacket if `data` is malformed."""
     match unpack(data):
         case [0, bytes(round_), list(without)]:
             return Begin(_check_round_id(round_), tuple(map(_decode_member, without[:MEMBERS_MAX])))
@@ -421,9 +421,10 @@ def decode_message(data: bytes) -> Message:
 
 
 def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
-    """Return the optional (feature bits, marks) of a replica's `Hello` message, or (0, ()) if an older release sent it.
+    """Decode two optional fields of a replica's `Hello` message. Return (0, ()) if an older release sent it.
 
-    A mark pairs a replica's id with the highest file system version that it is known to have saved.
+    The first holds the sender's feature bits. The second lists the highest file system version that each replica is
+    known to have saved, as (replica id, version) pairs.
     """
     # Both fields travel as a map at the end of the message's list `replica_ids`.
     match replica_ids:
@@ -444,10 +445,8 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
 
 
 def _hello_witness(replica_ids: list[object]) -> WitnessView:
-    """Decode what a replica's state report (`Hello`) says about the witness, the tie-breaker of a two-node cluster.
-
-    This optional data is appended to the report's list `replica_ids`. Raise BadPacket if it is malformed.
-    """
+    """Decode the optional witness status in a replica's `Hello` message. Raise BadPacket if it is malformed."""
+    # The status travels in a map at the end of the message's list `replica_ids`.
     last = replica_ids[-1] if replica_ids else None
     match last.get("witness") if isinstance(last, dict) else None:
         case None:

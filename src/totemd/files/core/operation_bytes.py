@@ -44,9 +44,9 @@ _OPERATIONS: Final[tuple[type[Any], ...]] = (
 
 
 def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[bytes, Operation]:
-    """Serialize a file or lock operation. Return (the bytes, the operation as receivers will decode it).
+    """Encode a file or lock operation, and validate it by decoding it again. Return (bytes, decoded operation).
 
-    Raise FileError if it is invalid or too large. If it is already validated, pass `is_good=True` to skip the decoding.
+    Raise FileError if it is invalid or too large. Pass `is_good=True` to skip decoding an operation known to be valid.
     """
     fields: list[object]
     if isinstance(operation, Change):

@@ -76,7 +76,10 @@ class PastEntry:
 
 @record
 class Page:
-    """One page of the reply to a file history query: the old metadata of the files changed since the requested time."""
+    """One page of the result of a file history query.
+
+    It lists the files that have changed since the requested time, with their earlier metadata.
+    """
 
     # `version` is a version that the file system had reached by that time. `after` is the cursor for the next page, or
     # 0 on the last page.

@@ -63,7 +63,7 @@ class LockRequests(Handler):
             return
         # API tokens may use any name, so their locks cannot be counted by prefix.
         if self._token is not None and len(locks) >= LOCKS_MAX // 2:
-            text = f"the cluster has {len(locks)} locks: non-admin API tokens cannot add locks beyond {LOCKS_MAX // 2}"
+            text = f"the cluster has {len(locks)} locks: the limit for non-admin API tokens is {LOCKS_MAX // 2}"
             raise FileError("full", text)
         if sum(other.startswith(own) for other in locks.all()) >= USER_LOCKS_MAX:
             raise FileError("full", f"{self._caller.user} has too many locks: the limit is {USER_LOCKS_MAX}")

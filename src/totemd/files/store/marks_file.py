@@ -1,7 +1,8 @@
-"""Keeps the replicas' high-water marks across restarts, in a small file beside the database.
+"""Remembers across restarts the highest file system version that each replica is known to have saved.
 
-A mark is the highest file system version that a replica is known to have saved. It reveals a disk that was later rolled
-back. If the file is lost, outdated or corrupt, the only effect is that such a rollback may go unnoticed.
+A replica that later reports a lower version has lost writes, for example because its disk was rolled back. The versions
+are kept in a small file beside the database. If that file is lost, outdated or corrupt, the only effect is that such a
+rollback may go unnoticed.
 """
 
 from collections.abc import Callable
@@ -26,9 +27,9 @@ def _with_checksum(body: bytes) -> bytes:
 
 
 class MarksFile:
-    """A file that records how far each replica has saved the file system, so that lost writes can be detected.
+    """A file that records the highest file system version saved by each replica, to detect lost writes.
 
-    It holds (replica id, file system version) pairs, followed by a CRC-32.
+    It holds (replica id, version) pairs, followed by a CRC-32.
     """
 
     def __init__(self, database: Path) -> None:

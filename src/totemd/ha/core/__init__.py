@@ -4,4 +4,4 @@ from typing import Final
 
 # Defined here so that the daemon need not load the rest of this package.
 RUNNERS: Final = b"totemd.services/"
-"""Each runner joins a process group whose name is this prefix followed by the runner's instance id."""
+"""The name prefix of the cpg group that each totemd-services process joins. The process appends its own id."""

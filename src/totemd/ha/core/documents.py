@@ -10,7 +10,10 @@ from totemd.errors import OperatorError
 T = TypeVar("T")
 
 BLOCK_BYTES: Final = 1024
-"""Files are padded to a multiple of this size, so that they can still be rewritten when the shared files are full."""
+"""The JSON files of services and elections are padded to a multiple of this size.
+
+The padding reserves space, so that they can still be updated when the replicated file system is full.
+"""
 
 INTEGER_MAX: Final = 2**63 - 1
 
@@ -20,7 +23,7 @@ class InvalidDocument(OperatorError):
 
 
 def encode(document: Any) -> bytes:
-    """Return the file content for a record."""
+    """Encode a dataclass instance as JSON, padded with spaces to a multiple of BLOCK_BYTES."""
     text = json.dumps(asdict(document))
     return f"{text}{' ' * (-(len(text) + 1) % BLOCK_BYTES)}\n".encode()
 

@@ -51,7 +51,10 @@ class Client:
         self.credentials = credentials
         self.reads_only = reads_only
         self.token_digest = b""
-        """The hash of the API token whose role replaces the rights of the client's user; empty if there is none."""
+        """The hash of the API token with which the client has authenticated; empty if it has not.
+
+        With a token, the client has the permissions of the token's role instead of those of its Unix user.
+        """
         self.token_name = ""
         self._with_output = with_output
         self.closing: str | None = None

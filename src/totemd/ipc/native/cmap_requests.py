@@ -19,13 +19,13 @@ _STATISTICS: Final = "stats"
 _MAP = Argument("map", choice("icmap", _STATISTICS), False, "icmap")
 
 
-def _chosen(services: Services, given: Arguments) -> Cmap | Statistics:
+def _requested_map(services: Services, given: Arguments) -> Cmap | Statistics:
     cmap = services.cmap
     return cmap.statistics if given["map"] == _STATISTICS else cmap
 
 
 def _get(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    return {"key": given["key"], **entry_map(_chosen(services, given).get(given["key"]))}
+    return {"key": given["key"], **entry_map(_requested_map(services, given).get(given["key"]))}
 
 
 def _set(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -50,13 +50,13 @@ def _adjust(services: Services, client: Client, ident: int, given: Arguments) ->
 
 
 def _list(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    entries = _chosen(services, given).iterate(given["prefix"])
+    entries = _requested_map(services, given).iterate(given["prefix"])
     return {"entries": [{"key": key, **entry_map(entry)} for key, entry in entries]}
 
 
 def _track(services: Services, client: Client, ident: int, given: Arguments) -> object:
     client.check_subscription(ident)
-    chosen = _chosen(services, given)
+    chosen = _requested_map(services, given)
     subscription = CmapSubscription(client, ident, chosen)
     chosen.track(subscription, given["prefix"], prefix=not given["exact"])
     client.subscriptions[ident] = subscription

@@ -187,7 +187,7 @@ class ClusterPort(Protocol):
         """
 
     def invite_replacement(self, node: str, ttl_s: int, done: Done) -> None:
-        """Issue a ticket with which a new host takes the place of the dead node with the name or id `node`."""
+        """Create a join ticket that lets a new host replace a dead node. `node` is that node's name or id."""
 
     def invite_witness(self, ttl_s: int, done: Done) -> None:
         """Create a one-time secret (ticket) that lets a host become the witness, the tie-breaker of a two-node cluster.
@@ -199,7 +199,7 @@ class ClusterPort(Protocol):
         """Remove the witness from the configuration. Reply: {id, address, version}."""
 
     def tickets(self, done: Done) -> None:
-        """List the tickets that this node has issued, and who used them. Reply: {tickets}."""
+        """List the join tickets that this node has issued, and who used them. The reply has the key `tickets`."""
 
     def revoke(self, ticket: str, done: Done) -> None:
         """Revoke the join ticket with the id `ticket`, or all unused ones if it is "all". The reply has the key

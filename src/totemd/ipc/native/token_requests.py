@@ -14,7 +14,10 @@ from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, sha256
 from totemd.services.history.event import EventKind
 
 QUERIES: Final = {"config_validate": "operator", "cluster_tickets": "admin"}
-"""The lowest role for the queries that readers may not send. Every role may send the readers' queries."""
+"""Maps each privileged read-only request to the lowest API token role that may send it.
+
+Unprivileged requests (`Request.for_readers`) are not listed, because they need no particular role.
+"""
 
 CHANGES: Final = {
     "readmit": ("operator", "the readmission of node {nodeid}"),
@@ -29,10 +32,13 @@ CHANGES: Final = {
     "config_rollback": ("admin", "a configuration rollback"),
     "config_rotate_key": ("admin", "a new cluster key"),
 }
-"""The lowest role for each change that a token may request, and the change's description in the history."""
+"""The requests with which an API token may change the cluster: {name: (lowest role, text for the history)}."""
 
 _LOGIN: Final = -1
-"""The key of the token's watch among a client's subscriptions. No request has this id, so clients cannot end it."""
+"""The key in `Client.subscriptions` of the object that disconnects a client when its API token is revoked.
+
+No request can have this id, so a client cannot remove the object by unsubscribing.
+"""
 
 
 def authorize(services: Services, client: Client, request: Request, given: Arguments) -> None:
@@ -73,7 +79,7 @@ def _describe(tokens: ApiTokens, token: StoredToken) -> dict[str, object]:
 
 
 class _Login:
-    """Closes a connection when its API token is revoked or has expired."""
+    """Watches a client's API token, and closes the client's connection when the token is revoked or expires."""
 
     def __init__(self, tokens: ApiTokens, client: Client) -> None:
         self._tokens, self._close = tokens, client.close

@@ -18,7 +18,7 @@ No valid configuration line equals it.
 
 
 class Block:
-    """One section of a corosync.conf text: the line indexes of its braces, and its settings with their line indexes."""
+    """One `name { ... }` section of corosync.conf, with the line indexes of its braces and its settings."""
 
     def __init__(self, path: str, start: int) -> None:
         self.path = path
@@ -40,7 +40,7 @@ class EditedText:
     """A corosync.conf text split into lines and sections, so that it can be edited without changing anything else."""
 
     def __init__(self, text: str) -> None:
-        """Parse `text`. Raise ConfigError on a syntax error."""
+        """Parse the `text` of a corosync.conf for editing. Raise ConfigError on a syntax error."""
         parse(text, "corosync.conf")
         self.lines = text.split("\n")
         self.blocks: list[Block] = []

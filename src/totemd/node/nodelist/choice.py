@@ -49,10 +49,10 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the nodes of `group` that cannot form a ring with the rest, because they list none of the others.
+    """Return the nodes in `group` that would reject all its other nodes, because their nodelists omit them.
 
-    `stated` maps each node id to the nodelist that the node has announced. `best` is the nodelist chosen for the ring;
-    nodes that agree with it are never returned.
+    `stated` maps each node id to that node's nodelist. `best` is the nodelist chosen for the ring. A node that lists
+    the same nodes as `best` is never returned.
     """
     # Such a node would drop the others' packets, so it cannot join them. Only nodes that have announced a nodelist are
     # considered.

@@ -6,7 +6,7 @@ from totemd.ids import NodeId
 from totemd.node.nodelist.report import RingWarning
 
 SILENCE = "silence"
-"""The kind of warning given when the failure timeout, totem.silence, differs between members.
+"""The identifier of the warning that the members have different failure timeouts (totem.silence).
 
 The warning names the nodes with the longest timeout.
 """

@@ -56,27 +56,23 @@ class Piece:
     transitional: list[Delivered] = field(default_factory=list)
     process: Process | None = None
     ordinal: int = 0
-    """Which of a test client's joins of the CPG group began this period of group membership: 1 for the first, and so
-    on.
+    """How many times the test client had joined the CPG group during this ring when this record began.
 
-    A client may leave and rejoin, and its joins are counted per ring. 0 means that it was already in the group when the
-    ring formed.
+    It is 0 if the client had been in the group since the ring formed.
     """
     # The key is (joining process, n) for the n-th join of that process.
     joins: dict[tuple[Process, int], int] = field(default_factory=dict)
-    """The CPG joins that a test client saw during one stay in the group, with their positions among its messages.
+    """For each CPG join that the test client saw, the number of messages in this record that preceded it.
 
-    A position is the number of messages that the client had received during this stay before it saw the join.
+    The key (process, n) stands for the nth join of that process.
     """
     parted: set[Process] = field(default_factory=set)
-    """The processes, on any node, that left the test's CPG group at some time during the ring that this record is
-    from.
-    """
+    """The processes, on any node, that left the test's CPG group at some time during this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return the position in this test client's received messages at which another client joined the CPG group.
+        """Return how many messages this test client had received when it saw another client join the CPG group.
 
-        `other` holds the other client's events from that join on. Return None if the join was not recorded.
+        `other` is the other client's record that starts with that join. Return None if the join was not recorded.
         """
         # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
         # count cannot be trusted.
@@ -95,7 +91,7 @@ class Span:
 
     story: "IncarnationLog"
     index: int
-    """The position of this record in a daemon's chronological list of records, which has one for each of its rings."""
+    """The position of this ring in the daemon's chronological list of rings."""
     configured: Configured | None
     """The event that reported this ring's membership. None if the recording does not show the ring's installation."""
     view: frozenset[Process] | None = None
@@ -109,9 +105,7 @@ class Span:
     A whole change consists of a transitional configuration followed by a regular one.
     """
     events: list[Event] = field(default_factory=list)
-    """What the daemon recorded in this ring. If it went on to another ring, the last event is that ring's
-    installation.
-    """
+    """The events that the daemon recorded in this ring, up to and including the installation of the next ring."""
     pieces: list[Piece] = field(default_factory=list)
     transition: Configured | None = None
     following: Configured | None = None

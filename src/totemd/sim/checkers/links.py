@@ -59,8 +59,8 @@ def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
         ]
         if len(inside) < size:
             text = (
-                f"a ring of {size} nodes is possible with the links {_text(stay)} cut, but only {len(inside)} nodes "
-                "are in a ring of that size"
+                f"ring too small: despite the cut links {_text(stay)}, {size} nodes could form a ring, but only "
+                f"{len(inside)} nodes are in a ring of that size"
             )
             yield text, stay.until
             continue
@@ -75,7 +75,7 @@ def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
                     f"node {story.node} changed rings {rings} times while the links {_text(stay)} were cut",
                     stay.until,
                 )
-            share = _share(story, stay.time + stay.within_s, stay.until)
+            share = _availability(story, stay.time + stay.within_s, stay.until)
             if share < SHARE_MIN:
                 text = (
                     f"node {story.node} was in a working ring for only {share:.0%} of the time that the links "
@@ -110,7 +110,7 @@ def _members_at(story: IncarnationLog, time: float) -> tuple[NodeId, ...]:
     return members
 
 
-def _share(story: IncarnationLog, begin: float, end: float) -> float:
+def _availability(story: IncarnationLog, begin: float, end: float) -> float:
     """Return the ring's availability between `begin` and `end`, from 0 to 1, according to a daemon's event log `story`.
 
     The ring counts as available while its services are synchronized, and none of that daemon's multicasts has been
@@ -167,10 +167,9 @@ def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
     """Yield the membership changes in a test run that only a link fault could have caused.
 
-    Changes within PAST_S seconds after a daemon's start or exit are skipped. Each item is (the event with which one
-    node installed the new ring, the members of its previous ring, the record of which links work).
+    Each item is (ring installation event, previous members, state of the links). Changes within PAST_S seconds after a
+    daemon's start or exit are skipped.
     """
-    # Only link faults can explain these changes.
     connectivity: _Connectivity | None = None
     members: dict[LifeId, tuple[NodeId, ...]] = {}
     for event in chronicle.history:
@@ -214,7 +213,7 @@ class _Connectivity:
         return time - self._nodes_changed_at > PAST_S
 
     def change(self, event: LinksChanged) -> None:
-        """Record a new set of cut links."""
+        """Record which simulated links are cut from now on, according to `event`."""
         for pair in combinations(sorted(self.running), 2):
             self._connected_since[pair] = self._since(pair, event.time)
         cut = {(min(one, other), max(one, other), number) for one, other, number in event.cuts}

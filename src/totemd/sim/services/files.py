@@ -1,4 +1,7 @@
-"""Access to the simulated shared files about services: reads, conditional writes, and an administrator's commands."""
+"""Reads and writes the shared files that control highly available services in a simulation.
+
+A simulated administrator edits these files to add, start, stop and remove services.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -17,12 +20,12 @@ RETRY_S: Final = 0.5
 
 
 def is_writable(store: SimulatedStore) -> bool:
-    """Return whether a store is running and accepts writes."""
+    """Return whether a simulated totemd-files process is running and accepts writes."""
     return store.alive and not store.replica.reason and not store.replica.behind
 
 
 def read(store: SimulatedStore) -> Snapshot:
-    """Return the files about services in a store's replica, including writes that are not yet acknowledged."""
+    """Read the highly available services' files from a simulated replica, including unacknowledged writes."""
     tree = store.replica.state.tree
     root = tree.find(ROOT)
     entries = () if root is None else tree.below(root)
@@ -43,7 +46,7 @@ class Administrator:
         """The number of unfinished commands."""
 
     def snapshot(self) -> Snapshot | None:
-        """Return the current files, or None if no node accepts writes."""
+        """Read the highly available services' files from any writable replica. Return None if there is none."""
         return next(map(read, filter(is_writable, self._files.current_stores())), None)
 
     def _change(self, plan: Callable[[Snapshot], list[Step]]) -> None:
@@ -63,7 +66,10 @@ class Administrator:
         attempt()
 
     def add(self, name: str, grace_s: float, stop_s: float, watchdog_s: float, prefer: float, failback: float) -> None:
-        """Add a service or replace its settings. Its unit's name depends on the preferred node."""
+        """Define a highly available service, or replace its settings.
+
+        `prefer` is the id of its preferred node. That id also becomes part of the name of the service's systemd unit.
+        """
         resources, terms = Resources((f"{name}-{prefer:g}.service",)), Terms(grace_s, stop_s, int(watchdog_s))
         new = Definition(resources, terms, (int(prefer),), failback=bool(failback))
 
@@ -90,7 +96,7 @@ class Administrator:
         self._edit(name, lambda old: replace(old, started=False))
 
     def remove(self, name: str) -> None:
-        """Delete the files of a service, provided that its last owner has released it."""
+        """Delete a highly available service's definition and ownership record, unless a node still owns it."""
 
         def plan(snapshot: Snapshot) -> list[Step]:
             found, paths = snapshot.owners.get(name), (f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}")
@@ -101,11 +107,11 @@ class Administrator:
         self._change(plan)
 
     def erase(self, name: str) -> None:
-        """Delete the file that names a running service's owner, as an administrator might by mistake."""
+        """Delete the file that records which node owns a service, as an administrator might by mistake."""
         self._change(lambda snapshot: [Remove(f"{OWNERS}/{name}")] if name in snapshot.owners else [])
 
     def take_over(self, name: str) -> None:
-        """Release a service whose owner's host is powered off."""
+        """If the node that owns a service is powered off, clear its ownership so that another node can take over."""
 
         def plan(snapshot: Snapshot) -> list[Step]:
             found, path = snapshot.owners.get(name), f"{OWNERS}/{name}"
@@ -116,7 +122,7 @@ class Administrator:
         self._change(plan)
 
     def set_policy(self, maintenance: float, drained: float) -> None:
-        """Turn maintenance on or off, and drain only node `drained`, or none for 0."""
+        """Turn maintenance mode on or off, and set the one node that services must stay off (`drained`; 0 for none)."""
         nodes: tuple[NodeId, ...] = (int(drained),) if drained else ()
 
         def plan(snapshot: Snapshot) -> list[Step]:

@@ -8,16 +8,16 @@ Classes and pure functions:
     probing     selects the nodes to probe
     blame       selects the nodes to exclude, given the faulty links
     quarantine  the record of excluded nodes
-    hosts       hints from ICMP
+    hosts       tracks which hosts are up, from ICMP replies
     roll_call   finds broken links that the ring tolerates
 
-Functions over the ring's core:
+Functions that operate on the ring's state (`Core`):
 
-    watch       the timer
+    watch       the failure detector's timer
     heartbeats  the packets that renew leases and carry the measurements
     grants      connects the lease to the ring and the quorum service
     evidence    combines the measurements of all nodes
-    verdicts    evicts nodes that are down or sick, or isolates this node
+    verdicts    evicts nodes that are down or keep stalling the ring, or isolates this node
     admission   decides when an excluded node may return
     rings       hooks for the end and the start of a ring
 """

@@ -31,7 +31,7 @@ class Measurement:
 
     @property
     def is_faulty(self) -> bool:
-        """Whether the path's condition is anything but GOOD. Such a path can get one of its two nodes evicted."""
+        """Whether the network path has any fault, such as packet loss. If so, one of its two nodes may be evicted."""
         return self.condition is not Condition.GOOD
 
 

@@ -1,4 +1,4 @@
-"""One node's measurements of the path from one peer (protocol/, chapter "Failure detection")."""
+"""Measures loss and delay on the network path from a peer to this node (protocol/, "Failure detection")."""
 
 from math import inf
 from typing import Final
@@ -96,9 +96,7 @@ class Link:
         """Whether the peer has been alone ever since it started, according to its latest join message."""
         # Another ring may use a longer heartbeat interval.
         self.slack_s = 0.0
-        """Seconds added to this peer's heartbeat timeout. It is 0 unless the peer is being kept out of this node's
-        ring because of network faults.
-        """
+        """Extra seconds for this peer's heartbeat timeout while it is excluded for network faults; otherwise 0."""
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)
@@ -111,9 +109,9 @@ class Link:
         """How well the peer hears each other node, by node id, as reported in its newest heartbeat."""
 
     def ask(self, now: float) -> None:
-        """Record that the peer has been asked for heartbeats, so that its silence counts from `now`.
+        """Start expecting heartbeats from the peer: start its timeout at `now`, and reset the loss statistics.
 
-        This resets the loss statistics. It does nothing if heartbeats are expected already.
+        Do nothing if heartbeats are already expected.
         """
         if self.asked_since == inf:
             self.asked_since = now

@@ -56,9 +56,9 @@ def packets_max(core: Core) -> int:
 
 
 def want_token(core: Core) -> None:
-    """Record that this node needs the token of an idle ring. The next call of `use_token` then uses or requests it.
+    """Record that this node needs the token while the ring is idle, so that `use_token` will fetch it.
 
-    If the token cannot be passed directly to this node, send a token hold cancel instead, as corosync does.
+    If the token cannot be sent directly to this node, make it rotate with a token hold cancel, as corosync does.
     """
     lending = core.lending
     if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):
@@ -93,7 +93,7 @@ def use_token(core: Core) -> None:
     if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:
         return
     if lending.holding or (lending.parked and lending.restable):
-        _use(core)
+        _use_held_token(core)
     elif ordering.current_queue() or core.upper.waits_for_token():
         if lending.parked:
             # The parked token carries retransmit requests, so it must rotate.
@@ -103,10 +103,10 @@ def use_token(core: Core) -> None:
             _ask(core)
 
 
-def _use(core: Core) -> None:
-    """Multicast the queued packets and deliver them locally. This node must be holding the token.
+def _use_held_token(core: Core) -> None:
+    """Use the token that this node holds: multicast the queued packets, and deliver them locally.
 
-    Then keep the token, send it to a node that has asked for it, or restart its rotation.
+    Afterwards, keep the token, send it to a node that has asked for it, or restart its rotation.
     """
     lending = core.lending
     upper = core.upper
@@ -165,14 +165,17 @@ def _send(core: Core) -> int:
     advance_aru(core)
     core.stats.direct_mcast_tx += sent
     if lending.parked and sent:
-        _account(core, seq)
+        _update_fcc(core, seq)
         lending.favourite = 0
     lending.seq = seq
     return sent
 
 
-def _account(core: Core, seq: int) -> None:
-    """Update the token's flow control count (fcc) for the messages up to `seq`, sent while it was not rotating."""
+def _update_fcc(core: Core, seq: int) -> None:
+    """Add the messages sent while the token was not rotating to its flow control count (fcc).
+
+    `seq` is the sequence number of the last such message.
+    """
     lending = core.lending
     window = window_packets(core.parameters, wide=lending.in_ring)
     # The count is capped at the window size, because a larger value would block all senders for one rotation.
@@ -289,7 +292,7 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
         lending.favourite = loan.sender if alone and loan.seq > lending.given_seq else 0
         lending.lent = False
         lending.parked = True
-        _account(core, loan.seq)
+        _update_fcc(core, loan.seq)
     else:
         lending.holding = True
         lending.base = loan.base

@@ -121,9 +121,9 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Resume a delayed GATHER if the delay is over. Return when to check again, or inf if nothing is delayed.
+    """Continue GATHER once the nodes left out of the new ring can no longer be counting this node's vote.
 
-    GATHER is delayed while nodes left out of the new ring may still count this node's vote.
+    Return the time at which to check again, or inf if there is nothing more to wait for.
     """
     membership = core.membership
     if membership.state is not State.GATHER or not membership.waiting:
@@ -441,10 +441,9 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether to declare the sender of `join` failed, instead of believing its list of failed nodes.
+    """Return whether to overrule a join message that declares other nodes failed without a majority's support.
 
-    Call this only for a join with the flag JOIN_UNILATERAL, by which the sender admits that no majority of the nodes
-    has confirmed those failures.
+    If so, the caller declares the sender failed instead. Call this only for joins with the flag JOIN_UNILATERAL.
     """
     # The join is overruled if this node still reaches some of the accused nodes, and a majority without the sender.
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
@@ -504,7 +503,7 @@ def fail_to_receive(core: Core) -> None:
     members.
     """
     membership = core.membership
-    core.log("err", "FAILED TO RECEIVE: messages that other nodes have do not arrive; leaving this ring to start again")
+    core.log("err", "FAILED TO RECEIVE: this node keeps missing messages that others have; leaving the ring to rejoin")
     membership.failed_to_receive = True
     membership.failures_to_receive += 1
     membership.failed.setdefault(core.me)

@@ -26,7 +26,7 @@ _Version = Annotated[int, Meta(ge=1, le=2**63 - 1)]
 
 
 class LockRequest(Body):
-    """How long to hold a lock without renewal, and how long to wait for it."""
+    """The body of a request for a lock: how long the lock lasts without renewal, and how long to wait for it."""
 
     lease_ms: Annotated[int, Meta(ge=LEASE_MS[0], le=LEASE_MS[1])] = 20_000
     wait_s: Annotated[float, Meta(ge=0, le=LOCK_WAIT_MAX_S)] = 0
@@ -109,7 +109,7 @@ async def delete_file(call: Call, path: _Path, recursive: bool = False, if_match
 async def make_directory(call: Call, path: _Path, mode: _Mode = "", owner: _User = "") -> Written:
     """Create a directory unless it exists, and set its mode and owner if they are given.
 
-    Only an admin can change the `owner`. With totemd-operator, operators can write in the directory.
+    Only an admin can change the `owner`. Set it to totemd-operator to let operators write in the directory.
     """
     create = {"do": "directory", "path": f"/{path}", "may_exist": True}
     rights = {"do": "rights", "path": f"/{path}", "mode": int(mode, 8) if mode else None, "owner": owner or None}
@@ -179,7 +179,7 @@ async def list_locks(call: Call, after: Name = "") -> LockPart:
 async def acquire_lock(call: Call, name: Name, body: LockRequest) -> LockGrant:
     """Acquire a lock.
 
-    Count the lease from the time at which you sent the request, and renew it before it ends.
+    The lock expires unless you renew it within `lease_ms`, counted from when you sent this request.
     """
     return LockGrant(await (await call.store()).call(files.lock_acquire(name, body.lease_ms, wait_s=body.wait_s)))
 

@@ -38,7 +38,7 @@ class EventStream:
     """A response that consists of server-sent events."""
 
     first_id: str
-    """The position at which the stream starts. A client that disconnects before the first event resumes from here."""
+    """The stream's initial event id. A client that disconnects before the first event resumes from this id."""
     next_event: Callable[[], Awaitable[tuple[str, object]]]
     """Waits for the next event, and returns its id and data. Cancelling it loses no event."""
 
@@ -96,7 +96,8 @@ class Operation:
         types = get_type_hints(handle, include_extras=True)
         self.result: Any = types["return"]
         self.waits = waits or self.result is EventStream
-        """Whether a request can stay open for long. It is then cancelled when its client disconnects."""
+        """Whether requests to this endpoint may block for long. If so, they are cancelled when the client disconnects.
+        """
         self.parameters = tuple(
             Parameter(
                 name, HEADER_PARAMETERS.get(name, name), self._location(name), types[name], it.default is it.empty
