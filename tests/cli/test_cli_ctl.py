@@ -121,7 +121,7 @@ def test_expected_warns_when_it_forces_quorum(
     for words in (["status"], ["cluster", "status"]):
         daemon.on("nodes", {"nodes": []})
         assert ctl_run(*words) == 0
-        assert "by force: 1 vote expected instead of 3, without a time limit" in "".join(capsys.readouterr())
+        assert "expected votes forced to 1 instead of 3, without a time limit" in "".join(capsys.readouterr())
 
 
 def test_refusal_is_one_line(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:

@@ -198,7 +198,7 @@ def test_a_member_without_a_vote_coordinates_changes_for_the_holder():
         ("quorum_votes: 1", "quorum_votes: 2", "one vote per node"),
         (" provider", " two_node: 1\n provider", "together with a witness"),
         (" provider", " device {\n model: net\n votes: 1\n }\n provider", "a quorum device cannot"),
-        (" version: 2", " version: 2\n silence: 0", "quorum lease"),
+        (" version: 2", " version: 2\n silence: 0", "heartbeat failure detection"),
         ("address: witness", "address: a b", "host name"),
         ("address: witness", "", "missing"),
         ("fingerprint: 0", "fingerprint: ", "64 hex digits"),

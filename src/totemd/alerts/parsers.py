@@ -22,7 +22,8 @@ def add_alerts(alerts: argparse.ArgumentParser, common: argparse.ArgumentParser)
         "send a test alert to the handlers",
         "Send a test alert to all handlers, or to one, in the same way as a real alert, and show\nthe results.",
         """\
-Exit status: 0 all handlers succeeded, 1 one failed, none exists, or error, 64 usage error, 130 interrupted.""",
+Exit status: 0 all handlers succeeded, 1 a handler failed, there are no
+handlers, or another error occurred, 64 usage error, 130 interrupted.""",
     )
     test.add_argument("program", metavar="PROGRAM", nargs="?", help="name of the alert handler to test (default: all)")
     _add_delivery_options(test)

@@ -12,8 +12,13 @@ def add_commands(commands: Commands) -> None:
         "create an API token and print it",
         "Create an API token that is valid on every node, and print it. Only its hash is stored.",
         """\
-A viewer reads. An operator also readmits nodes, pauses, reloads, takes locks and writes the shared files that the user
-totemd-operator may write. An admin also changes nodes, the configuration and all shared files.
+The viewer role has read-only access.
+
+The operator role can also readmit nodes, announce pauses, reload the
+configuration and take locks. It writes shared files with the permissions of the
+user totemd-operator.
+
+The admin role can also change nodes, the configuration and all shared files.
 
 example:
   totemctl token create deploy --role operator --ttl 90d""",

@@ -94,7 +94,7 @@ def forced_text(forced: ForcedVotes) -> str:
     left.
     """
     left = f"for at most {forced.seconds_left:.0f} s more" if forced.timed else "without a time limit"
-    return f"by force: {counted(forced.votes, 'vote')} expected instead of {forced.configured}, {left}"
+    return f"expected votes forced to {forced.votes} instead of {forced.configured}, {left}"
 
 
 def configured_votes(status: Status) -> int:
@@ -120,6 +120,9 @@ def find_node(nodes: Iterable[Node], wanted: str) -> Node:
     found = [node for node in known if node.name == wanted or node.nodeid == nodeid]
     if len(found) == 1:
         return found[0]
-    problem = "matches more than one node by name or id" if found else "is not a node of this cluster"
+    if found:
+        problem = f"{wanted!r} matches more than one node by name or id"
+    else:
+        problem = f"{wanted!r} is not a node of this cluster"
     listed = ", ".join(render.node_label(node.nodeid, names_of(known)) for node in known)
-    raise CommandError(f"{wanted!r} {problem}; known nodes: {listed or 'none'}")
+    raise CommandError(f"{problem}; known nodes: {listed or 'none'}")

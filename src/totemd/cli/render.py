@@ -62,7 +62,8 @@ def pending_restart_lines(configuration: ConfigurationInForce | None) -> Iterabl
     together = configuration.all_at_once
     alone = [key for key in configuration.after_restart if key not in together]
     if together:
-        yield f"Not in effect, as all nodes must change it at once: {', '.join(map(printable, together))}."
+        keys = ", ".join(map(printable, together))
+        yield f"A setting is not in effect yet, because all nodes must change it at once: {keys}."
         yield "Stop the daemons on all nodes, then start them."
         yield "A node that restarts alone, even after a crash, uses the new value and can no longer join the others."
     if alone:
@@ -73,7 +74,7 @@ def exclusion_lines(kept_out: KeptOut | None) -> Iterable[str]:
     """Yield status lines that explain why the other nodes exclude this node from the ring, and how to fix it."""
     if kept_out is not None:
         problem = printable(kept_out.text)
-        yield f"This node is excluded from the ring: {problem}, and those of other nodes do not arrive."
+        yield f"This node is excluded from the ring because large packets do not reach it: {problem}."
         yield f"To do: {printable(kept_out.remedy)}. Next attempt in {kept_out.again_in_s:.0f} s."
 
 
@@ -227,7 +228,7 @@ def _escape_character(character: str) -> str:
 
 
 def state_text(state: str) -> str:
-    """Return a node's state for people. votequorum's "dead" only means that the node is not in this ring."""
+    """Return a node's votequorum state for display. "dead" and "never" become "absent", meaning not in this ring."""
     return "absent" if state in ("dead", "never") else state
 
 

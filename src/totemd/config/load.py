@@ -74,7 +74,7 @@ def load(
     transport = read_transport(document, kind, local, times)
     seal = None if kind is TransportKind.KNET else read_seal(document)
     if seal is None and len(transport.links) > 1:
-        text = "an unencrypted ring uses only its first link; to use all links, write secauth: on"
+        text = "an unencrypted ring uses only its first link; to use all links, set secauth: on"
         document.warn(document.table("totem").warning("crypto_cipher", text))
     quorum = read_quorum(document, nodes, local)
     if quorum.witness is not None:
@@ -116,8 +116,8 @@ def _count_nodes(document: Document) -> int:
     count = sum("ring0_addr" in table.values for table in document.nodes) + len(bare)
     if bare and count > 2:
         text = (
-            "missing: as in corosync, this node is counted twice for token_coefficient, which lengthens the token "
-            "timeout; give it a nodeid"
+            "missing, so token_coefficient counts this node twice, as in corosync. This lengthens the token "
+            "timeout; give the node a nodeid"
         )
         document.warn(bare[0].warning("nodeid", text))
     return count

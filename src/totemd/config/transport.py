@@ -1,4 +1,4 @@
-"""Transport, multicast address, port and TTL from the sections totem and totem.interface."""
+"""Reads the transport, multicast address, port and TTL from corosync.conf's `totem` and `totem.interface`."""
 
 from collections.abc import Mapping
 
@@ -32,8 +32,8 @@ def transport_kind(document: Document) -> TransportKind:
     word = document.table("totem").text("transport")
     if document.nodes and is_example_configuration(document):
         text = (
-            "the only node is at a loopback address, as in the example that a package installs: no cluster is "
-            "configured; write the cluster's configuration, or remove this file"
+            "no cluster is configured: this looks like a package's sample file, because its only node has a "
+            "loopback address; write the cluster's configuration, or remove this file"
         )
         raise document.table("nodelist").error("", text)
     return TransportKind(word or "knet")

@@ -77,4 +77,4 @@ def check_witness_ring(document: Document, totem: TotemParameters) -> None:
     if section.text("cluster_id") is None:
         raise section.error("cluster_id", "missing; a witness requires a managed cluster (totemctl cluster adopt)")
     if not totem.silence_s:
-        raise section.error("silence", f"0 turns off the quorum lease, which a witness requires; {_REMOVE}")
+        raise section.error("silence", f"0 turns off heartbeat failure detection, which a witness requires; {_REMOVE}")

@@ -95,7 +95,10 @@ DISK_CHECK_S = 30.0
 """Interval for checking free disk space. A full disk would otherwise go unnoticed until the next write."""
 
 NEIGHBOURS_S = 1.0
-"""Delay between a host probe and reading the neighbour table, and so the minimum interval between reads."""
+"""Seconds between probing other hosts and reading their MAC addresses from the kernel's neighbour (ARP) table.
+
+This is also the minimum interval between two reads of the table.
+"""
 
 FILES_MAX_S = 1.0
 """How long the daemon waits at shutdown for background writes of state files to finish."""
@@ -237,21 +240,21 @@ class Daemon:
         from totemd.daemon.net.knet import knet_maker
 
         if settings.hash == "none":
-            self._warn_unencrypted("secauth: on and a key (corosync-keygen)")
+            self._warn_unencrypted("corosync-keygen")
         return knet_maker(settings)
 
-    def _warn_unencrypted(self, remedy: str) -> None:
+    def _warn_unencrypted(self, keygen_command: str) -> None:
         port = self._configuration.transport.port
         text = (
             f"this ring is unencrypted: anyone who can reach port {port} of a node can read, forge and stop its traffic"
         )
-        self._logger.log("warning", "MAIN", f"{text}; encrypt it with {remedy}")
+        self._logger.log("warning", "MAIN", f"{text}; encrypt it with secauth: on and a key ({keygen_command})")
 
     def _make_seal(self) -> "SealMaker | None":
         settings = self._configuration.seal
         if settings is None:
             if self._knet is None:
-                self._warn_unencrypted("secauth: on and a key (totemctl cluster keygen)")
+                self._warn_unencrypted("totemctl cluster keygen")
             return None
         # Imported here, like all encryption code, so that unencrypted rings start without it.
         from totemd.daemon.net.encryption import read_keys, seal_maker
@@ -306,7 +309,7 @@ class Daemon:
             self._transport.use_envelope(self._node.sealing, clock, self._node.sealing.networks)
             self._node.api.renew_session = self._renew_session
         if self._managed is not None:
-            self._managed.attach(self._node, self._logger, self._take_configuration, self._pump)
+            self._managed.attach(self._node, self._logger, self._apply_configuration, self._pump)
             if self._configuration.allows_address_changes:
                 assert isinstance(self._transport, Transport)
                 self._managed.on_versions = self._transport.listen_for
@@ -536,7 +539,7 @@ class Daemon:
             # The node keeps its current configuration, even if the file is missing at the moment.
             configuration = str(error)
         self._node.configuration_read(configuration, trio.current_time())
-        self._take_configuration()
+        self._apply_configuration()
         self._pump()
 
     async def _reread_key(self) -> None:
@@ -547,7 +550,7 @@ class Daemon:
                 self._node.key_found(found.transport.knet, trio.current_time())
                 self._pump()
 
-    def _take_configuration(self) -> None:
+    def _apply_configuration(self) -> None:
         """Apply the settings that concern the process itself: logging, and when to report a blocked event loop."""
         before, self._configuration = self._configuration, self._node.configuration
         if (

@@ -12,11 +12,14 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 HEARD_S: Final = 15.0
-"""A daemon counts as running for this long after its latest echo."""
+"""Seconds for which the diagnosis assumes that a peer's daemon is running, after a test packet has come from it."""
 SLOW_ROUND_TRIP_MS: Final = 400.0
 SAMPLES_MIN: Final = 4
 PARTIAL_SHARE: Final = 0.25
-"""The share of answered rounds that must lack some replies for a path to count as lossy."""
+"""The threshold for diagnosing packet loss, as the fraction of network tests that got only some of their replies.
+
+Each test sends several identical probes to a node. Tests that got no reply at all are not counted.
+"""
 
 
 @record
@@ -34,9 +37,15 @@ class Rule:
     members: bool = False
     """Whether the rule also applies to a node that is still in the ring."""
     mutual: bool = False
-    """Whether both ends of the path see the same evidence. If all paths show it, the fault is at this node."""
+    """Whether the fault looks the same from both ends of a network path.
+
+    If such a fault appears on the paths to all other nodes, the diagnosis blames the local node.
+    """
     refines: str = ""
-    """The coarser cause that earlier releases report for this fault."""
+    """The general cause of which this fault is a special case, such as "left" for a reboot; "" if there is none.
+
+    Earlier releases report only the general cause.
+    """
 
 
 def _is_running(path: PathEvidence) -> bool:

@@ -40,7 +40,7 @@ IFA_FLAGS: Final = 8
 IFA_F_NODAD: Final = 2
 IFA_F_NOPREFIXROUTE: Final = 0x200
 FOREVER: Final = 0xFFFFFFFF
-"""The lifetime of a permanent address."""
+"""The lifetime value that tells the kernel that an IP address never expires."""
 
 _HEADER: Final = struct.Struct("=IHHII")
 _MESSAGE: Final = struct.Struct("=BBBBI")

@@ -25,7 +25,7 @@ def raise_priority(settings: SystemSettings) -> str | None:
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
     except AttributeError:
         _set_nice(NICE_BEST)
-        return "no real-time scheduling (this Python lacks it): on a busy host the token may be late"
+        return "no real-time scheduling (not supported by this Python build): on a busy host the token may be late"
     except OSError as error:
         _set_nice(NICE_BEST)
         return (

@@ -68,15 +68,18 @@ class LinkMonitor:
         kind = packet[_TYPE]
         if nodeid is None:
             if kind == PacketType.HEARTBEAT and packet[_FLAGS] & STALLED:
-                self._doubt(now, None)
+                self._suspect_loss(now, None)
         elif kind in _TOKENS:
             self._retransmits = self._retransmits + 1 if packet is self._last_token else 0
             self._last_token = packet
             if self._retransmits > (LOAN_POLLS if kind == PacketType.TOKEN_LOAN else 0):
-                self._doubt(now, nodeid)
+                self._suspect_loss(now, nodeid)
 
     def _test_links(self, now: float, nodeid: NodeId | None) -> None:
-        """Ping the links to one node, or to all, unless that has been done since packet loss was first suspected."""
+        """Ping the links to node `nodeid`, or all links if it is None, because packet loss is suspected.
+
+        A link is pinged only once for as long as the suspicion lasts.
+        """
         # A token that is only slow is retransmitted by every member. If each then pinged all others, the pings would
         # slow the token further.
         for link in self._links:
@@ -84,7 +87,7 @@ class LinkMonitor:
                 self._tested.add(link)
                 link.doubt(now, self._wire)
 
-    def _doubt(self, now: float, nodeid: NodeId | None) -> None:
+    def _suspect_loss(self, now: float, nodeid: NodeId | None) -> None:
         if now >= self._all_until:
             self._tested.clear()
         self._test_links(now, nodeid)

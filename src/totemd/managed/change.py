@@ -118,7 +118,7 @@ class HistoryEntry:
     why: str = ""
 
     def encode(self) -> bytes:
-        """Serialize the entry."""
+        """Serialize this configuration history entry as msgpack."""
         fields = [_FORMAT, *_heading(self), self.outcome, dict(self.reasons), self.text]
         if self.why:
             fields.append(self.why)
@@ -127,7 +127,7 @@ class HistoryEntry:
 
     @staticmethod
     def decode(data: bytes) -> "HistoryEntry":
-        """Parse an entry. Raise BadPacket if `data` is invalid."""
+        """Parse a serialized configuration history entry. Raise BadPacket if `data` is invalid."""
         size_max = TEXT_MAX_BYTES + REASONS_MAX * (REASON_MAX + 16) + 16 * 1024
         reader = _Reader(data, "history entry", 11, size_max, more=1)
         if reader.number(1) != _FORMAT:

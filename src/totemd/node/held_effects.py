@@ -17,16 +17,16 @@ HELD_EFFECTS_MAX: Final = 100_000
 
 
 class HeldEffects:
-    """A queue that holds back IO requests, such as outgoing packets, until the ring sequence number is on disk.
-
-    - `stored` is the ring sequence number that is on disk at startup.
-    - The callback `perform` executes one IO request. For a request to store a new number, it must call `persist`.
-    - The callback `write` starts writing a number to disk.
-
-    When a disk write ends, the caller must call `written` (success) or `refuse` (failure), and then `resume`.
-    """
+    """A queue that holds back IO requests, such as outgoing packets, until the ring sequence number is on disk."""
 
     def __init__(self, perform: Callable[[NodeEffect], None], write: Callable[[int], None], stored: int) -> None:
+        """Create an empty queue. `stored` is the ring sequence number that is already on disk.
+
+        The callback `perform` executes an IO request. It must pass `PersistRingSeq` requests to `persist`.
+
+        The callback `write` starts writing a ring sequence number to disk. Report success with `written` or failure
+        with `refuse`, and then call `resume`.
+        """
         self.holding = False
         """Whether IO requests must wait until the ring sequence number is on disk. While true, pass them to `add`
         instead of performing them.

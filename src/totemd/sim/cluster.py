@@ -74,7 +74,7 @@ WORKLOAD: Final = frozenset(
 
 
 class Cluster(Simulation):
-    """The daemons and networks of one simulation. It starts daemons and carries their packets."""
+    """A simulated cluster, which starts daemons and carries their packets over simulated networks."""
 
     def __init__(self, schedule: Schedule, trace: Trace | None) -> None:
         super().__init__(schedule, trace)
@@ -314,10 +314,11 @@ class Cluster(Simulation):
         for life in self.living:
             ring, process = life.node.ring, life.process
             parts.append(
-                f"node {life.nodeid}: {ring.state.value} in {ring.ring.rep}/{ring.ring.seq} with "
-                f"{','.join(map(str, ring.members))}, sync {life.node.sync.phase}, delivered {process.own_heard} of "
-                f"{process.accepted} own messages, {'in' if process.joined else 'not in'} the group"
-                + ", its expected votes are forced"
+                f"node {life.nodeid}: {ring.state.value} in ring {ring.ring.rep}/{ring.ring.seq} with members "
+                f"{','.join(map(str, ring.members))}, sync phase {life.node.sync.phase}, "
+                f"delivered {process.own_heard} of {process.accepted} own messages, "
+                f"{'in' if process.joined else 'not in'} the process group"
+                + ", expected_votes overridden"
                 * life.has_forced_votes
             )
         return "; ".join(parts)

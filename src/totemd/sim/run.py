@@ -70,7 +70,7 @@ def run_seed(
     bound_s = settle_bound_s(schedule)
     world = World(schedule, trace)
     world.play(bound_s)
-    violations = [*world.violations, *_own_checks(world), *check_all(world.history, limits_of(world))]
+    violations = [*world.violations, *_check_final_state(world), *check_all(world.history, limits_of(world))]
     return Outcome(
         seed=schedule.seed,
         schedule=schedule,
@@ -114,7 +114,7 @@ def limits_of(world: World) -> Limits:
     )
 
 
-def _own_checks(world: World) -> list[Violation]:
+def _check_final_state(world: World) -> list[Violation]:
     """Check the final state of a simulation, and return the violations found.
 
     The cluster must have recovered and stayed stable, its expected votes must be right, and no daemon may have exited

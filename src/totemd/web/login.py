@@ -66,7 +66,7 @@ def _act(service: "_Service", arguments: Namespace) -> None:
     """
     from totemd.web.agent import carry_out
 
-    progress(arguments, "commands chosen in the web UI run here, with your privileges, until Ctrl-C")
+    progress(arguments, "waiting for commands from the web UI, to run with your privileges; press Ctrl-C to stop")
     while request := service.receive():
         service.send(carry_out(request))
     raise CommandError("the web UI service has stopped")

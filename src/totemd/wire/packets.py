@@ -488,7 +488,7 @@ _unpack_mcast_fields: Final = Struct("<5xI4xIIiIQ4xi").unpack_from
 
 
 def unpack_plain_mcast(data: bytes) -> tuple[NodeId, NodeId, int, int, NodeId, int, int]:
-    """Return a message's sender, originator, seq, this_seqno, ring rep, ring seq and guarantee.
+    """Decode a multicast's header into (sender, originator, seq, this_seqno, ring rep, ring seq, guarantee).
 
     `data` must have at least MCAST_HEADER_SIZE bytes.
     """
@@ -595,7 +595,7 @@ def decode_announcement(data: bytes) -> int:
     if len(data) < _FEATURES.size:
         raise BadPacket(
             "announcement truncated",
-            text=f"the feature list after a join has {len(data)} bytes, expected at least {_FEATURES.size}",
+            text=f"a join message's feature list has {len(data)} bytes, expected at least {_FEATURES.size}",
         )
     magic, version, features = _FEATURES.unpack_from(data)
     return features if magic == FEATURES_MAGIC and version == FEATURES_VERSION else 0
@@ -666,7 +666,7 @@ def encode_commit_token(token: CommitToken) -> bytes:
 def _decode_ask(data: bytes) -> TokenAsk:
     if len(data) < _ASK.size:
         raise BadPacket(
-            "ask truncated", text=f"a request to borrow the token has {len(data)} bytes, expected at least {_ASK.size}"
+            "ask truncated", text=f"a token request packet has {len(data)} bytes, expected at least {_ASK.size}"
         )
     (_, _, _, _, sender, _, rep, seq, asker, token_seq, hops) = _ASK.unpack_from(data)
     return TokenAsk(sender, RingId(rep, seq), asker, token_seq, hops)
@@ -684,13 +684,13 @@ def _decode_loan(data: bytes) -> TokenLoan:
     if len(data) < _LOAN_SIZE:
         raise BadPacket(
             "loan truncated",
-            text=f"a packet that lends the token has {len(data)} bytes, expected at least {_LOAN.size}",
+            text=f"a token loan packet has {len(data)} bytes, expected at least {_LOAN.size}",
         )
     (_, _, _, _, sender, _, rep, ring_seq, token_seq, seq, base, age_us, lap) = _LOAN.unpack_from(data)
     if lap > Lap.BUSY:
         raise BadPacket(
             "loan with an unknown wish",
-            text=f"a packet that lends the token has the invalid rotation mode {lap}, expected 0 to 2",
+            text=f"invalid rotation mode {lap} in a token loan packet: expected 0 to 2",
         )
     count = min((len(data) - _LOAN_SIZE) // 4, LOAN_WAITING_MAX)
     waiting = unpack_from(f"<{count}I", data, _LOAN_SIZE) if count else ()
@@ -843,7 +843,7 @@ def _decode_echo(data: bytes) -> Echo:
 
 
 def encode_echo(echo: Echo) -> bytes:
-    """Encode an echo request or reply."""
+    """Encode an echo request or reply, which tests the network path to a node."""
     return _HEADER.pack(MAGIC, VERSION, PacketType.ECHO, 0, echo.sender, 0) + pack_echo(echo)
 
 

@@ -15,7 +15,8 @@ class Connection:
         self.socket = accepted
         self.source = source
         self.node: tuple[bytes, bytes] | None = None
-        """The cluster's witness id and the node's public key; None until the node has authenticated."""
+        """The connected node's identity, as (id of its cluster on this witness, public key); None until authenticated.
+        """
 
 
 class Connections:

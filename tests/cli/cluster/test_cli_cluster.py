@@ -86,7 +86,7 @@ def test_status_reports_problems(run: Run, daemon: FakeDaemon, capsys: pytest.Ca
     assert "Cluster:        lab (not managed: configured by hand)\n" in out
     assert "Encryption:     none: anyone on the network can read and forge packets\n" in out
     assert "Quorum:         NO: 1 of 3 votes present, 2 needed\n" in out
-    assert "by force: 1 vote expected instead of 3, for at most 540 s more\n" in out
+    assert "expected votes forced to 1 instead of 3, for at most 540 s more\n" in out
     assert "options: WaitForAll\n" in out
 
 

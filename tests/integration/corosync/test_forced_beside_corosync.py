@@ -29,7 +29,7 @@ def test_corosync_expects_what_is_forced_and_then_what_is_configured(make_lab: L
     status, text = ours.control("cluster", "expected", "2", "--yes", "--for", "3")
     assert status == 0, text
     assert wait_until(lambda: expected_votes(theirs) == 2, 5)
-    assert "by force" in ours.control("cluster", "status")[1]
+    assert "expected votes forced to" in ours.control("cluster", "status")[1]
     assert wait_until(lambda: expected_votes(theirs) == 3, 10)
-    assert "by force" not in ours.control("cluster", "status")[1]
+    assert "expected votes forced to" not in ours.control("cluster", "status")[1]
     assert lab.wait_formed([ours, theirs]).quorate

@@ -76,7 +76,7 @@ def cluster(request):
         for number, host in enumerate(hosts[:2], 1):
             sh(host, f"ip address add fd00:7::{number}/64 dev eth0 nodad; totemctl files wait --no-mount --timeout 80")
             assert host.property(RUNNER, "ActiveState") == "inactive"
-        assert "killing srv-data.mount may not end it" in add(hosts[0])
+        assert "srv-data.mount may stay active after being killed" in add(hosts[0])
         yield hosts
 
 

@@ -38,4 +38,4 @@ def test_the_manual_from_adding_a_witness_to_removing_it():
         site.wait("hake is alone without quorum", lambda: site.observed("hake", "quorum")[-1][2:] == [False, 1])
         site.follow_manual(recover)
         site.wait_for_client("hake", "write")
-        assert "by force" not in site.shell("hake", "totemctl cluster status")
+        assert "expected votes forced to" not in site.shell("hake", "totemctl cluster status")

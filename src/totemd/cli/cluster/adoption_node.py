@@ -125,9 +125,9 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
         "nodelist on all nodes and run totemctl reload"
     )
     if prepared:
-        text += (
-            ". An adoption was interrupted on this node: if the others have switched over (see totemctl cluster "
-            "status there), run totemctl cluster adopt --finish here"
+        text = (
+            f"{text}. An earlier `totemctl cluster adopt` was interrupted on this node. If `totemctl cluster status` "
+            "on the other nodes shows that they are converted, finish here with: totemctl cluster adopt --finish"
         )
     raise CommandError(text)
 

@@ -195,8 +195,8 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     if last not in (0, 0xFF):
         return []
     text = (
-        f"the multicast address {group}, derived from {name}, has twice the usual risk of a collision; if there are "
-        "other clusters in this network, compare the addresses with `totemctl cluster mcast-addr`"
+        f"the cluster name {name} maps to the multicast address {group}, which another cluster is twice as likely as "
+        "usual to share. If this network has other clusters, check with `totemctl cluster mcast-addr`"
     )
     return [text]
 

@@ -1,4 +1,4 @@
-"""The files that make a host a cluster node, as written by `create` and `join`."""
+"""Manages the configuration, key and identity files that `totemctl cluster create` and `join` write."""
 
 import os
 import shutil
@@ -168,19 +168,18 @@ class NodeFiles:
         if configuration.seal is not None and self.keyfile_setting is None:
             keyfile = configuration.seal.keyfile
             if keyfile != DEFAULT_KEYFILE:
-                found.append(f"its key in {keyfile}: if that is intended, use --keyfile {keyfile}")
+                found.append(f"The key would be stored in {keyfile}; to allow that, use --keyfile {keyfile}")
         state_dir = configuration.system.state_dir
         if state_dir is not None and Path(state_dir) != self.state_dir and not state_dir_given:
-            found.append(f"its state in {state_dir}: if that is intended, use --state-dir {state_dir}")
+            found.append(f"The state would be stored in {state_dir}; to allow that, use --state-dir {state_dir}")
         found += [
-            f"its log in {path}: a cluster may only set log files under {LOG_DIRECTORY}"
+            f"The daemon would write its log in {path}, but log files must be under {LOG_DIRECTORY}"
             for path in log_files(configuration)
             if not is_below_log_directory(path)
         ]
         if found:
             raise CommandError(
-                "nothing was written, because the cluster's configuration would make this host store "
-                + "; and ".join(found)
+                "nothing was written, because the cluster's configuration uses unexpected paths. " + ". ".join(found)
             )
 
     def write_joined(self, record: bytes, text: str, keys: bytes) -> None:
@@ -212,7 +211,7 @@ class NodeFiles:
         The interrupted command must have used the same file paths. May raise MachineError.
         """
         mark = read_file(self.joining, _MARK_SIZE_MAX) or b""
-        mine = self._mark(cluster)
+        mine = self._join_marker_content(cluster)
         # A join may resume with a different key path, as long as no file there would be overwritten.
         return mark == mine or (not self.key.exists() and mark.split(b"\n")[:2] == mine.split(b"\n")[:2])
 
@@ -222,7 +221,7 @@ class NodeFiles:
         May raise MachineError.
         """
         self._joins = True
-        write_file(self.joining, self._mark(cluster), SECRET)
+        write_file(self.joining, self._join_marker_content(cluster), SECRET)
         store_identity(self.state_dir, identity)
 
     def end_joining(self) -> None:
@@ -264,7 +263,7 @@ class NodeFiles:
             words += ["--keyfile", self.keyfile_setting]
         return " ".join(words)
 
-    def _mark(self, cluster: str) -> bytes:
+    def _join_marker_content(self, cluster: str) -> bytes:
         # Record the paths, so that a retry overwrites only files that an earlier attempt has checked.
         return f"{cluster}\n{self.config}\n{self.key}\n".encode()
 

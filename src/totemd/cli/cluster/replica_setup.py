@@ -113,8 +113,8 @@ def about_replacement() -> str:
     with suppress(TotemdClientError), connect_store() as store:
         if store.status()["reason"] == "no_majority":
             text += (
-                "\nThe shared files are read-only because too few replicas are left, and a new one does not change "
-                "that. To continue without the absent replicas: totemctl files forget --lost"
+                "\nThe shared files are read-only because too few replicas are left. Adding a replica will not make "
+                "them writable. To continue without the absent replicas: totemctl files forget --lost"
             )
     return text
 

@@ -82,11 +82,17 @@ def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> F
         remedy = start_hint
     elif store.witness:
         remedy = "the witness cannot vote in place of a failed replica now: see totemctl cluster witness status"
+    elif count == 2:
+        remedy = (
+            "run replicas on three nodes (systemctl enable --now totemd-files), "
+            "or give a two-node cluster a witness (totemctl cluster invite --witness)"
+        )
     else:
         remedy = "run replicas on three nodes: systemctl enable --now totemd-files"
-        remedy += "; or give a two-node cluster a witness: totemctl cluster invite --witness" * (count == 2)
     return advice(
-        "files", f"the shared files are writable; {present_replicas}, but read-only if one more fails", remedy
+        "files",
+        f"the shared files are writable with {present_replicas}, but one more failure would make them read-only",
+        remedy,
     )
 
 

@@ -13,12 +13,12 @@ from totemd.cli.monitoring.top_page import Line
 def show(pages: Iterator[list[Line]], every_s: float, end_keys: Container[int]) -> None:
     """Draw the next screen from `pages` every `every_s` seconds, until the user presses a key in `end_keys`."""
     try:
-        curses.wrapper(_live, pages, every_s, end_keys)
+        curses.wrapper(_refresh_loop, pages, every_s, end_keys)
     except curses.error as error:
         raise CommandError(f"this terminal cannot show the live view ({error}): use totemctl top --once") from None
 
 
-def _live(screen: curses.window, pages: Iterator[list[Line]], every_s: float, end_keys: Container[int]) -> None:
+def _refresh_loop(screen: curses.window, pages: Iterator[list[Line]], every_s: float, end_keys: Container[int]) -> None:
     attributes = _attributes()
     with suppress(curses.error):
         # Not every terminal can hide the cursor.

@@ -17,7 +17,7 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 SILENCE_S: Final = 3.0
-"""An observer reports no leader once its own daemon has not answered for this long."""
+"""Seconds without a reply from the local daemon after which an election observer reports that there is no leader."""
 
 
 @record
@@ -38,7 +38,7 @@ class Observer:
         self._quorate = False
         self._leader: Leader | None = None
         self._delivered: list[Leader | None] = []
-        """The latest result of the iterator; empty before the first."""
+        """The leader last returned to the application, as a one-item list. Empty until the first result is returned."""
         self._outdated, self._updated = anyio.Event(), anyio.Event()
         self._closed = False
 

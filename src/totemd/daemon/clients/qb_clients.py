@@ -60,13 +60,11 @@ class QbClients:
     """The server for all clients of corosync's libraries (libqb)."""
 
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """Create the server for clients of corosync's libraries (libqb). It is disabled if `sockets` is None.
+        """Create the server for clients of corosync's libraries (libqb).
 
-        Client sockets are registered with `epoll`. Requests on them are handled by this object's `dispatcher`
-        attribute, so the event loop must pass their epoll events to `dispatcher.ready`.
-
-        `pump` is a callback that sends the daemon's pending output after a client's request. It must call
-        `dispatcher.flush`, which writes the output for these clients.
+        - `sockets`: the listening sockets, or None to disable the server.
+        - `pump`: a callback that sends the daemon's output after a request. It must call `self.dispatcher.flush`.
+        - `epoll`: watches the clients' sockets. The caller must pass their events to `self.dispatcher.ready`.
         """
         self._node = node
         self._sockets = sockets
@@ -316,8 +314,8 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
         node.log(
             "info",
             "IPC",
-            f"corosync's client libraries are also served on socket files in {directories}, because "
-            f"{SOCKET_FILES_MARKER} exists; under systemd, these socket files require PrivateTmp=no and "
+            f"also listening for libqb clients on socket files in {directories}, because "
+            f"{SOCKET_FILES_MARKER} exists. Under systemd, totemd's unit then needs PrivateTmp=no and "
             "ReadWritePaths=/run",
         )
         for problem in sockets.make_files(DIRECTORIES):

@@ -90,7 +90,7 @@ class LinkTester:
             self._call_node(lambda: self._trials.end(trial))
 
     def receive(self, data: bytes) -> None:
-        """Handle a test datagram that has arrived on the ring's own sockets."""
+        """Handle a link test datagram that arrived on a regular ring socket, rather than a temporary test socket."""
         if self._participant is not None and self._sockets is None:
             self._participant.receive(data)
 

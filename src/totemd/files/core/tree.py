@@ -601,5 +601,9 @@ class Tree:
             return
         if if_version == 0:
             raise FileError("exists", f"{self._describe(target)} exists")
-        existing = "no longer exists" if found is None else f"has changed: its version is {found.version}"
-        raise FileError("conflict", f"{self._describe(target)} {existing}, expected version {if_version}")
+        name = self._describe(target)
+        if found is None:
+            raise FileError("conflict", f"{name} no longer exists, expected version {if_version}")
+        raise FileError(
+            "conflict", f"{name} has changed: its version is {found.version}, expected version {if_version}"
+        )

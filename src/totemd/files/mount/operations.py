@@ -270,10 +270,10 @@ class Operations:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
     def _retry_lookup(self, inode: Inode) -> Snapshot | None:
-        """Make the kernel retry an open(2), because the file changed between the FUSE requests LOOKUP and OPEN.
+        """Raise ESTALE to make the kernel retry an open(2), because the file changed while it was being opened.
 
-        This is done by raising OSError (ESTALE). If the open is already a retry, return the content that its LOOKUP
-        fetched instead, or None if that content is not available.
+        If the kernel is already retrying, do not raise. Instead, return the file content that was prefetched for the
+        retry, or None if there is none.
         """
         # The kernel retries only once, so a second ESTALE would reach the application.
         if self._is_retrying():
@@ -392,9 +392,7 @@ class Operations:
         return Process(*self._requester())
 
     def _change(self, *steps: Mapping[str, object]) -> int:
-        """Commit operations that create, remove or rename files as one transaction, with the calling process's
-        rights.
-        """
+        """Create, remove or rename files in one transaction, with the permissions of the calling process."""
         return self._calls.change(*steps, caller=self._process().names())
 
     def _path(self, directory: Inode, name: str) -> str:

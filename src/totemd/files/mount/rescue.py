@@ -131,9 +131,9 @@ class Rescue:
             self._unreported = 0
         if not number:
             return
-        more = f"; {number - 1} more failed, see the log of totemd-files-mount" if number > 1 else ""
+        text = first if number == 1 else f"{first}; {number} commits failed in total, see the log of totemd-files-mount"
         try:
-            self._calls.ask(Request("files_rescued", {"text": first + more}, as_map))
+            self._calls.ask(Request("files_rescued", {"text": text}, as_map))
         except OSError:
             with self._lock:
                 self._first = first

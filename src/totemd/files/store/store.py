@@ -93,30 +93,31 @@ class FileStore:
         self._outbox: deque[Send] = deque()
         self._daemon: Daemon | None = None
         """The connection to the totemd daemon; None while disconnected, and until the process group is joined."""
+        # Unlike `_daemon`, this is set before the process group is joined.
         self._witness_daemon: Daemon | None = None
-        """The same connection, but set before the group is joined. None if the daemon is too old for a witness."""
+        """The connection to totemd for requests about the witness. None if totemd is disconnected or too old."""
         self._nodes_changed = trio.Event()
         self._wakes_at = inf
         """The monotonic time at which the task that runs the replica's timers will next wake up."""
         self._timer_wakeup = trio.Event()
         """An event that wakes the timer task before its planned time."""
         self._is_busy = False
-        """Whether file replication has handled any input since the background task that runs its timers last woke up.
+        """Whether file replication has been active since its timer task last woke up.
 
-        If so, the task sleeps only briefly, which is cheaper than waking it each time a write moves a deadline.
+        While replication is active, the task polls at short intervals. That is cheaper than waking it for every write.
         """
         self._waiting: dict[int, Callable[[Outcome], None]] = {}
         """The callbacks that await the results of submitted operations, by the operation's sequence number."""
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
+        # Renewing locks locally requires a quorum lease, which nodes with a majority of the votes must keep granting.
         self.presence: Presence | None = None
-        """The helper that keeps asking totemd whether this node may renew locks without consulting the other nodes.
+        """Polls totemd to learn whether this node may renew cluster locks without asking the other nodes.
 
-        That requires a quorum lease, which nodes with a majority of the votes must keep granting. None if totemd is
-        disconnected, or is a release that does not support these queries.
+        None if totemd is disconnected or too old to support this.
         """
         self._survey: Survey | None = None
-        """The reports of all stores, for the health checks; None while totemd is disconnected."""
+        """Collects health reports from the file replicas on all nodes; None while totemd is disconnected."""
 
     # Clients
 
@@ -264,7 +265,10 @@ class FileStore:
         for paths, severity, result in ((saved, "warning", "are saved"), (lost, "error", "could not be saved")):
             if paths:
                 names = ", ".join(paths[:10])
-                text = f"files changed only on this node while it was partitioned {result} in {directory}: {names}"
+                text = (
+                    f"some files were changed only on this node during a partition; "
+                    f"copies {result} in {directory}: {names}"
+                )
                 self.log(severity, text)
                 self.notes.say(severity, text)
 
@@ -390,7 +394,7 @@ class FileStore:
         replica.marks.merge(self._marks_file.saved)
         replica.marks.raise_to(replica_id, self.disk.lost_up_to)
         if self.disk.lost_up_to:
-            replica.report_damage(f"a record of the journal beside {self.disk.path} is corrupt: check the disk")
+            replica.report_damage(f"the journal of {self.disk.path} has a corrupt record: check the disk")
         elif replica.is_damaged:
             replica.report_damage("this replica has older data than before the restart: was its disk rolled back?")
         return replica

@@ -1,9 +1,14 @@
-"""The shared files that describe highly available services, and their validation.
+"""Parses and validates the files that describe highly available services.
 
-/totemd-services/definitions/NAME   a Definition, written by an administrator
-/totemd-services/policy             the Policy, written by an administrator
-/totemd-services/owners/NAME        an OwnerRecord, written by the runners
-/totemd-services/nodes/ID           a NodeReport, written by that node's runner
+The files are in the replicated file system, under /totemd-services. An administrator writes the settings:
+
+- definitions/NAME: the settings of one service (`Definition`).
+- policy: the settings for all services (`Policy`).
+
+The totemd-services process on each node writes the state:
+
+- owners/NAME: which node may run the service now (`OwnerRecord`).
+- nodes/ID: which services the node is able to run (`NodeReport`).
 """
 
 import re
@@ -34,9 +39,9 @@ _URL: Final = re.compile(r"[!-~]{1,1000}")
 
 
 def is_runtime_state(path: str) -> bool:
-    """Return whether `path` records where services run or can run, as opposed to their settings.
+    """Return whether the file `path` holds the runtime state of highly available services, rather than settings.
 
-    Restoring such files from a backup could start a service on two nodes.
+    Such files record where services run or can run. Restoring them from a backup could start a service on two nodes.
     """
     return f"{path}/".startswith((f"{OWNERS}/", f"{NODES}/"))
 
@@ -44,7 +49,9 @@ def is_runtime_state(path: str) -> bool:
 def validate_name(name: str) -> None:
     """Raise InvalidDocument unless `name` is allowed for a service or an election."""
     if not _NAME.fullmatch(name):
-        raise InvalidDocument(f"invalid name {name!r}: expected a letter or digit, then up to 62 of those, '-' or '_'")
+        raise InvalidDocument(
+            f"invalid name {name!r}: expected 1 to 63 letters, digits, '-' or '_', starting with a letter or digit"
+        )
 
 
 @record
@@ -54,13 +61,13 @@ class Resources:
     units: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
     interface: str = ""
-    """The network interface for the addresses. By default, each node uses the one that is in the same subnet."""
+    """The network interface for the service's floating IP addresses; "" lets each node choose it by subnet."""
     check: str = ""
 
     def validate(self) -> None:
         """Raise InvalidDocument if a unit, address, interface or check is malformed."""
         if not 1 <= len(self.units) + len(self.addresses) <= SERVICE_PARTS_MAX:
-            raise InvalidDocument(f"a service needs 1 to {SERVICE_PARTS_MAX} units and addresses")
+            raise InvalidDocument(f"a service needs 1 to {SERVICE_PARTS_MAX} systemd units and addresses in total")
         for unit in self.units:
             if len(unit) > _UNIT_LENGTH_MAX or not _UNIT.fullmatch(unit):
                 raise InvalidDocument(f"invalid unit {unit!r}: expected NAME.service, .mount, .socket, .timer or .path")
@@ -107,7 +114,7 @@ def _is_check(url: str) -> bool:
 
 @record
 class Definition:
-    """An administrator's settings for one service."""
+    """An administrator's settings for one highly available service."""
 
     resources: Resources
     terms: Terms = Terms()
@@ -117,16 +124,19 @@ class Definition:
     failback: bool = False
     started: bool = True
     revision: int = 0
-    """A number that changes when the settings are replaced. Each node reports which revision it has examined."""
+    """The version number of the service's settings. Nodes include it when they report whether they can run it."""
     request: int = 0
-    """A number that `service move` and `service start` increase. That also resets the failure counts."""
+    """The serial number of the latest request to start, move or reconfigure the service.
+
+    When the number increases, the nodes reset the service's failure counts.
+    """
     target: NodeId = 0
-    """The node that the latest request asks for; 0 for none."""
+    """The node to which the administrator's latest request moves the service; 0 if that request was not a move."""
 
 
 @record
 class Policy:
-    """The settings for all services: the maintenance switch, and the nodes that must not run any."""
+    """The cluster-wide settings for highly available services: maintenance mode, and which nodes are drained."""
 
     maintenance: bool = False
     drained: tuple[NodeId, ...] = ()
@@ -142,14 +152,17 @@ class Fitness:
     """Why this node cannot run the service; empty if it can."""
     warning: str = ""
     stray: bool = False
-    """Whether parts of the service are active on this node although it is not the owner."""
+    """Whether some of the service's units or addresses are active here, although this node must not be running it."""
     failures: int = 0
     last_failure: str = ""
 
 
 @record
 class NodeReport:
-    """A node's report on which services it can run. Valid only while its author, process `instance`, is connected."""
+    """A node's report on which highly available services it can run.
+
+    `instance` identifies the process that wrote the report. The report is valid only while that process is connected.
+    """
 
     instance: str
     leaving: bool = False
@@ -158,17 +171,17 @@ class NodeReport:
 
 
 class Snapshot:
-    """The parsed content of all files about services."""
+    """The settings and state of all highly available services, parsed from the replicated file system."""
 
     def __init__(self, files: Mapping[str, tuple[int, bytes]]) -> None:
-        """`files` maps each absolute path to the file's version and content."""
+        """Parse the services' settings and state from `files`, which maps absolute paths to (version, content)."""
         self.versions = {path: version for path, (version, _) in files.items()}
         self.definitions: dict[str, Definition] = {}
         self.owners: dict[str, OwnerRecord] = {}
         self.reports: dict[NodeId, NodeReport] = {}
         self.policy = Policy()
         self.invalid: dict[str, str] = {}
-        """The error in each file that cannot be used, by path."""
+        """An error message for each file that failed to parse or validate, by path."""
         self._users: dict[str, str] = {}
         # If two definitions conflict, the older one stays valid.
         for path, (_, data) in sorted(files.items(), key=lambda item: (item[1][0], item[0])):

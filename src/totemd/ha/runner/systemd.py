@@ -17,7 +17,7 @@ CONNECT_ATTEMPTS: Final = 25
 RECONNECT_S: Final = 0.2
 
 _DISCONNECTED: Final = re.compile(rb"Failed to connect|onnection (reset|terminated|refused)|not connected|disconnected")
-"""The errors of systemctl while systemd re-executes itself, for example during its upgrade."""
+"""Matches the connection errors that systemctl prints while systemd re-executes itself, as during an upgrade."""
 _PROPERTIES: Final = (
     "Id,LoadState,ActiveState,Job,Result,Type,RemainAfterExit,KillMode,ControlGroup,UnitFileState,DropInPaths,"
     "Triggers,CanStart,CanStop,ActiveEnterTimestampMonotonic,InactiveExitTimestampMonotonic"
@@ -26,21 +26,21 @@ _CGROUP_ROOTS: Final = ("/sys/fs/cgroup", "/sys/fs/cgroup/systemd")
 
 
 class Unit:
-    """The state of a unit at one moment."""
+    """A snapshot of a systemd unit's properties."""
 
     def __init__(self, name: str, shown: str) -> None:
-        """`shown` is the unit's part of the output of `systemctl show`."""
+        """Parse `shown`, the output of `systemctl show` for the unit `name`."""
         self.name = name
         self._properties = dict(line.partition("=")[::2] for line in shown.splitlines())
         self.has_job = self["Job"] not in ("", "0")
         self.survives_kill = self["RemainAfterExit"] == "yes" or name.endswith(".mount")
-        """Whether the unit may control something outside its cgroup, which only its stop command ends."""
+        """Whether the unit may leave something active, such as a mount, if it is killed instead of stopped."""
 
     def __getitem__(self, key: str) -> str:
         return self._properties.get(key, "")
 
     def problem(self) -> str:
-        """Return why the runner cannot start this unit, or ""."""
+        """Return why this systemd unit cannot be started, such as being masked, or "" if it can."""
         if self["LoadState"] != "loaded":
             causes = {"not-found": "is not installed", "masked": "is masked"}
             return f"{self.name} {causes.get(self['LoadState'], 'has an invalid unit file')}"
@@ -58,9 +58,12 @@ class Unit:
         if unlisted := [name for name in self["Triggers"].split() if name not in listed]:
             return f"{self.name} activates {unlisted[0]}, which is not part of the service and is not stopped with it"
         if self.survives_kill and not has_watchdog:
-            return f"killing {self.name} may not end it, so a slow stop can overlap with a takeover: use --watchdog"
+            return (
+                f"{self.name} may stay active after being killed, so it could run on two nodes during a failover: "
+                "use --watchdog"
+            )
         if self["UnitFileState"] == "enabled":
-            return f"{self.name} is enabled, but only the cluster starts it now: systemctl disable {self.name}"
+            return f"{self.name} is enabled at boot, but the cluster now starts it: run systemctl disable {self.name}"
         return ""
 
     def failure(self) -> str:
@@ -122,7 +125,7 @@ class Batched(Generic[T]):
         self._waiting: list[tuple[Iterable[str], trio.MemorySendChannel[T | OSError]]] = []
 
     async def __call__(self, units: Iterable[str] = ()) -> T:
-        """Return the result of the operation for at least `units`. Raises OSError."""
+        """Add `units` to the next batched systemd operation, and return the whole batch's result. Raises OSError."""
         if not self._waiting:
             self._nursery.start_soon(self._run)
         sender, receiver = trio.open_memory_channel[T | OSError](1)
@@ -160,5 +163,5 @@ class Systemd:
 async def _show(names: list[str]) -> Mapping[str, Unit]:
     parts = (await systemctl("show", f"--property={_PROPERTIES}", *names)).split("\n\n") if names else []
     if len(parts) != len(names):
-        raise OSError(f"systemctl show described {len(parts)} of {len(names)} units")
+        raise OSError(f"systemctl show returned {len(parts)} units, expected {len(names)}")
     return {name: Unit(name, part) for name, part in zip(names, parts, strict=True)}

@@ -102,7 +102,7 @@ class FrameDecoder:
             return None
         length = self._next_length()
         if not 0 < length <= FRAME_SIZE_MAX:
-            raise self._break(f"invalid frame length: {length} bytes, expected 1 to {FRAME_SIZE_MAX}")
+            raise self._mark_broken(f"invalid frame length: {length} bytes, expected 1 to {FRAME_SIZE_MAX}")
         if available < length:
             return None
         begin = self._start + LENGTH_SIZE
@@ -130,12 +130,12 @@ class FrameDecoder:
             if isinstance(frame, dict):
                 if _TEXT.issuperset(map(type, frame)):
                     return frame
-                text = "its keys must be strings"
+                text = "the frame's map keys must be strings"
             else:
-                text = f"it must be a map, not {type(frame).__name__}"
-        raise self._break(f"the received frame is not valid msgpack or has an unsupported structure: {text}")
+                text = f"the frame must be a map, not {type(frame).__name__}"
+        raise self._mark_broken(f"the received frame is not valid msgpack or has an unsupported structure: {text}")
 
-    def _break(self, text: str) -> BadFrame:
+    def _mark_broken(self, text: str) -> BadFrame:
         self._broken = text
         self._buffer, self._start = b"", 0
         return BadFrame(text)

@@ -16,7 +16,10 @@ EVENTS_MAX: Final = 1000
 """The maximum number of cluster history events that a client can fetch with one request."""
 
 _CLIENT_KINDS: Final = (EventKind.FILE_RESCUED, EventKind.TOKEN_WRITE, *SERVICE_KINDS)
-"""The kinds of event that clients may record. They must not be able to forge those that the diagnosis relies on."""
+"""The kinds of event that clients may add to the cluster history.
+
+Other kinds are rejected, so that a client cannot forge the events on which fault diagnosis relies.
+"""
 
 _LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
 
@@ -45,7 +48,7 @@ class HistorySubscription:
         history.watch(self)
 
     def push(self, event: object) -> None:
-        """Queue an event for the client."""
+        """Queue a cluster history event for the subscribed client."""
         if isinstance(event, HistoryEvent):
             self._client.event(self._ident, "history", history_map(event))
 

@@ -113,10 +113,9 @@ class Proof:
 
 @record
 class Report:
-    """The joining node's report on whether it can reach the members.
+    """The result of the connectivity test that a joining node runs against the cluster's members.
 
-    `problems` lists the failures. If there are none, `proofs` shows that the members' replies arrived, by repeating the
-    HMAC from each.
+    `problems` lists the failures. On success, `proofs` holds the HMAC from each reply, as evidence that it arrived.
     """
 
     problems: tuple[str, ...]

@@ -54,7 +54,7 @@ NOT_DROPPED: Final = frozenset(("own packet", "unknown session"))
 
 # On such a ring it is normal for a datagram to arrive twice, and the copy is dropped for one of these reasons.
 COPIED: Final = ("replayed", "answer to no challenge", "ruling on something else")
-"""The reasons given for dropping a second copy of a datagram. A ring with redundant networks does not log them."""
+"""The drop reasons that a duplicate datagram can cause. They are not logged if the ring has redundant networks."""
 
 _TIMER: Final = "seal"
 _TOTEM_MAGIC: Final = PLAIN_TOKEN_HEAD[:2]
@@ -171,7 +171,7 @@ class EncryptedEnvelope(Envelope):
             if nodeid in self._addresses:
                 return plain, nodeid
             self.dropped[UNLISTED] += 1
-        self._not_for_ring(data, source, now)
+        self._handle_non_ring_datagram(data, source, now)
         return None
 
     def open_from_side_port(self, data: bytes, source: str, now: float) -> Datagram | None:
@@ -248,7 +248,7 @@ class EncryptedEnvelope(Envelope):
         self._addresses = {node.nodeid: node.address for node in configuration.nodes}
         self._listed = {each for node in configuration.nodes for each in (node.address, *dict(node.links).values())}
 
-    def _not_for_ring(self, data: bytes, source: str, now: float) -> None:
+    def _handle_non_ring_datagram(self, data: bytes, source: str, now: float) -> None:
         if self.seal.outbox:
             self._send(source)
         if data[: len(MAGIC)] != MAGIC and self.on_unencrypted(data, source):
@@ -284,7 +284,7 @@ class EncryptedEnvelope(Envelope):
                 continue
             if source is not None and source != address:
                 # The node is unlisted or at another address. Reply there, so that it learns why it is rejected.
-                self._remember(nodeid, source)
+                self._save_reply_address(nodeid, source)
                 if source not in self._listed:
                     self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_ADDRESS, source)
                 emit(SendNow(source, data))
@@ -294,7 +294,7 @@ class EncryptedEnvelope(Envelope):
                 # One of the two nodes may have missed a change of address, and must still be able to download it.
                 emit(SendNow(self._reply_addresses[nodeid], data))
 
-    def _remember(self, nodeid: NodeId, source: str) -> None:
+    def _save_reply_address(self, nodeid: NodeId, source: str) -> None:
         self._reply_addresses.pop(nodeid, None)
         self._reply_addresses[nodeid] = source
         if len(self._reply_addresses) > REPLY_ADDRESSES_MAX:

@@ -16,11 +16,11 @@ class Exchange:
         self._own_key = own_key
         self._serials = serials
         self.holds = False
-        """Whether this node has the witness's vote: a claim has succeeded, and no release was sent since."""
+        """Whether this node has obtained the witness's vote and has not asked to give it back since."""
         self.record: WitnessRecord | None = None
-        """The witness's record from the latest reply that had one."""
+        """The cluster's voting state as last reported by the witness, including which node has the witness's vote."""
         self.result: Result | None = None
-        """The result in the latest reply; None before the first reply and while the witness is unreachable."""
+        """The result code of the witness's latest reply; None before any reply and while it is unreachable."""
         self.error = ""
         """The reason why the witness is unreachable; empty otherwise."""
         self.round_trip_s = 0.0
@@ -56,17 +56,17 @@ class Exchange:
 
     @property
     def peer_revoked_at(self) -> int:
-        """The version of the witness's latest state, as evidence that the other node does not have the witness's vote.
+        """The version number of the witness's state, for proving to the other node that it lacks the witness's vote.
 
-        0 if the other node does have the vote, or if the state is unknown.
+        0 if the other node has that vote, or if the witness has not reported its state yet.
         """
         return 0 if self.record is None or self.peer_holds else self.record.number
 
     def revoked(self, number: int) -> None:
-        """Stop counting the witness's vote if the other node has learned that this node no longer has it.
+        """Handle the other node's notice that this node has lost the witness's vote, as after a forced takeover.
 
-        This happens after a forced takeover. `number` is the version of the witness's state that the other node saw. It
-        is ignored unless it is newer than the version that this node knows.
+        `number` is the version of the witness's state on which the notice is based. If it is newer than the version
+        known here, stop counting the vote.
         """
         if self.record is not None and number > self.record.number:
             self.holds = False

@@ -1,11 +1,13 @@
-"""The files in which a node stores the cluster's configuration versions.
+"""The files in which a node stores the versions of the replicated corosync.conf.
 
-- "committed": the active configuration, with which the daemon starts.
-- "state": the current and previous versions, and this node's vote on any proposed change.
-- "history": past changes, for information only.
+They are written in this order:
 
-A node stores each vote or version before relying on it. The files are written in the order above, so after a crash
-"state" may not reflect the latest commit or rollback. In that case "committed" takes precedence.
+1. `committed` holds the active configuration, with which the daemon starts.
+2. `state` holds the current and previous versions, and this node's vote on any proposed change.
+3. `history` lists past changes, for information only.
+
+A node stores each vote or version before relying on it. A crash between two writes can leave the `state` file outdated,
+so the `committed` file wins if they disagree.
 """
 
 from collections.abc import Mapping
@@ -42,13 +44,13 @@ _U64_MAX: Final = 2**64 - 1
 
 @record
 class Accepted:
-    """The record that this node writes to disk in the prepare phase of a configuration change's two-phase commit.
+    """This node's vote in the two-phase commit of a corosync.conf change, as stored on disk.
 
-    - `change`: the change that this node has agreed to, or None if it has agreed to keep the current version.
-    - `seq`: the sequence number of the ring in which the two-phase commit ran.
-    - `number`: the two-phase commit's serial number within that ring.
-    - `members`: the participants.
-    - `firm`: whether an earlier ring may already have committed the change, so that it can no longer be rejected.
+    - `change`: the change voted for, or None for a vote to keep the current version.
+    - `seq`: the sequence number of the ring in which the vote took place.
+    - `number`: counts the two-phase commits within that ring.
+    - `members`: the participating nodes.
+    - `firm`: true if the change can no longer be rejected, because an earlier ring may have committed it.
     """
 
     seq: int
@@ -133,11 +135,10 @@ class Ledger:
                 pass
             case _:
                 raise _bad("cannot decode the record of configuration versions: it is corrupt or in an unknown format")
-        if not 0 <= highest <= VERSION_MAX or (reverted and previous is None):
-            raise _bad(
-                f"the record of configuration versions is corrupt: its highest version ({highest}) is out of range, "
-                "or it records a rollback without a previous version"
-            )
+        if not 0 <= highest <= VERSION_MAX:
+            raise _bad(f"the record of configuration versions is corrupt: version {highest} is out of range")
+        if reverted and previous is None:
+            raise _bad("the record of configuration versions is corrupt: it has a rollback but no previous version")
         return Ledger(
             current=Change.decode(current),
             previous=None if previous is None else Change.decode(previous),
@@ -184,10 +185,9 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
 
 
 class WriteOrder:
-    """A guard that keeps the two state files of the replicated corosync.conf consistent when a disk write fails.
+    """Ensures that a new configuration reaches the disk before the version metadata that refers to it.
 
-    The file "committed" holds the text that the daemon starts with. The file "state" records which version is current,
-    and must never be the newer of the two. So if writing "committed" fails, "state" must not be written until a retry
+    If writing the configuration (COMMITTED_FILE) fails, writes of the metadata (STATE_FILE) are blocked until a retry
     succeeds.
     """
 
@@ -206,10 +206,9 @@ class WriteOrder:
         )
 
     def written(self, name: str, *, stored: bool) -> None:
-        """Record whether the file `name` was written to the state directory successfully (`stored`).
+        """Record the result of writing the state file `name`. `stored` is true on success.
 
-        If writing the active corosync.conf (the file "committed") fails, writes of its version metadata (the file
-        "state") are blocked until a retry succeeds. Results for other files are ignored.
+        A failure to write the active configuration blocks writes of its version metadata until a retry succeeds.
         """
         if name == COMMITTED_FILE:
             self._committed_write_failed = not stored
@@ -259,13 +258,13 @@ def _without_texts(entry: HistoryEntry) -> HistoryEntry:
 
 
 def encode_entries(entries: list[HistoryEntry]) -> bytes:
-    """Return the content of the "history" file."""
+    """Serialize the history of configuration changes, for storing on disk."""
     data: bytes = msgpack.packb([entry.encode() for entry in entries])
     return data
 
 
 def decode_entries(data: bytes) -> list[HistoryEntry]:
-    """Decode history entries. Raise BadPacket if `data` is invalid."""
+    """Parse the serialized history of configuration changes. Raise BadPacket if `data` is invalid."""
     fields = _unpacked(data)
     if not isinstance(fields, list) or not all(isinstance(entry, bytes) for entry in fields):
         raise _bad("the history of configuration changes is corrupt: expected a list of binary entries")

@@ -21,9 +21,9 @@ from totemd.wire.votequorum import DEVICE_NODEID
 
 # With more votes, a cheaper approximation is used, which may refuse some safe changes.
 EXACT_VOTES_MAX: Final = 10_000
-"""The highest total of quorum votes for which a change of votes is checked exactly for a risk of split brain.
+"""The largest total of quorum votes for which the split-brain check (`overlap`) is exact.
 
-The function `overlap` does the check. Above this total, it uses a cautious approximation.
+Clusters with more votes get a conservative approximation.
 """
 
 
@@ -88,10 +88,10 @@ def next_votes(rights: VotingRights, nodeid: NodeId, target: int) -> int:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most votes that a minority partition could hold after the nodes' quorum votes are reassigned.
+    """Return the most votes that a former minority of the nodes could have after a change of quorum votes.
 
-    `old` and `new` map nodes to their votes before and after. Every set of nodes with at most `left` old votes is
-    considered. If the result is a majority of the new votes, the reassignment could cause split brain.
+    `old` and `new` give each node's votes before and after the change. A minority is any set of nodes that had at most
+    `left` votes. If a minority can become a majority, the change risks split brain.
     """
     # This is a knapsack problem.
     free = 0
@@ -123,14 +123,13 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
         )
     if _tie_breaker_differs(old.quorum, new.quorum):
         return (
-            "changes auto_tie_breaker_node, which takes effect on each node when it is restarted: both halves "
-            "could have quorum meanwhile; switch auto_tie_breaker off, restart all nodes, and then switch it on with "
-            "the new node"
+            "cannot change auto_tie_breaker_node directly: two partitions could both have quorum until all nodes "
+            "have restarted; switch auto_tie_breaker off, restart all nodes, then switch it on with the new value"
         )
     if not overlap(before, after):
         return (
-            "changes too many votes at once: nodes that still have the old configuration could have quorum alongside "
-            "those that have the new one; change one vote at a time"
+            "too many votes change at once: nodes with the old configuration and nodes with the new one could form "
+            "two quorate partitions; change one vote at a time"
         )
     had, needed = (1 if votes.options.two_node else votes.quorum for votes in (before, after))
     device = {DEVICE_NODEID}
@@ -143,7 +142,7 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
 
 
 def _pending_votes(configuration: Configuration, node: NodeEntry) -> int:
-    """Return how many votes a newly added node is still due. It gets them only after it has entered the ring."""
+    """Return the number of quorum votes that a newly added node will gain once it has entered the ring."""
     wanted = joining_votes(configuration, node)
     return 0 if wanted is None else max(0, wanted - node.quorum_votes)
 

@@ -48,7 +48,7 @@ class ChangeStore:
     def __init__(
         self, host: Host, environment: Environment, stored: Mapping[str, bytes], configuration: Configuration
     ) -> None:
-        """Load the stored state. Raise BadPacket if it is corrupt or missing."""
+        """Load the configuration versions from the state files `stored`. Raise BadPacket if corrupt or missing."""
         ledger = load(stored)
         if ledger is None:
             raise BadPacket("bad configuration state", "the state directory has no committed configuration")
@@ -182,10 +182,10 @@ class ChangeStore:
     def discard_accepted(self, ring_seq: int, members: tuple[NodeId, ...]) -> None:
         """Withdraw this node's stored vote for an uncommitted corosync.conf change, if there is one.
 
-        The vote is overwritten with a vote to keep the current file. That counts as the first vote in the new ring,
-        which `ring_seq` and `members` describe.
+        `ring_seq` and `members` describe the new ring, in which the vote is withdrawn.
         """
         if self.remembers:
+            # Overwrite the vote with one to keep the current file. This counts as the first vote in the new ring.
             self.accept(Accepted(ring_seq, 0, members, False, None), self._retry_on_error)
 
     @property
@@ -206,9 +206,9 @@ class ChangeStore:
 
     @property
     def remembers(self) -> bool:
-        """Whether a restart could find a proposed, uncommitted change to corosync.conf on this node's disk.
+        """Whether this node's vote for an uncommitted corosync.conf change may be on disk.
 
-        A node saves each change that it votes for. Writes that have not finished count too.
+        A vote that is still being written counts too, because a restart could find it.
         """
         current = self.ledger.current.ident
         known = [ledger.accepted for ledger in self._on_disk if ledger.current.ident == current]
@@ -324,10 +324,14 @@ class ChangeStore:
         """
         self.gone = True
         self._environment.taken_out()
-        verb = "has left" if change.kind == "leave" else "was taken out of"
         by = f" by {clipped(change.who)}" if change.who else ""
-        what = "was replaced by another host" if replaced else f"{verb} the cluster{by}"
-        self._host.shut_down(f"this node {what} (configuration version {change.version})")
+        if replaced:
+            reason = "this node was replaced by another host"
+        elif change.kind == "leave":
+            reason = f"this node has left the cluster{by}"
+        else:
+            reason = f"this node was taken out of the cluster{by}"
+        self._host.shut_down(f"{reason} (configuration version {change.version})")
 
     def _prune_parsed(self) -> None:
         ledger = self.ledger

@@ -1,4 +1,4 @@
-"""History events and their encoding."""
+"""The events that are recorded in the cluster history, and their serialization."""
 
 import re
 from collections.abc import Mapping

@@ -22,8 +22,10 @@ _DEVICE_FLAGS = (
 
 
 def node_info(electorate: Electorate, nodeid: NodeId, device_name: bytes, *, quorate: bool) -> NodeInfoReply:
-    """Return the votequorum GETINFO reply: votes, quorum and the state of `nodeid` (0: this node). ServiceError:
-    NOT_EXIST (never seen)."""
+    """Return the reply to votequorum_getinfo for node `nodeid`, or for this node if `nodeid` is 0.
+
+    Raise ServiceError (NOT_EXIST) if the node has never been seen.
+    """
     voter = electorate.voter(nodeid or electorate.own_nodeid)
     if voter is None:
         raise ServiceError(Code.NOT_EXIST, f"node {nodeid} was never seen in this node's ring")

@@ -115,10 +115,10 @@ def synchronized_service(chronicle: IndexedHistory, limits: Limits) -> Iterator[
     for story in chronicle.stories.values():
         for span in story.spans:
             if span.configured is not None and span.seen_to_form:
-                yield from _served(span)
+                yield from _check_sync_order(span)
 
 
-def _served(span: Span) -> Iterator[Finding]:
+def _check_sync_order(span: Span) -> Iterator[Finding]:
     done = False
     where = f"{span.story.node_label} in ring {span.ring}"
     for event in span.events:

@@ -26,9 +26,9 @@ SEND_EVERY_S: Final = 0.4
 
 # The scale grows with the ring's timeouts, so without a limit a simulation could last hours.
 UNIT_MAX_S: Final = 10.0
-"""The upper limit, in seconds, of the time scale by which a long simulation multiplies its random fault durations.
+"""The maximum length, in seconds, of the time unit in which a long simulation chooses fault durations.
 
-Below this limit, the scale is three times the timeout after which an unreachable node is declared failed.
+The unit is normally three times the failure detection timeout.
 """
 
 _REPAIRS: Final = {
@@ -151,7 +151,7 @@ class LongRunGenerator(Generator):
             at_s = random.uniform(at_s, until_s) if overlapping else until_s + random.uniform(1.0, 5.0) * self._unit_s
         return end_s
 
-    def _lasts_s(self) -> float:
+    def _fault_duration_s(self) -> float:
         """Return a random duration for a fault, ranging from below the failure timeout to far above it."""
         # The longest faults test that the healthy nodes deliver messages while the fault lasts.
         timeouts = self.random.choice((self.random.uniform(0.1, 0.9), self.random.uniform(1.0, 6.0), 30.0))
@@ -167,7 +167,7 @@ class LongRunGenerator(Generator):
         def episode(at_s: float) -> float:
             known = len(self.actions)
             fault(at_s)
-            until_s = at_s + self._lasts_s()
+            until_s = at_s + self._fault_duration_s()
             for action in self.actions[known:]:
                 if action.verb in _REPAIRS:
                     verb, *arguments = _REPAIRS[action.verb]
@@ -189,7 +189,7 @@ class LongRunGenerator(Generator):
 
     def _for_a_while(self, impair: Callable[[float, NodeId], None]) -> Callable[[float], float]:
         def episode(at_s: float) -> float:
-            nodeid, until_s = self._victim(), at_s + self._lasts_s()
+            nodeid, until_s = self._victim(), at_s + self._fault_duration_s()
             impair(at_s, nodeid)
             self._add(until_s, "cure", nodeid)
             return until_s
@@ -229,7 +229,7 @@ class LongRunGenerator(Generator):
         self._add(at_s, "reject", nodeid, self.random.choice((1, 1, 0)))
 
     def _host_failure(self, at_s: float) -> float:
-        nodeid, lasts_s = self._victim(), self._lasts_s()
+        nodeid, lasts_s = self._victim(), self._fault_duration_s()
         verb = self.random.choice(("off", "off", "pause", "stall"))
         self._add(at_s, verb, nodeid, self.random.randint(0, 1) if verb == "off" else lasts_s)
         if verb == "off":
@@ -237,7 +237,7 @@ class LongRunGenerator(Generator):
         return at_s + lasts_s
 
     def _cut(self, at_s: float) -> float:
-        until_s = at_s + self._lasts_s()
+        until_s = at_s + self._fault_duration_s()
         if self.count > 1:
             one, other = self.random.sample(self._nodes, 2)
             self._add(at_s, "oneway", 0, self.random.choice((f"{one}>{other}", f"{one}>{other},{other}>{one}")))

@@ -1,4 +1,4 @@
-"""The parts of a simulated host that outlive its service runner: systemd, the units and the watchdog."""
+"""Simulates a host's systemd, units and watchdog, which keep running when the totemd-services process dies."""
 
 from collections.abc import Callable
 from math import inf
@@ -16,23 +16,24 @@ STOP_TIMEOUT_S: Final = 1.0
 
 
 class Units:
-    """The true state of one service's processes on one host."""
+    """The actual state of a highly available service's processes on one simulated host."""
 
     def __init__(self) -> None:
         self.token = 0
         """The fencing token of the running processes; 0 if none is running."""
         self.killed = False
         self.deadline = inf
-        """The time at which systemd kills the runner and these processes."""
+        """The time at which systemd kills both this service and totemd-services, which supervises it; inf if never."""
 
 
 class Systemd:
     """One simulated host's systemd and watchdog. Timers use the host's clock; injected faults use simulation time."""
 
     def __init__(self, sim: Simulation, host: Host, changed: Callable[[str, int], None], reset: Callable[[], None]):
-        """`changed(name, token)` is called when a service starts (with its fencing token) or stops (with 0).
+        """Create the systemd of the simulated `host`.
 
-        `reset` is called when the watchdog expires.
+        `changed(name, token)` is called when a service starts or stops. `token` is the service's fencing token, or 0
+        for a stop. `reset` is called when the host's watchdog expires.
         """
         self.sim = sim
         self.host = host
@@ -47,7 +48,7 @@ class Systemd:
 
     @property
     def now(self) -> float:
-        """The reading of the host's clock."""
+        """The current time on the simulated host's clock."""
         return self.host.clock(self.sim.now)
 
     def after(self, seconds: float, action: Callable[[], None]) -> None:
@@ -91,9 +92,10 @@ class Systemd:
             self.after(timeout_s, lambda: self._reset() if self.now >= self._reset_at else None)
 
     def runner_ended(self, *, had_watchdog: bool) -> None:
-        """Simulate the exit of totemd-services: kill the services that have a stop deadline.
+        """Simulate how the host reacts when totemd-services, the supervisor of highly available services, exits.
 
-        If the process had the watchdog open, the watchdog is fed once more, as Linux does when the device is closed.
+        Every service with a kill deadline is killed at once. If the supervisor had the watchdog open, the watchdog's
+        countdown restarts, as it does on Linux when the device is closed.
         """
         for name, units in self.units.items():
             if units.deadline != inf:
@@ -102,7 +104,7 @@ class Systemd:
             self.feed_watchdog(self._watchdog_s)
 
     def power_off(self) -> None:
-        """End all processes and timers."""
+        """Simulate a power failure, which ends all of the host's services and timers."""
         self._boots += 1
         self.feed_watchdog(0)
         for name in self.units:
@@ -110,7 +112,7 @@ class Systemd:
 
 
 class SimulatedWorkload:
-    """A runner's view of one service's units. Implements `totemd.ha.core.ports.Workload`."""
+    """Starts, stops and monitors one service on a simulated host. Implements `totemd.ha.core.ports.Workload`."""
 
     detail = "a simulated fault"
     problem = warning = ""
@@ -123,7 +125,11 @@ class SimulatedWorkload:
         later: Callable[[float, Callable[[], None]], None],
         expired: Callable[[], None],
     ) -> None:
-        """`later(seconds, action)` runs an action in the runner's process. `expired` kills that process."""
+        """Begin managing the simulated service `name` on behalf of a totemd-services process.
+
+        `later(seconds, action)` schedules a call in that process. `expired()` kills the process, and is called if the
+        service is still running at its deadline.
+        """
         self.resources = resources
         self.condition = Condition.UNKNOWN
         self._systemd = systemd
@@ -150,7 +156,7 @@ class SimulatedWorkload:
             self._later(JOB_S, self._examine)
 
     def fail(self) -> None:
-        """Let the health check fail while the processes run on."""
+        """Simulate a failed health check. The service's processes keep running."""
         if self.condition is Condition.RUNNING:
             self.condition = Condition.FAILED
 

@@ -55,10 +55,10 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
 
 
 def renounce_all(core: Core) -> None:
-    """Stop counting the other members' votes towards quorum until the next ring, and tell them so in a heartbeat.
+    """Stop counting the other members' quorum votes until the next ring, and announce this in a heartbeat.
 
-    A vote must not count in two rings at once. Without this notice, the others would have to wait until this node's
-    right to count their votes has expired, before they could have quorum without it.
+    The announcement lets the others reach quorum without this node sooner. They would otherwise have to wait for a
+    timeout, because a vote must never count in two rings at once.
     """
     if core.detector.guards:
         for nodeid in core.detector.lease.members:
@@ -103,9 +103,9 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
 
 
 def receive(core: Core, heartbeat: Heartbeat) -> None:
-    """Handle another node's heartbeat.
+    """Handle a peer's heartbeat, and record the link quality that it reports.
 
-    It reports how well that node hears others, and may extend the time for which this node can count that node's vote.
+    A peer's quorum vote counts only for a limited time, which the heartbeat may extend.
     """
     detector, now, sender = core.detector, core.now, heartbeat.sender
     link = detector.link(sender, now)

@@ -21,9 +21,9 @@ def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -> list[NodeId]:
-    """Return member `me`'s share of the nodes in `tested`: those to which it must send test packets.
+    """Return the quarantined nodes to which member `me` must send test packets.
 
-    The nodes in `tested` are quarantined: kept out of the ring until their network works again.
+    A quarantined node is kept out of the ring until its network works again. `tested` lists all such nodes.
     """
     # The members divide this work so that a majority of them covers all quarantined nodes.
     place = sum([nodeid < me for nodeid in members])

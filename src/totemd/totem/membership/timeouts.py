@@ -1,6 +1,6 @@
-"""Totem's own timers: the token and the consensus timeout (protocol/, chapter "Membership").
+"""Handles Totem's token timeout and consensus timeout (protocol/, chapter "Membership").
 
-In a ring with a failure detector they are the last resort, for stalls that the detector cannot explain.
+If the ring uses the heartbeat failure detector, these timeouts are only a fallback for stalls that it cannot explain.
 """
 
 from math import inf

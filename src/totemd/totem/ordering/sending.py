@@ -14,7 +14,10 @@ from totemd.wire.packets import (
 
 
 def send_queued(core: Core, window: Window, seq: int, allowed: int, *, operational: bool) -> tuple[int, int]:
-    """Assign sequence numbers to queued packets and multicast them. Return the last number and the count sent."""
+    """Multicast up to `allowed` queued packets, with sequence numbers starting at `seq` + 1.
+
+    Return (last sequence number used, number of packets sent).
+    """
     ordering = core.ordering
     sent = 0
     queue = ordering.current_queue()

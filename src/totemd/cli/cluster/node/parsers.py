@@ -51,8 +51,8 @@ examples:
     change.add_argument(
         "--without-quorum",
         action="store_true",
-        help="if this node has no quorum or its daemon is not running, use the address on this host now, and commit "
-        "it when quorum returns",
+        help="apply the new address on this host now, even without quorum or a running daemon; the change is "
+        "committed to the cluster when quorum returns",
     )
     change.add_argument("--timeout", metavar="SECONDS", type=seconds, default=120.0, help="time limit (default: 120)")
     add_file_options(change)
