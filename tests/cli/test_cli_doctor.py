@@ -136,7 +136,7 @@ def test_one_way_connectivity_is_a_problem() -> None:
 @pytest.mark.parametrize(
     ("ahead_s", "verdict", "said"),
     [
-        (0.0, "ok", "is the same within measurement accuracy (round trip 10 ms)"),
+        (0.0, "ok", "is the same as this node's, within measurement accuracy (round trip 10 ms)"),
         (0.02, "ok", "is 20 ms ahead"),
         (-2.0, "advice", "is 2 s behind"),
         (18000.0, "PROBLEM", "is 5 h ahead"),

@@ -434,7 +434,7 @@ WARNINGS = [
     (
         "syslog_facility: local1",
         "logging.logger_subsys.CPG.syslog_facility",
-        "one facility",
+        "all subsystems use the syslog_facility",
         {"rest": "logging {\nlogger_subsys {\nsubsys: CPG\nto_stderr: yes\nsyslog_facility: local1\n}\n}"},
     ),
 ]

@@ -28,9 +28,7 @@ REQUIRED: Final = "required"
 
 
 class IfEmpty:
-    """An `Annotated` marker that gives a reply's field a fallback, used if the daemon sends no value or an empty
-    one.
-    """
+    """An `Annotated` marker that sets the value to use when a field of the daemon's reply is missing or empty."""
 
     # Empty means nil, "" or an empty map. A dataclass default would make the constructor argument optional; this marker
     # leaves it required.

@@ -7,7 +7,10 @@ from totemd.client.errors import ProtocolError
 from totemd.client.records import QuorumStatus, decode_current
 
 KEEPALIVE: Final = "keepalive"
-"""The name of the daemon's feature, of the argument of `track`, and of the event."""
+"""The protocol's name for keepalives, the periodic events that show a client that the daemon is not frozen.
+
+The same string names the event, the daemon's feature, and the `track` argument that turns keepalives on.
+"""
 
 
 class Liveness:
@@ -24,7 +27,7 @@ class Liveness:
 
     @property
     def timeout_s(self) -> float | None:
-        """The seconds without data after which the daemon counts as frozen, and `suspend` must be called.
+        """Seconds of silence after which the client must treat the daemon as frozen, and call `suspend`.
 
         None if no keepalive has arrived yet, or if no subscription currently reports quorum.
         """
@@ -34,10 +37,10 @@ class Liveness:
         return [ident for ident, last in self._latest.items() if last and last.quorate and ident not in self._suspended]
 
     def keepalive(self, ident: int, data: object) -> QuorumStatus | None:
-        """Handle a keepalive that the daemon has sent to the quorum subscription `ident`.
+        """Handle a keepalive from the daemon for the quorum subscription `ident`.
 
-        If the subscriber was told that quorum is lost because the daemon seemed frozen, return the real quorum state to
-        report again. Otherwise return None.
+        While keepalives are missing, subscribers are told that quorum is lost. If this keepalive ends such a gap,
+        return the real quorum state for the subscriber. Otherwise return None.
         """
         timeout_s = expect_map(data, KEEPALIVE).get("timeout_s")
         if not isinstance(timeout_s, int | float) or not timeout_s > 0:

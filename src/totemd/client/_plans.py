@@ -1,7 +1,8 @@
-"""Shared-files operations that take several requests, written without IO so that async and blocking clients share them.
+"""Client operations on the shared files that take several requests, such as listing a large directory.
 
-Each operation is a generator (a plan) that yields a request to send or a number of seconds to sleep. The client resumes
-the generator with the reply, or throws the request's exception into it.
+They do no IO, so both the async and the blocking client can use them. Each is a generator (a plan) that yields a
+request to send or a number of seconds to sleep. The client resumes the generator with the reply, or throws the
+request's exception into it.
 """
 
 import time
@@ -55,7 +56,10 @@ def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
 
 
 def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
-    """List the files at or below `path` that were changed or removed since `time_ns`, each as it was at that time."""
+    """List the versions that files had at the time `time_ns`, for the files at or below `path`.
+
+    Only files that have since been changed or removed are included.
+    """
     found: list[OldVersion] = []
     after, more = "", True
     while more:

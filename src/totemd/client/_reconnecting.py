@@ -67,7 +67,7 @@ class ReconnectingConnection(BlockingConnection):
     def _receive(self, timeout_s: float | None) -> bool:
         """Read from the socket once. Report loss of quorum if the daemon has been silent for too long."""
         silence_s = self._protocol.silence_timeout_s
-        left_s = None if silence_s is None else _left_s(self._received_at + silence_s)
+        left_s = None if silence_s is None else _remaining_s(self._received_at + silence_s)
         waits_to_limit = left_s is not None and (timeout_s is None or left_s <= timeout_s)
         if super()._receive(left_s if waits_to_limit else timeout_s):
             self._received_at = time.monotonic()
@@ -97,7 +97,7 @@ class ReconnectingConnection(BlockingConnection):
             try:
                 if not self._restore(deadline) or done():
                     break
-                return super()._wait_for_events(done, _left_s(deadline))
+                return super()._wait_for_events(done, _remaining_s(deadline))
             except ConnectionLost:
                 if self._closed:
                     raise
@@ -127,7 +127,7 @@ class ReconnectingConnection(BlockingConnection):
         while self._failure is not None:
             if self._protocol.welcome is self.welcome:
                 self._lost = self._failure
-            pause_s, left_s = self._next_attempt - time.monotonic(), _left_s(deadline)
+            pause_s, left_s = self._next_attempt - time.monotonic(), _remaining_s(deadline)
             if left_s is not None and left_s < pause_s:
                 time.sleep(left_s)
                 return False
@@ -145,7 +145,7 @@ class ReconnectingConnection(BlockingConnection):
         """Wait for the daemon's handshake after a reconnect, then queue a DaemonRestarted event in every
         subscription.
         """
-        if not self._wait(lambda: self._protocol.welcome is not None, _left_s(deadline), at_least_once=True):
+        if not self._wait(lambda: self._protocol.welcome is not None, _remaining_s(deadline), at_least_once=True):
             return False
         welcome = self._protocol.welcome
         assert welcome is not None
@@ -162,7 +162,7 @@ class ReconnectingConnection(BlockingConnection):
         for ident in earlier:
             subscription = self._subscriptions[ident]
             while not self._resubscribe(ident, subscription):
-                left_s = _left_s(deadline)
+                left_s = _remaining_s(deadline)
                 if left_s == 0.0:
                     return False
                 self._wait(lambda: self._ready, READY_POLL_S if left_s is None else min(READY_POLL_S, left_s))
@@ -195,5 +195,5 @@ def _deadline(timeout_s: float | None) -> float | None:
     return None if timeout_s is None else time.monotonic() + timeout_s
 
 
-def _left_s(deadline: float | None) -> float | None:
+def _remaining_s(deadline: float | None) -> float | None:
     return None if deadline is None else max(0.0, deadline - time.monotonic())

@@ -55,7 +55,7 @@ def _check_distinct_sockets(document: Document, local: NodeEntry, links: tuple[L
 def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> LinkSettings:
     totem, section = document.table("totem"), document.table(f"totem.interface.{number}")
     if section.text("knet_transport") == "sctp":
-        text = 'found "sctp", which totemd does not support and knet is dropping; write udp, or remove it'
+        text = 'totemd does not support "sctp", and knet is phasing it out; write udp, or remove this setting'
         raise section.error("knet_transport", text)
     port = section.number("mcastport")
     if port == 0:
@@ -116,8 +116,8 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
         raise totem.error("crypto_hash" if "crypto_hash" in totem.values else "crypto_cipher", text)
     if totem.values.keys().isdisjoint(("secauth", "crypto_cipher", "crypto_hash")):
         text = (
-            "missing, so this ring is NOT encrypted, as with corosync up to 3.1.10; later corosync versions encrypt by "
-            "default and cannot join it. Write secauth: on (the key: corosync-keygen), or secauth: off to keep it so"
+            "missing, so this ring is NOT encrypted. Versions of corosync after 3.1.10 encrypt by default and cannot "
+            "join it. To encrypt, run corosync-keygen and write secauth: on. To stay unencrypted, write secauth: off"
         )
         document.warn(totem.warning("secauth", text))
     if cipher == "none" and hash_name != "none":
@@ -138,7 +138,7 @@ def _key(document: Document, cipher: str, hash_name: str) -> tuple[str | None, b
         for key in ("keyfile", "key"):
             if key in totem.values:
                 text = (
-                    "no key is used: packets are neither encrypted nor authenticated; write secauth: on, or remove "
+                    "the key is ignored because encryption and authentication are off; write secauth: on, or remove "
                     "this setting"
                 )
                 document.warn(totem.warning(key, text))

@@ -39,7 +39,7 @@ def read_logging(document: Document) -> LoggingSettings:
             if its_own != default:
                 places.append((name, its_own))
             if table.text("syslog_facility") not in (None, logging.text("syslog_facility") or "daemon"):
-                text = "ignored: the daemon uses one facility, set in section logging; remove it"
+                text = "ignored: all subsystems use the syslog_facility of section logging; remove this setting"
                 document.warn(table.warning("syslog_facility", text))
     level, logfile_level = _levels(logging, logging)
     return LoggingSettings(

@@ -37,7 +37,7 @@ TIMEOUT_MAX_MS = 2**32 - 1
 # Applies only to clusters managed with `totemctl cluster`. Virtual machines get longer, because snapshots and migration
 # pause them.
 MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_GUEST: 5.0}
-"""Default seconds until a silent node is declared failed, on physical hosts and in VMs.
+"""Default seconds until a silent node is declared failed: one value for physical hosts, and one for VMs.
 
 These apply if totemd manages corosync.conf and totem.token is not set.
 """
@@ -67,10 +67,10 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return the default for totem.silence: how long a node may be unreachable before it is declared failed.
+    """Return the default time for which a node may be unreachable before it is declared failed.
 
-    The result is (seconds, source), where the source is totem.token or the built-in timeout that `default` selects.
-    `raw` holds the totem settings in corosync.conf, and `values` the effective ones.
+    The result is (seconds, where that value comes from). `raw` holds the totem settings as written in corosync.conf,
+    and `values` the effective ones.
     """
     # Used if totem.silence is unset. The default is normally the token timeout, as in corosync. A managed cluster that
     # does not set totem.token gets the built-in timeout that `default` selects.
@@ -94,7 +94,10 @@ def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tupl
         yield "consensus", f"{values['consensus']} ms is less than join ({values['join']} ms); raise consensus"
     for key in ("token", "consensus"):
         if values[key] > TIMEOUT_MAX_MS:
-            yield key, f"{values[key]} ms including token_coefficient; at most {TIMEOUT_MAX_MS} ms are allowed"
+            yield (
+                key,
+                f"{values[key]} ms (including token_coefficient) is too long; at most {TIMEOUT_MAX_MS} ms are allowed",
+            )
     if values["window_size"] + values["max_messages"] > SEQUENCE_WINDOW // 2:
         found = f"window_size {values['window_size']} and max_messages {values['max_messages']}"
         yield (

@@ -47,7 +47,7 @@ def missing_vote(status: Status) -> tuple[str, str] | None:
     if witness.holder not in (None, status.nodeid):
         reason = f"node {witness.holder} continued alone with the witness's vote, and may have newer data"
     remedy = (
-        "only if the other node is powered off and lost for good: to continue on this node and discard the other "
-        "node's latest writes, run `totemctl cluster witness takeover --yes`"
+        "only if the other node is powered off and lost for good, run `totemctl cluster witness takeover --yes`; "
+        "this node then continues alone, and the other node's latest writes are discarded"
     )
     return f"this node is stale, because {reason}", remedy

@@ -21,7 +21,7 @@ from totemd.totem.ring import Ring
 
 # However long the daemon itself stalls, only one step passes. So its own stall does not use up the timeout.
 TICKS: Final = 4
-"""The number of consecutive timers into which the wait for a client's keepalive is divided."""
+"""The number of steps in a client's keepalive timeout. A stall of the daemon itself uses up only one step."""
 
 
 def expect_keepalive(
@@ -53,7 +53,7 @@ class Presence:
         A lease is a member's time-limited promise not to help form a quorum that excludes this node.
         """
         self.lapses = 0
-        """A counter that increases whenever this node is found without leases from a majority of the votes."""
+        """A counter that increases whenever this node cannot rule out that the others form a quorum without it."""
         self._witness_holder: NodeId = 0
         self._last_term = 0
         self._terms: dict[int, int] = {}
@@ -65,7 +65,10 @@ class Presence:
         self._evict: dict[int, Callable[[], None]] = {}
 
     def witness_changed(self, holder: NodeId, granted: Collection[NodeId] | None) -> None:
-        """Record which member has the witness's vote (0: none), and whose votes this node may count now (`granted`)."""
+        """Record that the witness's tie-breaking vote now belongs to node `holder`, or to no node if that is 0.
+
+        `granted` lists the members whose votes this node may count towards quorum. None means all members.
+        """
         self._witness_holder = holder
         self.grants_changed(granted)
 
@@ -90,7 +93,11 @@ class Presence:
             self._terms = {pid: self._new_term() for pid in self._terms}
 
     def holds_lease(self) -> bool:
-        """Return whether members with a majority of the votes promise not to form a quorum without this node."""
+        """Return whether this node can be sure that no quorum forms without it at the moment.
+
+        Members give each other time-limited promises (leases) not to form one. This node needs leases from members that
+        together have a majority of the votes.
+        """
         # The configured votes may have changed since the last change of the leases.
         self.grants_changed(self._ring.core.detector.counted)
         return bool(self._granted)
@@ -111,7 +118,7 @@ class Presence:
         return True
 
     def unwatch(self, pid: int) -> None:
-        """Stop monitoring the liveness of a file store (totemd-files) whose connection has closed."""
+        """Stop expecting keepalives from the totemd-files process `pid`, whose connection has closed."""
         if self._terms.pop(pid, None) is not None:
             del self._evict[pid]
             self._context.timers.cancel(f"presence {pid}")
@@ -128,12 +135,10 @@ class Presence:
         evict()
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
-        """Answer a keepalive from the file system daemon (totemd-files): does the cluster still count it as alive?
+        """Answer a keepalive from totemd-files, and tell it whether it may renew locks without a multicast.
 
-        If so, it may renew its clients' locks without a multicast, and the result is (term, nodes). Otherwise the
-        result is (0, ()).
-
-        - term: a generation number. Between two answers with the same term, the process was never declared dead.
+        It may while the cluster still counts the process as alive. Return (0, ()) if it may not, or else (term, nodes):
+        - term: a number that changes whenever other nodes might have declared the process dead.
         - nodes: the members that currently promise not to form a quorum without this node.
         """
         # The keepalive also restarts the process's liveness timeout.

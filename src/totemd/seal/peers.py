@@ -136,7 +136,7 @@ class Peer:
         return limited if limited is not None and limited.ident == ident else None
 
     def sessions(self) -> list[Session]:
-        """Return this peer's authenticated sessions, including those that may only be used to update corosync.conf."""
+        """Return the authenticated encryption sessions with this peer, whether or not they may carry ring traffic."""
         # These are the admitted session, and any that were rejected only for an older or newer configuration.
         found = (self.full, self.dealings[False].limited, self.dealings[True].limited)
         return [session for session in found if session is not None]
@@ -159,7 +159,7 @@ class Peers:
         return self._peers.get(nodeid)
 
     def remember(self, nodeid: NodeId) -> Peer | None:
-        """Return a peer's authentication state, creating it if needed; None if the table is full of admitted peers."""
+        """Return a peer's authentication state, creating it if needed. Return None if the table has no room."""
         peer = self._peers.get(nodeid)
         if peer is None:
             if len(self._peers) >= PEERS_MAX and not self._make_room():
@@ -172,7 +172,7 @@ class Peers:
         self._peers.pop(nodeid, None)
 
     def _make_room(self) -> bool:
-        """Evict the oldest peer that has no admitted session. Return False if there is none."""
+        """Free a table entry by dropping the oldest peer that is not admitted to the ring. Return False if all are."""
         for nodeid, peer in self._peers.items():
             if peer.full is None:
                 del self._peers[nodeid]

@@ -90,11 +90,14 @@ class ApiTokens:
         self._sessions: dict[bytes, StoredToken] = {}
         self._unsent = False
         self._waiting: dict[Done, list[StoredToken]] = {}
-        """The callbacks of unfinished local changes, with the entries that the ring has yet to deliver."""
+        """The unfinished requests to create or revoke API tokens on this node.
+
+        Maps each request's completion callback to the changed API tokens that the ring has yet to deliver.
+        """
         self._unsaved: set[Done] = set()
-        """The callbacks of local changes that are not yet on disk."""
+        """The completion callbacks of this node's API token changes that are not yet on disk."""
         self._users: dict[Callable[[str], None], bytes] = {}
-        """The callbacks that close the connections authenticated with a token, with that token's digest."""
+        """The client connections that use an API token, as {callback that closes the connection: hash of the token}."""
         self._load()
 
     def all(self) -> list[StoredToken]:
@@ -119,7 +122,9 @@ class ApiTokens:
         Raise ServiceError (BUSY) otherwise. Session tokens are local to this node, and always pass.
         """
         if not token.session and not self._host.has_quorum:
-            raise ServiceError(Code.BUSY, "this node has no quorum, so API tokens are read-only here: use totemctl")
+            raise ServiceError(
+                Code.BUSY, "this node has no quorum, so API tokens grant only read access; make changes with totemctl"
+            )
 
     def create(self, digest: bytes, name: str, role: str, ttl_s: int | None, done: Done, *, session: bool) -> None:
         """Create an API token, and call `done` once all members accept it. May raise ServiceError.
@@ -138,7 +143,7 @@ class ApiTokens:
             raise ServiceError(Code.EXIST, f"a token named {name} exists: choose another name, or revoke it first")
         if len(self._tokens) >= API_TOKENS_MAX:
             raise ServiceError(
-                Code.NO_RESOURCES, f"too many tokens: the limit is {API_TOKENS_MAX}, including revoked API tokens"
+                Code.NO_RESOURCES, f"too many API tokens: the limit is {API_TOKENS_MAX}, including revoked ones"
             )
         self._change([token], done)
 
@@ -205,9 +210,11 @@ class ApiTokens:
     def _time_out(self) -> None:
         waiting, self._waiting = self._waiting, {}
         for done in waiting:
-            missing = "been saved" if done in self._unsaved else "reached the other nodes"
-            text = f"the API token change is in effect on this node, but has not {missing} yet: see totemctl why"
-            done(ServiceError(Code.TIMEOUT, text))
+            if done in self._unsaved:
+                text = "the API token change is in effect on this node, but has not been saved yet"
+            else:
+                text = "the API token change is in effect on this node, but has not reached the other nodes yet"
+            done(ServiceError(Code.TIMEOUT, f"{text}: see totemctl why"))
 
     def _merge(self, entries: Iterable[StoredToken]) -> bool:
         """Merge `entries` into this node's list of API tokens, and return whether the list changed.

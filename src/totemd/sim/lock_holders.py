@@ -40,9 +40,9 @@ class Holder:
         self._next_at = 0.0
         """The time at which the client next asks to acquire or renew the lock."""
         self._session = 1000
-        self._look()
+        self._poll()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         sim, lease_s = self._sim, self._lease_s
         if sim.now >= self._killed_at:
             return
@@ -50,14 +50,14 @@ class Holder:
             # `totemctl lock` stops its command now.
             if sim.now < self._survives_until:
                 text = (
-                    f"a stall that should be harmless cost a lock: node {self._nodeid} could not renew its lock "
-                    f"(token {self._token}, lease {lease_s:g} s)"
+                    f"node {self._nodeid} could not renew its lock during a stall that the lock should have survived "
+                    f"(fencing token {self._token}, lease {lease_s:g} s)"
                 )
                 sim.violated("a holder survives stalls", "FIL-12", text)
             self._token = 0
         if sim.now >= self._next_at:
             self._request()
-        sim.at(sim.now + min(LOOK_S, lease_s / 20), self._look)
+        sim.at(sim.now + min(LOOK_S, lease_s / 20), self._poll)
 
     def _request(self) -> None:
         sim, lease_s = self._sim, self._lease_s
@@ -91,10 +91,9 @@ def expect_failover(sim: Simulation, witness: FileChecker, seconds: float) -> No
     """Fail the test if the lock still has the same holder after `seconds`. Call this when the holder fails."""
 
     def tokens() -> list[tuple[int, int]]:
-        """Return the state of the test's lock on each running replica of the cluster file system, as (version, token).
+        """Return (file system version, fencing token of the test's lock) for each running replica.
 
-        The version counts the changes that the replica has applied. The token is the fencing token, a number that
-        identifies one acquisition of the lock; 0 if the lock is free.
+        The fencing token identifies one acquisition of the lock. It is 0 if the lock is free.
         """
         states = [store.replica.state for store in witness.current_stores()]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]

@@ -26,7 +26,7 @@ LOOK_S: Final = 0.05
 
 # Packets that would arrive later are dropped, so that they do not disturb the recovery.
 CLEAR_S: Final = 0.05
-"""The grace period for delayed packets after fault injection ends."""
+"""Seconds after the end of fault injection at which the simulator discards packets that are still delayed."""
 
 
 class Simulation(ABC):
@@ -76,9 +76,9 @@ class Simulation(ABC):
         """Run the simulator's periodic checks, such as of queue sizes. Return whether the simulation may continue."""
 
     def is_too_late(self, sent: float) -> bool:
-        """Return whether a delayed datagram, sent at the time `sent`, is too old for the simulator to deliver.
+        """Return whether the simulator must discard a delayed datagram that was sent at the time `sent`.
 
-        Datagrams sent during fault injection are dropped from CLEAR_S seconds after fault injection ends.
+        A datagram sent during fault injection must arrive within CLEAR_S seconds after the faults end.
         """
         # Such a packet from an old ring would trigger a membership change while the cluster is expected to be stable.
         return self.is_calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S

@@ -13,7 +13,7 @@ from totemd.sim.knet_incarnation import KnetIncarnation
 from totemd.sim.links import USED_S
 
 SEND_AFTER_S: Final = (0.0005, 0.01, 0.05)
-"""The times at which a crashed daemon's last will is sent to the other nodes, in seconds after the crash."""
+"""The delays, in seconds after a daemon's crash, at which its crash notice is sent to the other nodes."""
 
 COPY_S: Final = 0.001
 """The interval at which the simulator replays a node's old crash notice, to test that the node can still rejoin."""

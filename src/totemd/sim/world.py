@@ -278,9 +278,9 @@ class World(Cluster):
             self.lives[host.nodeid].dies_in = phase, int(float(effects))
 
     def _note_lasting_cuts(self, seconds: float) -> None:
-        """Record a simulation event that lists the blocked network paths and says that they stay blocked for `seconds`.
+        """Record that the currently blocked network paths will stay blocked for `seconds`.
 
-        The event lets the simulator check that the membership adapts in time.
+        The simulator later checks that the membership adapted to them in time.
         """
         nodes = tuple(life.nodeid for life in self.living if not life.leaving)
         cuts = tuple(sorted(pair for pair in self.network.blocked if set(pair) <= set(nodes)))

@@ -2,9 +2,9 @@
 
     python -I relay.py NODES DIRECTORY
 
-A daemon sends to its own port number at its peers' addresses. Here each node is configured with a different port, so
-those destinations are free for the relay to bind. It forwards each datagram from the sender's address and the
-receiver's port, which is the source that the receiver expects.
+A daemon assumes that its peers use the same port as it does, but here each node has a different port. So when node A
+sends to node B, the datagram goes to (B's address, A's port), where the relay listens. The relay forwards it to B from
+(A's address, B's port), which is where B expects A to be.
 
 The relay prints each node's [address, port] as a line of JSON. Each line of input lists the partition number of every
 node, and is echoed once it is in effect. At the end of its input, as when the test was killed, the relay kills its Unix
@@ -27,7 +27,10 @@ from typing import Final, TypeAlias
 PORTS: Final = range(20_000, 32_000)
 PORT_STEP: Final = 10
 PROBE_PORT_OFFSET: Final = 7
-"""Daemons probe this far above their port to see whether a host is up. Binding it keeps the kernel from answering."""
+"""The offset from a daemon's port to the port that it probes on other hosts to see whether they are up.
+
+The relay binds those ports too, so that the kernel does not answer the probes.
+"""
 BUFFER_BYTES: Final = 4 << 20
 ATTEMPTS: Final = 20
 
@@ -90,7 +93,7 @@ def _forward(nodes: list[Endpoint], sockets: dict[Endpoint, socket.socket]) -> N
 
 
 def main(count: str, directory: str) -> None:
-    """Forward datagrams until the input ends, then remove the cluster."""
+    """Relay the test cluster's datagrams until standard input closes, then kill its nodes and delete its files."""
     # The kernel sends SIGHUP to the process group if the test dies while a node is paused.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     with suppress(BrokenPipeError):

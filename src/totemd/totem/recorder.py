@@ -23,9 +23,10 @@ sent, message packets received, and retransmissions requested.
 class Recorder:
     """A flight recorder that keeps token statistics for each recent second, in a circular buffer.
 
-    The caller updates it at each token visit. If the current second is over (the time `ends_at` has passed), the caller
-    first calls `turn` to start the next. It then increments `visits`, and updates `longest_s`, the longest time between
-    visits.
+    Each time the token arrives, the caller must:
+    - Call `turn` to start a new second, if the time `ends_at` has passed.
+    - Increment `visits`.
+    - Update `longest_s`, the longest time between two arrivals.
     """
 
     __slots__ = ("_counted", "_stats", "ends_at", "longest_s", "seconds", "visits")

@@ -1,8 +1,8 @@
 """A node's web UI and HTTP API.
 
-`totemctl web serve` is a separate process that has only read access of its own. For a change it passes the caller's API
-token to the daemon or the file store. Pages are rendered here; their buttons and editors call the API.
+The server, `totemctl web serve`, is a separate process with read-only access to the cluster. To make a change, it
+passes the user's API token to totemd or totemd-files. Pages are rendered on the server, and their buttons call the API.
 
-There are no cookies, because a browser sends them to every port of a host, and so to other users' servers. Instead the
-page's script keeps the session secret and sends it with each request.
+Sessions use no cookies, because a browser would also send them to other users' servers on other ports of the same host.
+Instead, a script in the page sends the session secret with each request.
 """

@@ -37,8 +37,8 @@ examples:
         "create a token for Prometheus to read /metrics",
         "Print a new token that grants access only to /metrics on this node.\nThe previous token becomes invalid.",
         """\
-Prometheus sends it as `authorization: {credentials: TOKEN}`. If TOKEN is -, it is read from standard input. This lets
-all nodes use the same token.
+In Prometheus, configure the token as `authorization: {credentials: TOKEN}`. To use the same token on all nodes, pass
+it as TOKEN on the other nodes. If TOKEN is -, it is read from standard input.
 
 example:
   totemctl web token""",

@@ -132,7 +132,7 @@ class Unable:
 
 @record
 class Commit:
-    """The decision to commit the proposed configuration change `number`, which all voting members have prepared."""
+    """The decision to commit configuration proposal `number`, once all voting members have stored it on disk."""
 
     ring: RingId
     number: int
@@ -173,7 +173,7 @@ class Revert:
 
 @record
 class Check:
-    """Asks the members whether they would accept `data` as corosync.conf. Their replies repeat `ident`."""
+    """Asks the members whether they would accept `data` as corosync.conf. `ident` matches replies to the request."""
 
     ring: RingId
     ident: bytes

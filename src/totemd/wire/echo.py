@@ -1,4 +1,4 @@
-"""Encoding of echo packets, without the common packet header (protocol/, chapter "Path probes")."""
+"""Encoding of the bodies of echo packets, the diagnostic pings between nodes (protocol/, "Path probes")."""
 
 from struct import Struct
 from typing import Final
@@ -20,14 +20,14 @@ class Echo:
     target: NodeId
     round: int
     slot: int
-    """The probe's position in its round, which determines its size and route."""
+    """The index of this ping within a series of test pings. It determines the ping's size and route."""
     is_reply: bool
     instance: int
     """A number that differs between runs of the sender's daemon."""
     side_port: int
     """A second UDP port on which the sender answers probes if the ring's port is blocked; 0 if it has none."""
     stall_ms: int
-    """The length of the sender's latest event loop stall if it stalls repeatedly, or 0."""
+    """The length of the latest stall of the sender's event loop, in ms. It is 0 unless the stalls keep recurring."""
     padding: int = 0
 
 

@@ -41,7 +41,7 @@ def here():
 def test_a_neighbour_costs_one_line_an_hour(here):
     here.hear("10.0.0.9", seconds=3 * 3600 + 10)
     assert len(here.lines) == 4
-    assert here.lines[0].startswith(f"datagram from 10.0.0.9 dropped: {UNLISTED_SOURCE}; that host ")
+    assert here.lines[0].startswith(f"datagram from 10.0.0.9 dropped: {UNLISTED_SOURCE}; the sender ")
     assert here.lines[1].startswith("datagrams from 10.0.0.9 dropped 14400 times in the last hour: ")
 
 
@@ -68,8 +68,8 @@ def test_the_suggested_cause_depends_on_the_cluster_type(here):
     transport = here.configuration.transport
     for cluster_id, address, words in (
         (bytes(16), "239.1.1.1", "totemctl cluster join --replace"),
-        (None, "239.1.1.1", "another mcastport"),
-        (None, None, "remove this node from its file"),
+        (None, "239.1.1.1", "change the mcastport"),
+        (None, None, "remove this node from the sender's nodelist"),
     ):
         changed = SimpleNamespace(**{**vars_of(transport), "mcast_address": address})
         here.configuration = SimpleNamespace(cluster_name="sea", cluster_id=cluster_id, transport=changed, nodes=())

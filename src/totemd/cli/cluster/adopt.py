@@ -113,8 +113,8 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     here = {member.nodeid for member in found.members}
     absent = [name for nodeid, name in _names(document).items() if nodeid not in here]
     text = (
-        f"This node is one of {len(here)} in the managed cluster {found.cluster_name}. For details, run: totemctl "
-        "cluster status\n"
+        f"This node is now in the managed cluster {found.cluster_name} (members: {len(here)}). "
+        "For details, run: totemctl cluster status\n"
     )
     text += f"This node was without quorum for {without_quorum_for_s:.1f} s."
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
@@ -197,6 +197,9 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
     if found is None:
         raise CommandError(f"the daemon is not responding after {arguments.timeout:g} s: see its log")
     files.forget()
-    text = "This node is back in its previous ring. Continue with the next node: the side with most nodes has quorum."
+    text = (
+        "This node is back in its previous ring. Run this command on the next node. "
+        "Until all are back, the ring with the majority of the votes has quorum."
+    )
     print_result(arguments, text, undone=True, changed=True)
     return 0

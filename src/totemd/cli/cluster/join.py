@@ -305,12 +305,12 @@ class _Attempt:
         return None
 
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
-        """Before joining a cluster, test that this host can exchange packets with the members on every link.
+        """Test that this joining host can exchange packets with the cluster's members on every link.
 
-        `order` lists the members to contact, and `address` is this host's address on the first link.
-
-        Return (problems found, proofs, this host's addresses on the other links). The proofs are secret values from the
-        members' replies, which show the cluster that those replies arrived.
+        `order` lists the members to contact. `address` is this host's address on the first link. Return three values:
+        - The problems found.
+        - Secret values from the members' replies, which prove that the replies arrived.
+        - This host's addresses on the other links.
         """
         try:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())

@@ -59,7 +59,7 @@ class DaemonReply:
     refused: bool = False
     """Whether this user was denied access to the daemon."""
     measured: Measured | None = None
-    """The inputs of the health checks."""
+    """The cluster state that the doctor fetched for its health checks, or None if it is unavailable."""
 
 
 def doctor(arguments: Namespace) -> int:
@@ -222,13 +222,13 @@ def check_network(
         else:
             yield unknown(
                 "network",
-                f"{names[peer.nodeid]}: not in the ring and no probes received; doctor is not running there, or the "
-                f"probe port UDP {where} is blocked",
+                f"{names[peer.nodeid]} is not in the ring, and no probes arrived from it: doctor is not running "
+                f"there, or the probe port UDP {where} is blocked",
                 "run `totemctl cluster doctor` on that node at the same time",
             )
     for source, count in exchange.strangers.items():
         text = (
-            f"{count} probes from {source}, whose node id and address do not match the nodelist: "
+            f"received {count} probes from {source}, whose node id and address do not match the nodelist: "
             "it is in another cluster, or has a different nodelist"
         )
         yield advice(
@@ -285,7 +285,7 @@ def _check_size(found: Echo, name: str) -> Finding:
     # Pings are the fallback for nodes that are not running `totemctl cluster doctor` at the same time.
     if found.full:
         return ok("mtu", f"full-size packets pass to {name} and back")
-    text = f"full-size packets to {name} or back are lost, small ones pass"
+    text = f"full-size packets are lost on the way to or from {name}, but small ones pass"
     return problem(
         "mtu", text, "use the same MTU on all nodes and on the switches and routers between them, or lower totem.netmtu"
     )
@@ -297,10 +297,10 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
         return
     ahead_s, round_trip_s = peer.offset.ahead_s, peer.offset.round_trip_s
     if abs(ahead_s) <= round_trip_s / 2:
-        difference = "the same within measurement accuracy"
+        text = f"the clock of {name} is the same as this node's, within measurement accuracy"
     else:
-        difference = f"{duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"
-    text = f"the clock of {name} is {difference} (round trip {duration(round_trip_s)})"
+        text = f"the clock of {name} is {duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"
+    text += f" (round trip {duration(round_trip_s)})"
     if abs(ahead_s) >= CLOCK_PROBLEM_S:
         yield problem(
             "clock",

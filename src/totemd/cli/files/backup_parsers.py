@@ -55,13 +55,13 @@ example:
         "outcome",
         "cli.files.reading:outcome",
         "show the outcome of a change that timed out",
-        "If a change times out, the command prints the change's name and exits with status 4. Use that name later,\n"
+        "If a change times out, the command prints the change's id and exits with status 4. Use that id later,\n"
         "on any node, to find out whether the change was applied.",
         """\
 Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum, 4 unknown, 64 usage error.""",
     )
     outcome.add_argument(
-        "name", metavar="CHANGE", help="the id of the write to look up, as printed in its timeout error"
+        "name", metavar="CHANGE", help="the id of the change to look up, as printed in its timeout error"
     )
 
 
@@ -89,10 +89,10 @@ example:
         "cli.files.backup:import_",
         "import a backup, a directory, or Proxmox's config.db",
         "Import a backup, a directory, or the database of Proxmox's pmxcfs, with modes, owners and times. Nothing is\n"
-        "changed unless everything fits. Requires root.",
+        "changed unless all names and links are valid and the files are within the limits. Requires root.",
         f"""\
-The import is atomic for other clients, unless the command reports that it arrives in parts. If it is interrupted, run
-the same command again.
+Other clients see all imported files appear at once, unless the command reports that they arrive in parts. If the
+import is interrupted, run the same command again.
 
 Files in private/ become secrets. In a pmxcfs database, priv/ becomes private/, and nodes/N/priv/ becomes
 private/nodes/N/.

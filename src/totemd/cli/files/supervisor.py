@@ -56,9 +56,7 @@ BLOCKED: Final = WAITED.union(TERMINALS)
 
 
 class Job(TypedDict):
-    """The command that `totemctl lock` sends to its supervisor process to run, with the lock's expiry and run
-    options.
-    """
+    """A request from `totemctl lock` to its supervisor process: run this command while the lock is held."""
 
     command: list[str]
     environment: dict[str, str]
@@ -139,7 +137,7 @@ class Supervisor:
             else:
                 self._until = message
 
-    def _left_s(self, job: Job, share: float) -> float:
+    def _remaining_s(self, job: Job, share: float) -> float:
         """Return the seconds until the cluster lock held by `totemctl lock` expires, minus a safety margin.
 
         `share` is the margin, as a fraction of the time for which the lock stays valid without renewal (--lease).
@@ -158,7 +156,7 @@ class Supervisor:
         except OSError as error:
             return self._fail("namespace", error.errno)
         command = 0
-        while (left_s := self._left_s(job, TERM_SHARE)) > 0:
+        while (left_s := self._remaining_s(job, TERM_SHARE)) > 0:
             if self._stop_by != inf:
                 return 1
             command = command or self._start(job, cgroup)
@@ -206,14 +204,16 @@ class Supervisor:
         """
         if self._stop_by == -inf:
             return
-        if self._left_s(job, TERM_SHARE) > 0:
+        if self._remaining_s(job, TERM_SHARE) > 0:
             self._stop_by = min(self._stop_by, _now() + GRACE_S)
         else:
             self._stop_by = min(self._stop_by, self._until)
         descendants.signal_all(signal.SIGTERM)
         # A stopped process handles SIGTERM only after it is continued.
         descendants.signal_all(signal.SIGCONT)
-        while self._left_s(job, KILL_SHARE) > 0 and _now() < self._stop_by and set(descendants.find()) - {self._init}:
+        while (
+            self._remaining_s(job, KILL_SHARE) > 0 and _now() < self._stop_by and set(descendants.find()) - {self._init}
+        ):
             time.sleep(POLL_S)
 
 

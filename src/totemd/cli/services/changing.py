@@ -74,7 +74,10 @@ def move(arguments: Namespace) -> int:
         view = _finish(arguments, admin, admin.move(name, nodeid), [name])
     found = view.snapshot.definitions.get(name)
     if found and found.failback and found.target not in (0, *found.prefer[:1]) and not arguments.json:
-        warn(f"{name} has failback, so it returns once a more preferred node has been available for {FAILBACK_S:g} s")
+        warn(
+            f"service {name} has failback enabled, so it will move to a more preferred node "
+            f"once that node has been available for {FAILBACK_S:g} s"
+        )
     return EXIT_OK
 
 
@@ -135,10 +138,12 @@ def _change_node(arguments: Namespace, change: Callable[[Admin, NodeId], Operati
 
 @contextmanager
 def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterator[None]:
-    """Wrap the removal of `node` (None for the local node), and warn afterwards about the services that it affects.
+    """A context manager that takes care of a node's services while the block removes the node from the cluster.
 
-    If `moves` is true, the node's services are moved away first. A failed move aborts the removal only if `node` is
-    None.
+    `node` is None for the local node. If `moves` is true, the services are first moved to other nodes. A failed move
+    aborts the removal of the local node, but not of another node.
+
+    After the block, warn about services that did not move, or that may run only on the removed node.
     """
     with ExitStack() as stack:
         try:
@@ -167,7 +172,7 @@ def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterato
         if definition.allow == (nodeid,):
             warn(f"{name} is allowed only on {label}: change that with `totemctl service add {name} --replace`")
         elif name in owned:
-            warn(f"{label} still owned {name}: see `totemctl service status {name}`")
+            warn(f"service {name} was still assigned to {label}: see `totemctl service status {name}`")
 
 
 def _undrain(admin: Admin, nodeid: NodeId) -> None:
@@ -182,7 +187,10 @@ def _wait(arguments: Namespace, admin: Admin, operation: Operation) -> View:
 
 
 def _finish(arguments: Namespace, admin: Admin, operation: Operation, names: Sequence[str], *lines: str) -> View:
-    """Wait for an operation unless --no-wait is given. Then print `lines` and the state of the services `names`."""
+    """Wait for a service operation to finish, then print `lines` and the state of each service in `names`.
+
+    With --no-wait, only report that the request is stored.
+    """
     view = admin.view() if arguments.no_wait else _wait(arguments, admin, operation)
     overview = view.overview()
     overview = replace(overview, services=tuple(one for one in overview.services if one.name in names))

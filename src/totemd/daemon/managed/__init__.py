@@ -1,3 +1,4 @@
-"""IO for a cluster that replicates its own configuration: configuration and key files, joins, and tests of new
-links.
+"""The daemon's IO for a managed cluster, in which totemd replicates corosync.conf.
+
+This package stores configuration and key files, admits joining nodes, and tests new links.
 """

@@ -44,9 +44,9 @@ CONFIRM_TIMEOUT_S: Final = ROLLBACK_AFTER_DEFAULT_S + 10.0
 """How long a request waits for a configuration version to be either confirmed or rolled back."""
 POLL_INTERVAL_S: Final = 0.05
 QUORUM_POLL_S: Final = 1.0
-"""Interval at which a node with provisional addresses checks whether it can commit them."""
+"""Seconds between checks for quorum while an address change made with --without-quorum waits to be committed."""
 RETRY_S: Final = 60.0
-"""Delay before provisional addresses are proposed again after the cluster has rejected them."""
+"""Seconds before the daemon tries again to commit an address change that was made with --without-quorum."""
 
 
 class NodeEditor:
@@ -83,10 +83,10 @@ class NodeEditor:
         nodeid = find_changeable(self._node.configuration, wanted.node).nodeid
         votes = self._entry(nodeid).quorum_votes
         if wanted.votes is not None and wanted.votes != votes:
-            self._checked_rights(nodeid, wanted.votes)
+            self._check_vote_change(nodeid, wanted.votes)
         settings = self._new_settings(nodeid, wanted)
         address = settings.get(f"ring{wanted.link}_addr")
-        problems = [] if address is None else await self._test(nodeid, wanted.link, address)
+        problems = [] if address is None else await self._test_address(nodeid, wanted.link, address)
         if problems and not wanted.force:
             lines = "\n  ".join(problems)
             raise OperatorError(
@@ -127,7 +127,7 @@ class NodeEditor:
         return node
 
     def _check_releases(self) -> None:
-        """Raise OperatorError if any member's totemd is too old to change nodes."""
+        """Raise OperatorError if any member's totemd is too old to support `totemctl cluster node set`."""
         sealing = self._node.sealing
         older = [] if sealing is None else sealing.members_without(MOVES_NODES)
         if older:
@@ -153,7 +153,7 @@ class NodeEditor:
         text = self._changes.current().text
         return {key: value for key, value in settings.items() if setting(text, nodeid, key) != value}
 
-    async def _test(self, nodeid: NodeId, link: int, address: str) -> list[str]:
+    async def _test_address(self, nodeid: NodeId, link: int, address: str) -> list[str]:
         """Test a running node's new address with all members, and return the problems found."""
         # Until the previous change is confirmed, the node may have a standby socket at this address.
         await self._wait_confirmed()
@@ -187,21 +187,21 @@ class NodeEditor:
     # Votes
 
     async def _change_votes(self, nodeid: NodeId, target: int, who: str) -> None:
-        """Bring a node's votes to `target`, in as many configuration changes as are needed to rule out split brain."""
+        """Change a node's votes to `target`, in steps that are small enough to rule out split brain."""
 
         def compose(votes: int, rights: VotingRights, base: Change) -> str:
-            if self._checked_rights(nodeid, target).votes != rights.votes:
+            if self._check_vote_change(nodeid, target).votes != rights.votes:
                 raise OperatorError("another command is changing votes; check totemctl cluster nodes, and try again")
             return set_votes(base.text, nodeid, votes)
 
         while self._entry(nodeid).quorum_votes != target:
-            rights = self._checked_rights(nodeid, target)
+            rights = self._check_vote_change(nodeid, target)
             # With thousands of votes, this takes too long for the token to wait.
             votes = await trio.to_thread.run_sync(next_votes, rights, nodeid, target)
             what = f"node {nodeid} ({self._name_of(nodeid)}) has quorum_votes {votes}"
             await self._commit(partial(compose, votes, rights), who, what)
 
-    def _checked_rights(self, nodeid: NodeId, target: int) -> VotingRights:
+    def _check_vote_change(self, nodeid: NodeId, target: int) -> VotingRights:
         """Check that changing the votes of node `nodeid` to `target` is safe, and return all nodes' current votes.
 
         Raise OperatorError if it is not.
@@ -226,10 +226,10 @@ class NodeEditor:
     # Provisional addresses
 
     async def commit_provisional(self, next_event: Callable[[], trio.Event]) -> None:
-        """Commit the addresses set with --without-quorum once there is quorum, and delete obsolete ones.
+        """Run the background task that makes local address changes cluster-wide once there is quorum.
 
-        Runs forever. `next_event()` returns an event that is set at the next change of membership, quorum or
-        configuration.
+        These changes come from `totemctl cluster node set --without-quorum`. Obsolete ones are discarded.
+        `next_event()` returns an event that is set at the next change of membership, quorum or configuration.
         """
         propose_at = 0.0
         while True:

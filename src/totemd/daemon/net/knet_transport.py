@@ -160,13 +160,13 @@ class KnetTransport:
             self._epoll.modify(descriptor, select.EPOLLIN if wake else 0)
 
     def carries_messages(self, descriptor: int) -> bool:
-        """Return whether `descriptor` is a link's socket. On knet, tokens arrive together with all other packets."""
+        """Return whether ring messages arrive on the socket `descriptor`. On knet, this is true for every link."""
         return descriptor in self._numbers
 
     def receive(
         self, has_all_up_to: Callable[[int], bool], *, tokens: bool = True, data: bool = True
     ) -> tuple[list[Datagram], bool]:
-        """Read a batch of datagrams from each knet link. Return them, and True if no more are waiting."""
+        """Read a batch of datagrams from each knet link. Return (the datagrams, whether all sockets are now empty)."""
         links = self._links
         assert links is not None
         datagrams: list[Datagram] = []
@@ -241,7 +241,7 @@ class KnetTransport:
 
 
 def _prepare(opened: socket.socket) -> None:
-    """Allow binding to an address that the host does not have yet, and disable fragmentation."""
+    """Set a knet socket's options: no fragmentation, and binding to an address that the host does not have yet."""
     if opened.family == socket.AF_INET6:
         opened.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
     else:

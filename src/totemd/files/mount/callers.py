@@ -1,7 +1,7 @@
 """Permission checks for the processes that use the FUSE mount, based on this host's uids and gids.
 
-The kernel checks permissions too, but against cached attributes that may be stale. The totemd-files server gives the
-mount root's access. The mount must therefore check each process itself.
+The mount must check each process itself, for two reasons. The kernel's own checks use cached attributes, which may be
+stale. And the file server, totemd-files, treats all requests from the mount as coming from root.
 """
 
 import errno

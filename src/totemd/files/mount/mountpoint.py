@@ -131,8 +131,9 @@ def remove_guard(directory: Path) -> None:
 
 
 def about_local_files(directory: Path) -> str:
-    """Return a warning that says where stray files from the unmounted mount point were moved; empty if there are
-    none.
+    """Return a warning about files that were written to the mount point while nothing was mounted, or "".
+
+    The warning says where those files were moved.
     """
     try:
         found = sorted(

@@ -1,4 +1,4 @@
-"""Persistence of a replica: operations go to the journal immediately, and their effects to the database later."""
+"""Saves this node's replica of the shared files: at once to a write-ahead journal, and later to a database."""
 
 import os
 import sys
@@ -64,7 +64,7 @@ class Disk:
         self._version = self.loaded.state.version
         """The number of the last file system change that is on disk, in the journal or in the database."""
         self._checkpointed = self.loaded.state.version
-        """The number of the last file system change in the database. Later changes are at most in the journal."""
+        """The number of the last file system change that has been written to the database."""
         self._journaled = Unwritten()
         """The changes that are in the journal but have not been written to the database yet."""
         self._digest = b""
@@ -74,12 +74,9 @@ class Disk:
         self._write_began_at = 0.0
         self._write_ended_at = 0.0
         self._last_write_s = 0.0
+        # To save time, `announce` starts the write early. The result of each operation follows through `put`.
         self._announced = 0
-        """The number of operations in the running journal write whose effects on the files are not known here yet.
-
-        To save time, `announce` starts writing operations before they are applied in memory. The effects of each arrive
-        afterwards, through `put`.
-        """
+        """The number of file operations whose journal write has started, but which are not yet applied in memory."""
         self._next = Unwritten()
         """The changes that are queued for the next disk write."""
         self._on_written: Callable[[Unwritten], None] = lambda _: None
@@ -209,9 +206,9 @@ class Disk:
                 self._journal_refused.set()
 
     async def ask(self, question: Callable[..., T], *arguments: object) -> T:
-        """Run a database query in a thread and return its result. `question` is the `Database` method to call.
+        """Call the `Database` method `question` in a worker thread, and return its result.
 
-        Journaled changes are written to the database first. Raise OSError if the disk fails.
+        The database is first brought up to date with the journal. Raise OSError if the disk fails.
         """
         async with self._database_lock:
             await self._checkpoint()

@@ -58,13 +58,13 @@ class Watcher:
     def tell(self, known: RecordedEvent) -> None:
         """Send a file change event to the client if it affects the watched path and the client's user may see it."""
         event, place, to = known.event, known.place, known.to
-        if to is not None and self._sees(place) and self._sees(to):
+        if to is not None and self._is_visible(place) and self._is_visible(to):
             self._send(event.version, event.what, place.names, to.names)
         elif to is not None:
             # A client that disconnects between these two events gets both again when it resumes.
             self._send_if_visible(place, event.version - 1, "removed")
             self._send_if_visible(to, event.version, "all")
-        elif event.what == "removed" or self._sees(place):
+        elif event.what == "removed" or self._is_visible(place):
             self._send_if_visible(place, event.version, event.what)
         elif event.what == "rights" and not self.caller.is_root:
             # The change may have granted or revoked access to the watched path.
@@ -73,14 +73,14 @@ class Watcher:
     def _send_if_visible(self, place: EventPath, version: int, what: str) -> None:
         """Notify the client of a change at the path `place`, if it affects the watched path and the user may see it."""
         # A change affects the watched path if it is at that path, below it, or at one of its parent directories.
-        if self._sees(place) or (self._is_ancestor(place) and self._has_permission(place)):
+        if self._is_visible(place) or (self._is_ancestor(place) and self._has_permission(place)):
             self._send(version, what, max(place.names, self._path, key=len))
 
     def start_anew(self, version: int) -> None:
         """Tell the client to reread everything that it watches. This is sent in place of individual change events."""
         self._send(version, "all", self._path)
 
-    def _sees(self, place: EventPath) -> bool:
+    def _is_visible(self, place: EventPath) -> bool:
         """Return whether the changed path `place` is at or below the watched path, and the client's user may see it."""
         return place.names[: len(self._path)] == self._path and self._has_permission(place)
 

@@ -1,6 +1,6 @@
-"""The kernel's watchdog device, which resets the host if a service does not stop in time (OWN-4).
+"""The kernel's watchdog device, which resets the host if a highly available service does not stop in time.
 
-Opening the device arms it, so it is examined through sysfs and opened only to be fed.
+Opening the device arms it, so this module inspects it through sysfs instead. See protocol rule [OWN-4].
 """
 
 import errno
@@ -29,7 +29,10 @@ class Watchdog:
         self._device = device
         self._sysfs = sysfs
         self._armed = run / "watchdog-armed"
-        """Tells the next runner that it must disarm the device, and that no other program has armed it."""
+        """A marker file that exists while totemd has the watchdog armed.
+
+        After a restart, it shows that totemd armed the device, not another program, and so must disarm it.
+        """
         self._descriptor: int | None = None
         self._timeout_s = 0
 
@@ -50,7 +53,10 @@ class Watchdog:
         return f"{self._device} is used by another program, such as sbd or systemd (RuntimeWatchdogSec=)"
 
     def feed(self, timeout_s: int) -> str:
-        """Arm the device with at most `timeout_s` and feed it, or disarm it for 0. Return an error message or ""."""
+        """Restart the watchdog's countdown, arming the device if needed. Return an error message, or "" on success.
+
+        The countdown lasts at most `timeout_s` seconds. A `timeout_s` of 0 disarms the device.
+        """
         if self._descriptor is None:
             if not (timeout_s or self._armed.exists()):
                 return ""
@@ -78,12 +84,12 @@ class Watchdog:
     def _set_timeout(self, descriptor: int, timeout_s: int) -> None:
         (options,) = _INFO.unpack(fcntl.ioctl(descriptor, WDIOC_GETSUPPORT, bytes(_INFO.size)))
         if not options & WDIOF_MAGICCLOSE:
-            raise OSError("its driver lacks the magic close feature, so a crash of the runner would disarm it")
+            raise OSError("the watchdog lacks the magic close feature, so a crash of this process would disarm it")
         (granted_s,) = _SECONDS.unpack(fcntl.ioctl(descriptor, WDIOC_SETTIMEOUT, _SECONDS.pack(timeout_s)))
         if granted_s > timeout_s:
             if self._timeout_s:
                 fcntl.ioctl(descriptor, WDIOC_SETTIMEOUT, _SECONDS.pack(self._timeout_s))
-            raise OSError(f"the nearest timeout that it supports is {granted_s} s")
+            raise OSError(f"the nearest timeout that the watchdog supports is {granted_s} s")
         self._timeout_s = timeout_s
 
     def disarm(self) -> None:

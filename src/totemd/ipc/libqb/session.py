@@ -90,7 +90,7 @@ class Counters:
 
 
 class FlowState(Protocol):
-    """The node state that flow control of a libqb client needs: the time, and whether multicasts are accepted."""
+    """The interface through which a libqb session reads the time, and checks whether the ring accepts multicasts."""
 
     @property
     def now(self) -> float:

@@ -64,8 +64,9 @@ def deferred_answer(client: Client, ident: int) -> Answer:
 
 
 def _cluster(services: Services) -> ClusterPort:
-    """Return the daemon's handler for cluster administration. Raise ServiceError (NOT_SUPPORTED) if corosync.conf is
-    maintained by hand.
+    """Return the object that carries out `totemctl cluster` requests in the daemon.
+
+    Raise ServiceError (NOT_SUPPORTED) if corosync.conf is maintained by hand.
     """
     if services.cluster is None:
         raise not_managed(" instead")

@@ -1,4 +1,4 @@
-"""All requests of the native socket (protocol/, chapter "Native socket"), by name."""
+"""The table of all requests that clients can send on totemd's own socket (protocol/, chapter "Native socket")."""
 
 from typing import Final
 

@@ -19,11 +19,11 @@ _LISTS: Final = ("nodelist.node", "removed.node")
 """Sections that can repeat, and whose instances are numbered from 0 in file order."""
 
 _READ_ONLY: Final = {
-    "nodelist": "use totemctl cluster node set, link, join or remove",
-    "removed": "the section 'removed' keeps removed nodes out of the cluster",
+    "nodelist": "to change the nodelist, use totemctl cluster node set, cluster link, cluster join or cluster remove",
+    "removed": "totemd maintains the section 'removed' itself, to keep removed nodes from rejoining",
     **dict.fromkeys(
         ("quorum.witness.id", "quorum.witness.fingerprint"),
-        "use totemctl cluster invite --witness or totemctl cluster witness remove",
+        "add a witness with totemctl cluster invite --witness, or remove it with totemctl cluster witness remove",
     ),
     "totem.config_version": "it is incremented automatically",
     "totem.cluster_id": "it identifies the cluster",

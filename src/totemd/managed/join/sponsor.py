@@ -57,7 +57,7 @@ class ClusterView(Protocol):
     def quorate(self) -> bool: ...
 
     def plan_replacement(self, node: NodeEntry) -> ReplacedHost:
-        """Return the identity of the dead host that a new host would replace as `node`.
+        """Check that a new host may take the place of the dead node `node`, and return the dead host's identity.
 
         Raise OperatorError if the node cannot be replaced now.
         """
@@ -69,16 +69,16 @@ class ClusterView(Protocol):
         """Return the cluster keys to send to a joining node, in the format of the key file."""
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Prepare the test of whether the joining node at `address` can exchange datagrams with the online members.
+        """Prepare a connectivity test between the joining node at `address` and the online members.
 
-        Return (the instructions for the node, the HMACs that the members' replies on link 0 will contain). Only members
-        can compute these HMACs, so the node must report them to prove that it received the replies.
+        Return (instructions for the node, expected proofs for link 0). A proof is an HMAC that only a member can
+        compute, and sends in its reply. The node reports it to show that the reply arrived.
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the HMACs that members put into their replies to a joining node's connectivity probes on one link.
+        """Return the values that the joining node at `address` must report to prove that one link works.
 
-        The node at `address` must present them to prove that it received the replies.
+        They are HMACs, which the members send in their replies to the node's test packets.
         """
 
 
@@ -86,7 +86,7 @@ class _SponsorState(Enum):
     HELLO = "waiting for the join request"
     PROOF = "waiting for the joining node to prove its identity"
     REPORT = "waiting for the result of the joining node's connectivity test"
-    WITHHOLDING = "waiting for the cluster to take a vote from the node that is being replaced"
+    WITHHOLDING = "waiting for the cluster to reduce the votes of the node that is being replaced"
     RESERVING = "waiting for the cluster to commit the new nodelist"
     STORED = "waiting for the joining node to save the configuration and keys"
     DONE = "finished"
@@ -120,9 +120,9 @@ class Sponsor:
         arrives.
         """
         self._challenge: tuple[Hello, IdentityVerifier] | None = None
-        """The state of the challenge-response check that a joining node owns the private key for its public key.
+        """The joining node's request, and the object that verifies its answer to the authentication challenge.
 
-        It is (the node's join request, the object that verifies the response). None until the challenge is sent.
+        None until the challenge is sent.
         """
         self._hello: Hello | None = None
         """The joining node's first message, with its name, address and key; None until its identity is proven."""
@@ -139,7 +139,10 @@ class Sponsor:
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
         self._exclusive: set[bytes] = set()
-        """The public key and the hash of a single-use ticket that no other connection may use during this join."""
+        """The credentials that this join has reserved, so that no concurrent join can use them.
+
+        They are the node's public key and, if its join ticket is single-use, the ticket's hash.
+        """
         self._claimed = False
         """Whether the joining node's one-time credential (its ticket) is provisionally marked as used.
 
@@ -252,10 +255,10 @@ class Sponsor:
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
-        """Continue a node's join, now that the cluster has accepted this member's change to corosync.conf.
+        """Return the next actions of a node's join, after the cluster has committed the nodelist change for it.
 
-        If the change added the node, return the actions that send the configuration and keys. If the change undid an
-        abandoned join, make the node's join ticket usable again.
+        Normally the node has now been added, and is sent the configuration and keys. If it gave up joining and has now
+        been removed, its join ticket becomes usable again.
         """
         assert self._hello is not None
         if self._state is _SponsorState.WITHHOLDING:
@@ -309,10 +312,9 @@ class Sponsor:
         return self._refuse("busy", reason)
 
     def _claim_ticket(self) -> list[SponsorAction]:
-        """Mark the joining node's one-time credential (its ticket) as used, then propose adding the node to
-        corosync.conf.
+        """Mark the node's join ticket as used, and return the actions that propose adding the node to the nodelist.
 
-        Return the actions for the caller to perform. They refuse the join if the ticket is no longer usable.
+        If the ticket is no longer usable, return a refusal instead.
         """
         assert self._hello is not None
         found = self._ticket_for(self._hello)
@@ -482,7 +484,9 @@ class Sponsor:
     def _reserve(self) -> list[SponsorAction]:
         node = self._listed()
         if node is None:
-            return self._refuse("busy", "another configuration change has dropped the joining node; try again")
+            return self._refuse(
+                "busy", "another configuration change removed the joining node from the nodelist; try again"
+            )
         assert self._challenge is not None
         _, examiner = self._challenge
         keys = examiner.box_keys(self._cluster.key_ring())

@@ -4,7 +4,10 @@ from collections import deque
 from typing import Final
 
 SAMPLES: Final = 2
-"""Number of measurements that an estimate covers. A single one is wrong if a daemon stalls while reading its clocks."""
+"""The number of measurements that are combined into one estimate of a peer's clock offset.
+
+One is not enough, because it is wrong if a daemon stalls while reading its clocks.
+"""
 
 
 class ClockOffset:

@@ -1,6 +1,6 @@
-"""stats.knet: traffic and quality statistics for each knet link (cmap_keys(7)).
+"""The stats.knet keys of cmap: traffic and quality statistics for each knet link (cmap_keys(7)).
 
-Keys and types match corosync's. Encryption and compression times are not measured, because this package has no clock.
+Keys and types match corosync's. Encryption and compression are not timed, because this code never reads a clock.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -91,7 +91,7 @@ def _microseconds(latency_s: float) -> int:
 _Read = Callable[[Knet, Link], int]
 
 
-def _of_kind(kind: str) -> dict[str, tuple[CmapType, _Read]]:
+def _packet_type_fields(kind: str) -> dict[str, tuple[CmapType, _Read]]:
     """Return the per-link statistics fields for one knet packet type, such as ping, as {name: (cmap type, getter)}."""
     return {
         f"rx_{kind}_packets": (CmapType.U64, lambda knet, link: link.counts.received[kind]),
@@ -120,7 +120,7 @@ _OF_LINK: Final[dict[str, tuple[CmapType, _Read]]] = {
     "tx_total_packets": (CmapType.U64, lambda knet, link: sum(link.counts.sent.values())),
     "tx_total_bytes": (CmapType.U64, lambda knet, link: sum(link.counts.sent_bytes.values())),
     "tx_total_errors": (CmapType.U64, lambda knet, link: link.counts.errors),
-    **{key: reader for kind in KINDS for key, reader in _of_kind(kind).items()},
+    **{key: reader for kind in KINDS for key, reader in _packet_type_fields(kind).items()},
 }
 _FIELDS: Final = sorted(_OF_LINK)
 
@@ -133,7 +133,7 @@ def _received(link: Link) -> dict[str, int]:
     return link.counts.received
 
 
-def _protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
+def _count_protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
     """Return the number of encrypted or authenticated knet datagrams on all links; 0 if knet uses no key.
 
     `counts(link)` returns the counters to add up: those of sent datagrams, or of received ones.
@@ -151,8 +151,8 @@ _OF_ALL: Final[dict[str, Callable[[Knet], int]]] = {
     "rx_compressed_packets": lambda knet: knet.expanded.count,
     "rx_compressed_original_bytes": lambda knet: knet.expanded.original_bytes,
     "rx_compressed_size_bytes": lambda knet: knet.expanded.size_bytes,
-    "tx_crypt_packets": lambda knet: _protected(knet, _sent),
-    "rx_crypt_packets": lambda knet: _protected(knet, _received),
+    "tx_crypt_packets": lambda knet: _count_protected(knet, _sent),
+    "rx_crypt_packets": lambda knet: _count_protected(knet, _received),
     "tx_crypt_byte_overhead": lambda knet: 0,
     **{
         f"{way}_{work}_time_{word}": lambda knet, none=none: none

@@ -56,9 +56,10 @@ class UnlistedPeers:
         self.sightings = Sightings(context)
 
     def inspect(self, data: bytes, source: str, reason: str) -> None:
-        """Check whether a dropped datagram reveals a misconfigured node, and if so record that for diagnosis.
+        """Check whether a datagram that an unencrypted ring has dropped comes from a misconfigured node.
 
-        Used on unencrypted rings. It detects nodes in the nodelist that encrypt, or that send from an unlisted address.
+        Two mistakes are recorded for diagnosis: the node has encryption turned on, or it sends from an address other
+        than the one in the nodelist.
         """
         if data.startswith(SEALED):
             self.sightings.note_source(source, Anomaly.ENCRYPTED)
@@ -108,10 +109,12 @@ class UnlistedPeers:
         return found
 
     def _is_explained(self, source: str) -> bool:
-        """Return whether to omit the status warning about datagrams that this node dropped from the address `source`.
+        """Return whether dropped datagrams from the address `source` need no status warning.
 
-        The warning is omitted if the address belongs to a ring member, or to a node that has refused to admit this one.
-        It is also omitted while this node is rejected and alone, because its nodelist may lack the newer members.
+        They need none in these cases:
+        - The sender is a ring member.
+        - The sender has rejected this node, which is reported separately.
+        - This node is alone and has been rejected, so its own nodelist may be out of date.
         """
         nodeids = [node.nodeid for node in self._context.configuration.nodes]
         if any(map(self._is_rejected_by, nodeids)) and sum(map(self._context.in_ring, nodeids)) <= 1:
@@ -129,8 +132,10 @@ class UnlistedPeers:
     def _end_period(self) -> None:
         for (source, reason), drops in list(self._drops.items()):
             if drops.count > 1:
-                times = f"{drops.count} times in the last hour"
-                self._log(f"datagrams from {source} dropped {times}: {reason}{self._cause(reason)}")
+                self._log(
+                    f"datagrams from {source} dropped {drops.count} times in the last hour: "
+                    f"{reason}{self._cause(reason)}"
+                )
                 drops.count = 0
             else:
                 del self._drops[source, reason]
@@ -148,13 +153,13 @@ class UnlistedPeers:
         name = configuration.cluster_name
         if configuration.transport.mcast_address is None:
             return (
-                "; that host has this node in its nodelist, but is not in this node's: add it here, or remove this "
-                "node from its file"
+                "; the sender is missing from this node's nodelist: add the sender to it, or remove this "
+                "node from the sender's nodelist"
             )
         if configuration.cluster_id is None:
             return (
                 "; the sender is missing from the nodelist, or its cluster uses the same multicast address and port: "
-                f"add the node, or give one cluster a name other than {name}, or another mcastport"
+                f"add the node, or change the mcastport or the name ({name}) of one cluster"
             )
         return (
             f"; another cluster uses the name {name}, or the same multicast address and port. To add that host "

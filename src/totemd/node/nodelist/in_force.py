@@ -196,7 +196,7 @@ class Nodelists:
             return
         self._raw[sender] = data
         self._announced[sender] = nodelist, self._context.now
-        if self._is_other(nodelist):
+        if self._differs_from_own(nodelist):
             self._differing.add(sender)
         else:
             self._differing.discard(sender)
@@ -245,7 +245,9 @@ class Nodelists:
         ring = self._context.membership
         here = {*self._members, *(() if ring is None else ring.members)}
         self._forget([nodeid for nodeid in self._announced if nodeid not in here])
-        self._differing = {nodeid for nodeid, (nodelist, _) in self._announced.items() if self._is_other(nodelist)}
+        self._differing = {
+            nodeid for nodeid, (nodelist, _) in self._announced.items() if self._differs_from_own(nodelist)
+        }
         if self._own.digest != before.digest:
             self._must_confirm = True
             if self._managed:
@@ -409,12 +411,10 @@ class Nodelists:
     # --- internals
 
     def _differ(self) -> bool:
-        """Return whether the local corosync.conf conflicts with the nodelist in effect, or with the nodelist or
-        transport that another node has announced.
-        """
+        """Return whether this node knows of a nodelist or transport that conflicts with its own corosync.conf."""
         return self.in_force is not self._configuration or bool(self._differing)
 
-    def _is_other(self, nodelist: Nodelist) -> bool:
+    def _differs_from_own(self, nodelist: Nodelist) -> bool:
         """Return whether a received nodelist differs from this node's corosync.conf in its nodes or transport. This
         is slow in large clusters, so call it once per received list.
         """
@@ -495,7 +495,7 @@ class Nodelists:
             ]
             if nodeid not in ring and all(announced) and not silent:
                 ring[nodeid] = entry
-            elif nodeid in ring and announced and not any(announced) and not silent and self._can_spare(nodeid, ring):
+            elif nodeid in ring and announced and not any(announced) and not silent and self._can_remove(nodeid, ring):
                 del ring[nodeid]
         nodes = tuple(ring[nodeid] for nodeid in sorted(ring))
         if _ids(nodes) != _ids(self._ring_nodes):
@@ -503,12 +503,11 @@ class Nodelists:
             # Defer this, because the ring is delivering.
             self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
-    def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Return whether a node that was deleted from corosync.conf may also be removed from `ring`, the nodelist in
-        use.
+    def _can_remove(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
+        """Return whether it is safe to remove a node from `ring`, the nodelist that the ring uses.
 
-        A node that is not currently a member may always be removed. A member may be removed only if the other members
-        all run totemd, and hold a majority of the votes that remain without it.
+        It is always safe if the node is not a current member. Otherwise the other members must all run totemd, and must
+        hold a majority of the remaining votes.
         """
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
@@ -547,9 +546,7 @@ class Nodelists:
             )
 
     def _choose(self, *, at_once: bool = False) -> None:
-        """Decide which nodes may be in the ring, from the local nodelist and those that other nodes sent, and apply
-        that.
-        """
+        """Choose the nodelist to use, based on this node's list and those of other nodes, and put it into effect."""
         self._refresh_statement()
         now, me = self._context.now, self._context.nodeid
         kept_s = KEPT_CONSENSUS_TIMEOUTS * self._configuration.totem.consensus_timeout_s

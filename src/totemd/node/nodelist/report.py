@@ -1,13 +1,10 @@
 """Warnings for when the nodelist in corosync.conf differs between nodes (protocol/, chapter "Nodelists")."""
 
 from collections.abc import Collection, Iterator, Mapping
-from typing import Final
 
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.wire.nodelists import Nodelist
-
-_CONFIRMS: Final = "confirms that it has the same nodelist and quorum options as this node"
 
 
 @record
@@ -87,7 +84,11 @@ def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
 
     It stays off until the nodes in `waits_for` confirm that they have the same nodelist and quorum options.
     """
-    return _waiting(f"{option} is off until", waits_for, _CONFIRMS)
+    text = (
+        f"{option} is off until node {_id_list(waits_for)} confirms that it has the same nodelist "
+        "and quorum options as this node"
+    )
+    return RingWarning("options", waits_for, text)
 
 
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
@@ -96,8 +97,11 @@ def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     `waits_for` lists the nodes that have yet to remove the device from their configuration, and so may still have
     quorum through its votes.
     """
-    begin = "expected votes still include the removed quorum device votes until the configuration of"
-    return _waiting(begin, waits_for, "has changed as well")
+    text = (
+        "the votes removed from the quorum device still count towards expected votes "
+        f"until node {_id_list(waits_for)} has the same change in its configuration"
+    )
+    return RingWarning("options", waits_for, text)
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
@@ -106,10 +110,13 @@ def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     The nodes in `waits_for` have not confirmed the new nodelist yet. Until they do, auto_tie_breaker could give their
     partition quorum under the old list.
     """
-    # Those nodes may still use the old nodelist, under which auto_tie_breaker could make their partition quorate too.
-    why = "with auto_tie_breaker, another partition may still have quorum under the previous nodelist"
-    return _waiting("quorum needs one more vote until", waits_for, f"{_CONFIRMS}: {why}")
+    text = (
+        f"quorum needs one more vote until node {_id_list(waits_for)} confirms that it has the same nodelist "
+        "and quorum options as this node: "
+        "with auto_tie_breaker, another partition may still have quorum under the previous nodelist"
+    )
+    return RingWarning("options", waits_for, text)
 
 
-def _waiting(begin: str, waits_for: tuple[NodeId, ...], end: str) -> RingWarning:
-    return RingWarning("options", waits_for, f"{begin} node {', '.join(map(str, waits_for))} {end}")
+def _id_list(nodeids: tuple[NodeId, ...]) -> str:
+    return ", ".join(map(str, nodeids))

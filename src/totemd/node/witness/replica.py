@@ -8,13 +8,19 @@ from totemd.record import replace
 from totemd.wire.witness import StoreReport, StoreState, StoreView
 
 REPORT_VALID_S: Final = 3.0
-"""How long after its last report the file store is assumed to be running."""
+"""Seconds for which totemd-files is assumed to be running after its last status report."""
 FLOOR_INTERVAL_S: Final = 5.0
-"""The minimum time between updates of the files' version while both nodes work. Each costs the witness a disk write."""
+"""Minimum seconds between reports of a new file system version to the witness, while both nodes are up.
+
+Each new version costs the witness a disk write.
+"""
 
 
 class LocalReplica:
-    """Tracks the state of the local totemd-files, and decides whether it may accept writes without the other node."""
+    """Tracks the local replica of the shared files in a cluster of two nodes and a witness (a tie-breaker).
+
+    It decides whether the replica may accept writes without the other node.
+    """
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
@@ -24,7 +30,10 @@ class LocalReplica:
         self._floor_due_at = -inf
 
     def reported(self, report: StoreReport, now: float) -> None:
-        """Store the latest status report from totemd-files. A report that names a different witness counts as empty."""
+        """Store the latest status report from totemd-files.
+
+        If totemd-files refers to a different witness than this daemon uses, store an empty report instead.
+        """
         if report.witness != self._exchange.witness:
             report = StoreReport()
         if self._exchange.holds or report.store != self._report.store or now >= self._floor_due_at:
@@ -32,9 +41,9 @@ class LocalReplica:
         self._report, self._valid_until = report, now + REPORT_VALID_S
 
     def taken_over(self) -> None:
-        """Stop assuming that both nodes' files are in sync, after this node has taken the witness's vote by force.
+        """Mark the local replica of the shared files as not in sync, after `totemctl cluster witness takeover`.
 
-        The other node may have accepted writes while it had that vote.
+        That command forces this node to continue alone, although the other node may have newer writes.
         """
         if self._report.state is StoreState.SETTLED:
             self._report = replace(self._report, state=StoreState.SYNCING)
@@ -60,14 +69,20 @@ class LocalReplica:
         return record is not None and (not record.files_alone or self._report.state is StoreState.SETTLED)
 
     def position(self, now: float) -> tuple[bytes, int]:
-        """Return the id and version of the shared files to report to the witness; (b"", 0) if none may be reported."""
+        """Return the (file system id, version) that this node reports to the witness for the shared files.
+
+        Return (b"", 0) unless both nodes' replicas are in sync, or this node has the witness's vote for its replica.
+        """
         settled = now < self._valid_until and self._report.state is StoreState.SETTLED
         if settled or (self._exchange.holds and self.is_registered(now)):
             return self._report.store, min(self._floor, self._report.floor)
         return b"", 0
 
     def view(self, now: float) -> StoreView:
-        """Build the reply that tells totemd-files what the witness has stored, and whether it may write alone."""
+        """Build the reply that tells totemd-files whether it may accept writes without the cluster's other node.
+
+        The reply includes the file system id and version that the witness (the tie-breaker) has on record.
+        """
         exchange, record = self._exchange, self._exchange.record
         if record is None:
             return StoreView(exchange.witness)

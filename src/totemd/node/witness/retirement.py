@@ -18,7 +18,10 @@ _TIMER: Final = "witness retirement"
 
 
 class Retirement:
-    """Resends a removal notice to a former witness until it answers, attempts run out, or a new witness is added."""
+    """Tells a witness server that the cluster has stopped using it.
+
+    The notice is resent until the witness answers, the attempts run out, or a new witness is added.
+    """
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context

@@ -37,8 +37,10 @@ ROLLBACK_WAIT_MAX_S: Final = 30.0
 
 
 class Confirmation:
-    """Confirms a newly committed configuration version once a quorate ring works with it, or reverts it if quorum stays
-    lost."""
+    """Decides whether to keep a new corosync.conf or to roll it back.
+
+    It is kept once a quorate ring works with it, and rolled back if quorum stays lost.
+    """
 
     def __init__(self, host: Host, environment: Environment, store: ChangeStore) -> None:
         self._host = host
@@ -56,7 +58,10 @@ class Confirmation:
         self._rolled_back_at = -inf
         self._reverted_at = -inf
         self._participants: dict[bytes, set[NodeId]] = {}
-        """The nodes that were asked to vote on the committed change and on the latest proposal, by change id."""
+        """The nodes that were asked to vote on a change to corosync.conf, by change id.
+
+        Only two changes are tracked: the last one committed and the last one proposed.
+        """
 
     def proposed(self, change: Change, members: tuple[NodeId, ...]) -> None:
         """Record which `members` take part in the vote on a change to corosync.conf."""
@@ -72,10 +77,10 @@ class Confirmation:
         )
 
     def _witness_hides_split(self, members: tuple[NodeId, ...]) -> bool:
-        """Return whether a node has left the ring since voting on the new corosync.conf, in a cluster with a witness.
+        """Return whether a new corosync.conf may have split the cluster, with the witness's vote masking the split.
 
-        The new file may have cut that node off, although the witness keeps this node quorate. Return False if the file
-        cannot be rolled back.
+        The sign is that a node has left the ring since it voted on the file. Always False without a witness, or if the
+        file cannot be rolled back.
         """
         configuration = self._environment.configuration()
         if configuration.quorum.witness is None:
@@ -167,13 +172,12 @@ class Confirmation:
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """Build a proposal that makes an automatic rollback of corosync.conf permanent.
+        """Return a configuration change that makes an automatic rollback of corosync.conf permanent.
 
-        Nodes that lose quorum with a new file temporarily use the previous file. The proposal commits that previous
-        text with `version` as its new config_version.
+        The change commits the previous text again, with `version` as its config_version.
 
-        Return None if this node must not propose now: another member has a lower id, the partition may not change the
-        file, or the last attempt was less than ROLLBACK_AGAIN_S seconds ago.
+        Return None if this node may not propose it now. Only the member with the lowest id may, at most once every
+        ROLLBACK_AGAIN_S seconds, and only while the ring is allowed to change the file.
         """
         ledger, now = self._store.ledger, self._host.now
         if (

@@ -24,7 +24,7 @@ def witness_problem(old: Configuration, new: Configuration, members: Collection[
             return f"removing the witness needs both nodes, but node {absent} is not in the ring; start or remove it"
     elif before is None:
         if len(voters) != 2 or sum(old.votes.values()) != 2 or new.voter_keys != voters:
-            return "a witness can be added only to two nodes with one vote each, in a change that keeps those votes"
+            return "adding a witness needs the same two nodes with one vote each before and after the change"
         if absent:
             return f"adding a witness needs both nodes, but node {absent} is not in the ring; start it first"
     elif before.ident != after.ident:

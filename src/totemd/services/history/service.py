@@ -58,15 +58,12 @@ class History:
         self._noted = 0
         """Number of history events that this node has recorded since startup."""
         self._stored = 0
-        """The number of history events that this node has recorded since startup and whose disk write has ended.
+        """How many of this node's history events since startup have been written to disk, or have failed to be.
 
-        Only these events may be sent to other nodes. A failed write counts as ended too.
+        Only these events may be sent to other nodes.
         """
         self._settled = 0
-        """The number of history events that this node has recorded since startup and no longer has to send to others.
-
-        Each was either replicated, or dropped from the queue of unsent events (`_unreplicated`).
-        """
+        """How many of this node's history events since startup have left the send queue, replicated or discarded."""
         self._others_dirty = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []

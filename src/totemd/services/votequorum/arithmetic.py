@@ -2,9 +2,10 @@
 
 Let E be the expected votes and S the sum of all nodes' votes. Quorum is E/2 + 1 (integer division), or a majority of
 the votes present if that is more. Without options, and with the same E >= S on every node, two partitions can never be
-quorate at once, whatever splits, merges, crashes and restarts occur. Each deviation risks split brain as follows:
+quorate at once, whatever splits, merges, crashes and restarts occur. The table shows when other setups risk split
+brain:
 
-    deviation                two partitions may both be quorate when
+    setup                    two partitions may both be quorate when
     E < S                    nodes that have not met since they started form partitions of E/2 + 1 (total votes raise
                              E only in memory; with expected_votes_tracking the raised E survives a restart)
     expected votes or        the operator lowers E, or changes a node's votes, in one partition while another one
@@ -14,7 +15,7 @@ quorate at once, whatever splits, merges, crashes and restarts occur. Each devia
                              been present once since the start, so nodes that start separately stay inquorate
     auto_tie_breaker         wait_for_all is off and the membership has changed more than once: a node that was cut off
                              earlier remembers an older tie breaker (after a restart it has none, and with a list of
-                             nodes each half may rely on its own), and may find stragglers to make up a half. A single
+                             nodes each half may rely on its own), and may join other nodes to form a half. A single
                              split of a quorate partition is safe: only one of two equal halves has the tie breaker,
                              and a half short of E/2 (odd E) stays inquorate if the absent nodes could be quorate. With
                              wait_for_all it is safe as long as no votes change: a node that lost quorum waits for all
@@ -28,7 +29,7 @@ quorate at once, whatever splits, merges, crashes and restarts occur. Each devia
     wait_for_all             never, unless the operator cancels it
     quorum device            the device wrongly votes for both partitions at once; the same holds with master_wins
 
-Eight rules are stricter than in corosync 3.1. At most, a peer notices that a node stays inquorate for longer:
+Eight rules are stricter than in corosync 3.1. Their only visible effect is that a node may stay inquorate for longer:
 
 - two_node is ignored if more than two nodes with votes are listed; corosync counts the nodes present.
 - A clean exit lowers E only in a quorate partition; otherwise two minorities could both shrink until they are quorate.
@@ -93,12 +94,12 @@ def calculate_quorum(electorate: Electorate, *, allow_decrease: bool, max_expect
     # Quorum normally never decreases, so that a node cannot become quorate just by forgetting absent nodes.
     if not allow_decrease:
         quorum = max(quorum, electorate.quorum)
-    if electorate.two_node and count.nodes - _without_vote(electorate) <= 2:
+    if electorate.two_node and count.nodes - _count_nonvoting(electorate) <= 2:
         return 1
     return quorum
 
 
-def _without_vote(electorate: Electorate) -> int:
+def _count_nonvoting(electorate: Electorate) -> int:
     """Return the number of members with zero votes, such as nodes that are still joining the cluster."""
     return sum(voter.votes == 0 for voter in electorate.present())
 
@@ -161,9 +162,9 @@ def _with_verdict(electorate: Electorate, quorate: bool) -> Electorate:
 
 
 def with_own_verdict_flags(electorate: Electorate) -> Electorate:
-    """Return the quorum state with the flags that this node announces to its peers brought up to date.
+    """Return the quorum state with this node's "quorate" and "waiting for all" flags brought up to date.
 
-    The two flags concerned say whether the node is quorate, and whether wait_for_all is blocking it.
+    The node announces these flags to its peers.
     """
     flags = (NODE_QUORATE if electorate.quorate else 0) | (NODE_WAITING_FOR_ALL if electorate.waiting_for_all else 0)
     if electorate.own.flags & (NODE_QUORATE | NODE_WAITING_FOR_ALL) == flags:
@@ -184,10 +185,10 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether this partition may keep a quorum that it got from auto_tie_breaker, now that the option is off.
+    """Return whether this partition stays quorate while auto_tie_breaker is suspended.
 
-    totemd turns auto_tie_breaker off while the nodes' corosync.conf files differ. The partition keeps quorum if it
-    still has half of the expected votes and has lost no member.
+    totemd suspends that option while the nodes' corosync.conf files differ. A partition that was already quorate stays
+    so if it has lost no member and has at least half of the expected votes.
     """
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False

@@ -1,4 +1,4 @@
-"""Checkers for the replicated configuration: one history of versions, and one active version per ring."""
+"""Simulator checks that all nodes agree on the versions of corosync.conf, and on when each takes effect."""
 
 from collections.abc import Iterator
 

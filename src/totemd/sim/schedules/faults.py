@@ -1,12 +1,12 @@
 """Fault sets for the simulator: a record of which faults occur and how often, and named presets.
 
-A fault set limits what a seed may draw. The schedule (`schedule.py`) then says what happens in a run, and when. These
-are a schedule's fault verbs:
+The simulator draws random faults from a fault set, and lists them with their times in a schedule (`schedule.py`). A
+schedule names each fault with one of these verbs:
 
     split, oneway, bridge, heal   full partitions, one-way links, A-B and B-C without A-C, and merges
     stay                          nothing else happens for a while, and cut links stay cut
     crash, leave                  the daemon ends without or with notice; the disk keeps its data (see `host.py`)
-    will                          like crash, but the node's last will is sent: at once, late, or an outdated one
+    will                          like crash, but the others get a crash notice, which may be late or outdated
     kill                          a client makes another node exit at once, without notice
     off                           the host is powered off, so its kernel does not reply either
     pause                         the process is not scheduled, but its clock runs (SIGSTOP, a stalled host)
@@ -25,16 +25,16 @@ are a schedule's fault verbs:
     dislike                       the host rejects every new configuration for a while
     device                        a configuration file changes the quorum device's votes, or removes the device
     ghost                         the node crashes as soon as it reaches a given phase of forming a ring
-    freeze                        the node's file store is not scheduled for a while
-    respawn N SECONDS OLD         the store is killed and restarts later, as an older version (1) or not (0)
+    freeze                        totemd-files is not scheduled for a while
+    respawn N SECONDS OLD         totemd-files is killed and restarts later, as an older version (1) or not (0)
     accuse                        a node declares a member failed for no reason, as a faulty failure detector would
 
-Network faults of one node (`impairments.py`) add up, and last until `cure N` or the calm (the end of all faults):
+Network faults of one node N (`impairments.py`) add up, and last until `cure N` or the end of fault injection:
 
     drop N IN OUT                 the loss rates of inbound and outbound packets
     delay N IN OUT JITTER         seconds of delay in each direction, plus up to JITTER seconds
     flap N DOWN UP                nothing passes for DOWN seconds, everything for UP seconds, and so on
-    blackhole N IN OUT            larger IP packets vanish (0: no limit)
+    blackhole N IN OUT            IP packets above these sizes are dropped (0: no limit)
     steal N ANSWERS               another host has its address and gets its unicast, which on udpu and knet is all
                                   traffic; that host rejects it with ICMP (1) or is silent (0)
     reject N OUT                  a firewall rejects the ring's port with ICMP, and drops outbound packets (1) or not
@@ -49,7 +49,7 @@ On knet, where each node has several links, these verbs name one link:
 
     cut, mend                     block the link from some nodes to others (`1>2,2>1`); repair it
     lose, lag                     the link's loss rate and its latency from now on
-    narrow                        larger packets vanish from now on
+    narrow                        packets above a given size are dropped from now on
     unplug                        a node's interface on the link is down for a while
 """
 
@@ -115,7 +115,7 @@ class Faults:
     The simulation covers several minutes and uses the default timeouts.
     """
     sealed: bool = False
-    """Whether the simulated ring's traffic is encrypted. Otherwise a long simulation may encrypt it at random."""
+    """Whether the simulated ring is always encrypted. If False, long simulations decide at random."""
     knet: bool = False
     """Whether the ring runs on knet, with one to three links per node."""
     links: int = 0
@@ -162,15 +162,14 @@ class Faults:
     transport: str = ""
     """The simulated ring's transport: udp, udpu or knet. If empty, one is chosen at random."""
     replicated: bool = False
-    """Whether simulations that cover minutes (`long_run`) always turn on totemd's replication of corosync.conf.
+    """Whether long simulations always replicate corosync.conf between the nodes. If False, they decide at random.
 
-    If False, each of them decides at random. The field `managed` also turns replication on, but unlike this one it adds
-    clients that change the file.
+    Unlike the field `managed`, this adds no clients that change the file.
     """
     witness: bool = False
     """Whether the cluster has two voting nodes and a witness, whatever number of nodes was requested."""
     services: bool = False
-    """Whether the cluster runs highly available services, with commands and with faults of their runners and units."""
+    """Whether to simulate highly available services, including operator commands and service failures."""
 
 
 _ALL: Final = Faults(
@@ -281,11 +280,11 @@ def preset(names: str) -> Faults:
 
 
 def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
-    """Return why the `chosen` fault sets cannot be combined into `union`, or "" if they can."""
+    """Return why the simulator cannot combine the `chosen` fault sets, or "". `union` is their merged settings."""
     transports = {"knet" if faults.knet else faults.transport for faults in chosen.values()} - {""}
     short = [name for name, faults in chosen.items() if faults.nodelists or faults.device or faults.keys or faults.lies]
     if union.disturbed and union != PRESETS["disturbed"]:
-        return "'disturbed' checks that healthy nodes are never evicted, so it must run alone"
+        return "the fault set 'disturbed' checks that healthy nodes are never evicted, so it must run alone"
     if union.locks and union != PRESETS["locks"]:
         return "the fault set 'locks' checks the timing of lock renewal and failover, so it must run alone"
     if union.witness and not chosen.keys() <= {"witness", "files", "sealed"}:
@@ -293,9 +292,9 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:
-        return "attacks on the wire are simulated on udp and udpu only; use on-encrypted for an encrypted knet ring"
+        return "attacks are simulated on udp and udpu only; to encrypt a knet ring, use the fault set 'on-encrypted'"
     if (union.managed or union.replicated) and "knet" in transports:
         return "a managed cluster runs on udp or udpu, not on knet"
     if union.long_run and short:
-        return f"{short[0]} needs a short run, and the other sets need a long one; run it separately"
+        return f"the fault set '{short[0]}' needs a short simulation, but another needs a long one; run it separately"
     return ""

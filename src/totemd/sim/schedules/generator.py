@@ -116,7 +116,7 @@ class Generator:
         else:
             fault_end_s = self._faults(begin_s)
             if self.faults.device:
-                fault_end_s = self._part_by_device(fault_end_s + 0.5)
+                fault_end_s = self._partition_by_device(fault_end_s + 0.5)
         calm_s = self._time(fault_end_s + random.choice((0.0, random.uniform(0.0, 1.5))) * self._unit_s)
         for nodeid in sorted(self.down):
             if random.random() < 0.9:
@@ -130,7 +130,7 @@ class Generator:
             self._nodelists(begin_s, calm_s)
         if self.faults.device:
             quorum = self._device(begin_s, calm_s)
-        self._force(begin_s, calm_s)
+        self._force_expected_votes(begin_s, calm_s)
         if self.faults.keys:
             self._rekey(begin_s, calm_s)
         if self.faults.programs:
@@ -138,7 +138,7 @@ class Generator:
         if self.faults.files:
             self._files(begin_s, calm_s)
         if self.faults.lies:
-            self._lies(begin_s, calm_s)
+            self._false_accusations(begin_s, calm_s)
         if random.random() < 0.3:
             path = self._low_latency(path)
             self._message_trains(begin_s, calm_s)
@@ -477,7 +477,7 @@ class Generator:
         for nodeid in random.sample(range(1, self.count + 1), min(self.count, 3)):
             self._add(begin_s, "hold", nodeid, random.choice((0.5, 1.0, 2.0)), max(0.0, calm_s - begin_s), 0)
 
-    def _lies(self, begin_s: float, calm_s: float) -> None:
+    def _false_accusations(self, begin_s: float, calm_s: float) -> None:
         """Schedule failure detector errors: random nodes declare other nodes failed, even if those are healthy."""
         random = Random(f"lies {self.seed}")
         nodes = range(1, self.count + 1)
@@ -636,7 +636,7 @@ class Generator:
         for nodeid in everybody:
             write(calm_s + random.uniform(0.0, 0.3), nodeid, without if nodeid == odd else everybody)
 
-    def _part_by_device(self, at_s: float) -> float:
+    def _partition_by_device(self, at_s: float) -> float:
         """Sometimes remove the quorum device from some nodes' corosync.conf, then partition those nodes from the rest.
 
         Return the time at which the partition heals, or `at_s` if nothing was scheduled.
@@ -682,7 +682,7 @@ class Generator:
                 self._add(at_s + random.uniform(0.0, 0.1), "renumber", nodeid, other, self.count + 1)
                 self._add(random.uniform(at_s + 0.1, calm_s + 0.1), "renumber", nodeid, other, 0)
 
-    def _force(self, begin_s: float, calm_s: float) -> None:
+    def _force_expected_votes(self, begin_s: float, calm_s: float) -> None:
         """Schedule operator commands that temporarily override the expected votes."""
         # Some commands confirm that split brain is acceptable, which disables the split brain check. Managed clusters
         # get no such confirmation, to keep that check. They get more overrides, to combine them with vote changes.

@@ -9,7 +9,7 @@ from totemd.sim.schedules.schedule import Schedule
 from totemd.sim.schedules.witness_runs import FAILOVER_S, RECOVERY_S, WitnessRun
 
 STUCK_FAILOVER_S: Final = PEER_STUCK_S + 4 * REPORT_S + 1.0
-"""The time within which writes must resume when the other node's store freezes or its disk is full."""
+"""The deadline for file writes to resume after the other node's totemd-files freezes or its disk fills up."""
 
 
 class WitnessFileRun(WitnessRun):
@@ -18,9 +18,9 @@ class WitnessFileRun(WitnessRun):
     _is_timed = False
 
     def schedule(self) -> Schedule:
-        """Return the generated fault schedule.
+        """Generate the random fault schedule.
 
-        Runs that fail one node at a time check recovery deadlines, so they omit random stalls of totemd-files.
+        If the schedule checks recovery deadlines, random stalls of totemd-files are turned off.
         """
         return replace(super().schedule(), locks=int(self._is_timed))
 

@@ -12,9 +12,9 @@ from totemd.sim.schedules.generator import Generator
 from totemd.sim.schedules.schedule import NetworkPath, Schedule
 
 FAILOVER_S: Final = 2.0
-"""The survivor's deadline: the failure timeout of 1 s, plus 1 s."""
+"""Seconds within which one node must continue alone after the other fails: 1 s to detect that, plus 1 s."""
 RECOVERY_S: Final = 12.0
-"""The time allowed for a node to rejoin, and for the holder to release the vote."""
+"""Seconds allowed for a failed node to rejoin, and for the surviving node to give the witness's vote back."""
 
 _IMPAIRMENTS: Final[dict[str, tuple[float, ...]]] = {
     "drop": (0.6, 0.6),

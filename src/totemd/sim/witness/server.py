@@ -36,7 +36,10 @@ class SimulatedWitness:
         self._heard_at: dict[bytes, float] = {}
         self._down_until = 0.0
         self._cut_until: dict[tuple[NodeId, bool], float] = {}
-        """The end of each outage, by node and by whether it affects replies or requests."""
+        """The time until which a node's traffic with the witness is dropped, by (node id, direction).
+
+        The direction is True for replies and False for requests.
+        """
         self._lags: dict[NodeId, tuple[float, float]] = {}
         self.enrol([nodeid for nodeid, votes in enumerate(sim.schedule.votes, 1) if votes])
 
@@ -126,7 +129,10 @@ class SimulatedWitness:
                 changes = self._lives[nodeid].node.changes
                 reverted = changes is not None and changes.active() != changes.current()
                 if version < request.config_version and not reverted:
-                    text = f"node {holder} released the vote while node {nodeid} had configuration {version} on disk"
+                    text = (
+                        f"node {holder} gave the witness's vote back too early: "
+                        f"node {nodeid} still had the outdated configuration version {version} on disk"
+                    )
                     self._sim.violated("release after catching up", "WIT-8", text)
 
     def expect_survivor(self, seconds: float) -> None:

@@ -65,9 +65,7 @@ def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) 
 
 
 def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
-    """Return whether an unresponsive node gets extra time before it is declared failed, as its host still answers
-    pings.
-    """
+    """Return whether to wait longer before declaring a silent node failed, because its host is still up."""
     # The node then gets corosync's token and consensus timeouts. Its daemon must also seem merely stalled, unless the
     # node is fenced by a watchdog.
     detector = core.detector

@@ -76,9 +76,9 @@ class Case:
 
     @property
     def cuts(self) -> set[Cut]:
-        """The (sender, receiver) pairs between which no packets arrive.
+        """The broken network paths for which this node is quarantined, as (sender, receiver) pairs.
 
-        Empty unless such a cut is the reason why the node is kept out of the ring.
+        Empty if it is quarantined for another reason, such as partial packet loss.
         """
         broken = {cut for cut, path in self.evidence.items() if path.condition is Condition.SILENT}
         return broken if self.reason is Reason.CUT else set()
@@ -88,9 +88,7 @@ class Case:
         return now - self.heard_at <= PRESENT_S
 
     def repeat_probation(self) -> None:
-        """Make the node repeat its network test. This is for a node that was cleared to rejoin but missed the new
-        ring.
-        """
+        """Require a new network test from a quarantined node that passed the last one but then failed to rejoin."""
         self.admitted, self.clean_since, self.passed_until = False, inf, -inf
 
     def probation_s(self, timing: Timing) -> float:

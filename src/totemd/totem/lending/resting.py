@@ -35,17 +35,23 @@ US_PER_S: Final = 1_000_000
 # Only a later message or a rotation reveals that a message was lost. But a rotation wakes every member, so it follows
 # each message closely only on a network that is known to lose packets.
 QUIET_S: Final = 0.05
-"""Seconds after the last message at which a held token rotates, to confirm that all members have that message."""
+"""Seconds without a new message after which a sender lets the token rotate again.
+
+The rotation confirms that all members have received the last message.
+"""
 
 LOSSY_QUIET_S: Final = 0.002
-"""Seconds after the last message at which a held token rotates, if a message was lost within LOSS_MEMORY_S."""
+"""Seconds without a new message after which a sender lets the token rotate again, on a lossy network.
+
+A network counts as lossy for LOSS_MEMORY_S seconds after a message was lost.
+"""
 LOSS_MEMORY_S: Final = 30.0
 
 QUIET_MEMBERS: Final = 16
-"""In rings with more members than this, a sender holds the token longer while it waits for more to send."""
+"""The ring size above which a sender may wait longer for further messages before it lets the token rotate."""
 # Rotations are expensive in a large ring: one after every message would leave no CPU time for the messages.
 QUIET_PER_MEMBER_S: Final = 0.003
-"""In a large ring, a sender holds the token for this many seconds times (ring size - QUIET_MEMBERS)."""
+"""Seconds that an idle sender keeps the token in a large ring, for each member beyond QUIET_MEMBERS."""
 
 # A new ring must be formed before the sequence numbers run out, and only a rotating token triggers that.
 RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
@@ -55,9 +61,9 @@ BUSY_LAPS: Final = 4
 """After heavy traffic, the token must make this many quiet rotations in a row before it may stop rotating."""
 
 HURRIED_LAPS: Final = 2
-"""Number of rotations that the token makes without a pause after a slow rotation.
+"""The number of rotations that the token makes without a pause after a slow rotation.
 
-The slow rotation has used up part of the quorum leases, and renewing them takes two rotations.
+Members' votes count towards quorum only for a limited time, and renewing them takes two rotations.
 """
 
 VISITS_PER_LOAN: Final = 2
@@ -82,7 +88,7 @@ def in_force(core: Core) -> bool:
 
 
 def loans_per_rotation(core: Core) -> int:
-    """Return how many times the token can be sent straight to a sender for the cost of one full rotation."""
+    """Return the cost of one token rotation, measured in direct handovers of the token to a sender."""
     return max(2, len(core.membership.memb) // VISITS_PER_LOAN)
 
 
@@ -96,10 +102,10 @@ def asks_max(core: Core) -> int:
 
 
 def note_visit(core: Core, target: int) -> int:
-    """Record that the token has arrived by ordinary rotation. Return the `target` field to forward it with.
+    """Record that the rotating token has arrived, and return the `target` field for the outgoing token.
 
-    The ring's representative sets that field to DIRECT_LAP to announce that it intends to hold the token after this
-    rotation. Other members leave the field unchanged.
+    Only the ring's representative changes that field. The value DIRECT_LAP tells the members that it intends to stop
+    the token after this rotation.
     """
     membership, lending = core.membership, core.lending
     if membership.state is not State.OPERATIONAL:
@@ -134,7 +140,7 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
         core.lending.note_loss(core.now)
     if core.membership.ring.rep == core.me:
         end_lap(core)
-        stays = _stays(core, seq, aru)
+        stays = _may_hold_token(core, seq, aru)
         if not _must_renew_leases(core) and (core.lending.held or (stays and asks_nothing)):
             _keep(core, data, seq, aru)
             return
@@ -145,9 +151,9 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 
 
 def _must_renew_leases(core: Core) -> bool:
-    """Return whether the token must rotate again at once because a recent rotation was slow.
+    """Return whether the token must keep rotating so that the members' quorum votes do not expire.
 
-    Members' votes expire unless token rotations confirm them in time. Call this exactly once per rotation.
+    Rotations renew the votes, so a slow rotation puts them at risk. Call this exactly once per rotation.
     """
     # Each call counts down the rotations that remain to be hurried.
     lending, detector = core.lending, core.detector
@@ -157,7 +163,7 @@ def _must_renew_leases(core: Core) -> bool:
     return lending.hurried_laps > 0
 
 
-def _stays(core: Core, seq: int, aru: int) -> bool:
+def _may_hold_token(core: Core, seq: int, aru: int) -> bool:
     """Return whether the token may stay at the ring's representative instead of rotating again.
 
     The main conditions are:
@@ -246,9 +252,9 @@ def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[
 
 
 def _rebuild_token(core: Core) -> bytes:
-    """Encode the token with which the ring's representative resumes rotation.
+    """Encode the token that the representative sends when the token starts rotating again after an idle period.
 
-    Its seq and aru fields account for the messages that were sent while rotation was stopped.
+    Nodes can send messages even while the token is not rotating, so its seq and aru fields are updated.
     """
     lending = core.lending
     target = lending.target

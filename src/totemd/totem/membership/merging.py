@@ -19,7 +19,7 @@ MERGE_DETECT_INTERVAL_S: Final = 2.0
 
 
 def merge_detect(core: Core, heard: bytes = b"") -> bytes:
-    """Return a merge detect that announces this node's ring and nodelist."""
+    """Encode a merge detect packet, which announces this node's ring and nodelist to other rings."""
     core.stats.memb_merge_detect_tx += 1
     return encode_merge_detect(MergeDetect(core.me, core.me, core.membership.ring, core.membership.nodelist, heard))
 

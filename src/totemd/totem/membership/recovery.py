@@ -75,7 +75,10 @@ def _plan(core: Core, entries: dict[int, CommitEntry]) -> None:
 
 
 def handle_commit_token_in_recovery(core: Core, token: CommitToken) -> None:
-    """Start the regular token when the commit token returns to the representative: all members are now in RECOVERY."""
+    """Send the new ring's first regular token when the commit token returns to the representative.
+
+    At that point, all members are in RECOVERY.
+    """
     membership, recovery = core.membership, core.membership.recovery
     if not membership.is_representative or recovery.originated or token.ring != membership.ring:
         return
