@@ -782,7 +782,7 @@ def _add_alias(module: ModuleType, former: str, current: str) -> None:
 
 
 class _NameAliaser:
-    """An import hook that adds the old names of renamed objects to a module, as aliases, once it is loaded."""
+    """An import hook that keeps the old names of renamed objects working, by adding aliases to loaded modules."""
 
     def __init__(self) -> None:
         self._pending = {_PREFIX + module: names for module, names in RENAMED.items()}

@@ -171,7 +171,7 @@ def test_a_replaced_identity_is_unknown_to_the_witness():
         return text.replace(f"quorum_votes: 1\n{key_line(2)}", f"quorum_votes: 0\n{key_line(9)}")
 
     world = cluster("5 off 2 0", "12 off 1 0", "12 start 2")
-    assert "stop it first" in change(world, 1, replace_node)
+    assert "stop that node first" in change(world, 1, replace_node)
     world.run_until(8)
     assert change(world, 1, replace_node) == ""
     assert quorate(world) == [1]

@@ -1,4 +1,4 @@
-"""Loading of the configuration on this host: the file, name and user lookups, and the local addresses."""
+"""Loads corosync.conf from disk, using this host's name resolver, user database and IP addresses."""
 
 import grp
 import pwd
@@ -43,9 +43,11 @@ def read_configuration(
 ) -> Configuration:
     """Read and validate corosync.conf. Raise ConfigError or MachineError if it is unusable.
 
-    If `text` is given, it is parsed instead of the file. `keyfile` overrides the configured key file. On a reload,
-    `running_at` is the daemon's current ring address. `more_addresses` are extra addresses to treat as local when
-    looking for this host in the nodelist, such as the address of an interface that is down.
+    - `node` selects this host's nodelist entry, overriding automatic detection.
+    - `more_addresses` are extra addresses to treat as local, such as the address of an interface that is down.
+    - `keyfile` overrides the configured key file.
+    - `text`, if given, is parsed instead of the file at `path`.
+    - `running_at` is the daemon's current ring address. Pass it when reloading.
     """
     file = Path(path)
     try:

@@ -164,7 +164,7 @@ class Connection:
         self._emptied.set()
 
     async def call(self, request: Request[T], sink: Sink | None = None) -> T:
-        """Send `request` and return its reply. If the call is cancelled, the daemon may still execute it."""
+        """Send `request` and return the reply. The daemon may execute the request even if this call is cancelled."""
         if self.failure is not None:
             raise self.failure
         request_id, frame = self._protocol.request(request)

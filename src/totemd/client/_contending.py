@@ -40,12 +40,15 @@ async def poll_lease(
     polled: Callable[[LeaseState, float, float], object],
     failed: Failed = lambda error: None,
 ) -> NoReturn:
-    """Keep asking totemd whether this node has quorum, and which processes compete for a service or an election.
+    """Poll totemd for this node's quorum and for the candidates of a service or election, until cancelled.
 
-    This process announces itself by joining the cpg group `prefix` + `instance`, where `instance` is its unique id. It
-    polls every `interval()` seconds and reconnects as needed. totemd disconnects it after `timeout_s` without a poll.
+    This process registers as a candidate by joining the cpg group `prefix` + `instance`. It reconnects as needed.
 
-    The callback `polled` gets (reply, time of the request, current time). Without a connection, the reply is empty.
+    - `instance` is this process's unique id.
+    - `interval()` returns the number of seconds between polls.
+    - `timeout_s` is how long totemd waits for the next poll before it closes the connection.
+    - `polled(reply, sent_at, now)` is called after each poll.
+    - `failed(error)` is called after an error. `polled` is first called with an empty reply.
     """
     while True:
         try:
@@ -76,12 +79,12 @@ class Follower:
         failed: Failed = lambda error: None,
         trusted: Callable[[Sequence[FileEntry]], Sequence[FileEntry]] = lambda entries: entries,
     ) -> None:
-        """Prepare to watch the shared files at or below `path`. They are read again after each change or write.
+        """Prepare to watch the shared files at or below `path`, rereading them after each change or write.
 
         `observe(files, started, now)` is called after each read. `files` maps each path to (version, content), and
         `started` is the time at which the read began.
 
-        `trusted(entries)` returns the files that may be read. The others are reported as empty.
+        `trusted(entries)` filters the directory listing. Files that the filter omits are reported with empty content.
         """
         # Only a writable replica is read, since any other may be outdated.
         self._socket = socket_path(socket, TOTEMD_FILES)
@@ -154,11 +157,10 @@ class Follower:
         return found
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
-        """Start writing a shared file, creating missing directories.
+        """Start writing a shared file in the background, and call `done` when the write ends.
 
-        With `if_version`, the write succeeds only if the file still has that version.
-
-        When the write ends, call `done` and read the watched files again.
+        Missing directories are created. With `if_version`, the write succeeds only if the file still has that version.
+        Afterwards, all files that this client watches are reread.
         """
         assert self._tasks is not None, "a write needs an earlier read"
         self._tasks.start_soon(self._write, path, data, if_version, done)

@@ -37,10 +37,10 @@ class Watch(Subscription[FileChange]):
         self._path = path
 
     def begun(self, value: object) -> None:
-        """Handle the server's reply to a request to watch for file changes.
+        """Handle the server's confirmation that it has started watching for file changes.
 
-        The reply holds the sequence number of the latest change. It is saved so that watching can resume from there
-        after a reconnect.
+        `value` holds the sequence number of the latest change. After a reconnect, the watch can resume from that
+        number.
         """
         # Any missed changes arrived before this reply.
         self._resume_from(self.begin.decode(value))

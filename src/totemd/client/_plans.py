@@ -46,7 +46,7 @@ def reply_timeout_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
 
 
 def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
-    """Fetch all pages of a directory listing."""
+    """List a directory, sending one request per page of results. With `whole`, recurse into subdirectories."""
     found: list[FileEntry] = []
     while True:
         part = yield files.entries(path, whole=whole, after=found[-1].path if found else "")
@@ -116,7 +116,7 @@ class Lease:
     def is_held(self) -> bool:
         """Return whether the lock is guaranteed to be held now."""
         if not self.lost and self.until <= clock():
-            self.lost = f"its lease could not be renewed for {self.lease_s:g} s"
+            self.lost = f"the lock's lease could not be renewed for {self.lease_s:g} s"
         return not self.lost
 
 

@@ -59,7 +59,7 @@ TOTEMD: Final = ServerInfo(
     called="the daemon",
     socket="/run/totemd/totemd.sock",
     variable="TOTEMD_SOCKET",
-    for_whom="only root, the daemon's own user, and users listed under uidgid or readers in corosync.conf may use it",
+    for_whom="only root, the daemon's own user, and users listed under uidgid or readers in corosync.conf may connect",
     decode_event=decode_event,
 )
 
@@ -118,10 +118,10 @@ class ClientProtocol:
     def __init__(
         self, client_name: str, end: ServerInfo = TOTEMD, first_id: int = 1, *, keepalive: bool = False
     ) -> None:
-        """Create the protocol state for a new connection to the server `end`.
+        """Create the protocol state for a new connection to the server `end` (totemd or totemd-files).
 
-        With `keepalive`, quorum subscriptions (`track`) ask the daemon for periodic keepalives, if it supports them, so
-        that the client can detect a frozen daemon.
+        Set `keepalive` to detect a frozen daemon. Quorum subscriptions then request periodic keepalive messages,
+        provided that the daemon supports them.
         """
         self._liveness = Liveness() if keepalive else None
         self.end = end
@@ -279,7 +279,7 @@ def _encode(request_id: int, request: Request[Any]) -> bytes:
     try:
         return encode_frame({"id": request_id, "do": request.do, "with": request.arguments})
     except BadFrame as too_big:
-        text = f"the request {request.do} is too large: at most {FRAME_SIZE_MAX} bytes, with all its data, are allowed"
+        text = f"the request {request.do} is too large: the limit is {FRAME_SIZE_MAX} bytes, including all data"
         raise Refused("too_big", text) from too_big
     except (OverflowError, ValueError, TypeError) as error:
         raise Refused("bad_request", f"{request.do}: {error}") from None

@@ -52,7 +52,7 @@ def _is_running(path: PathEvidence) -> bool:
     return path.heard_ago_s is not None and path.heard_ago_s <= HEARD_S
 
 
-def _only_sends(path: PathEvidence) -> bool:
+def _is_one_way(path: PathEvidence) -> bool:
     """Return whether a link works one way only: the peer's test packets keep arriving, but it does not answer ours."""
     return path.unicast is False and path.sends_steadily and not path.side_port
 
@@ -102,7 +102,7 @@ RULES: Final = (
     ),
     Rule(
         "duplicate_address",
-        lambda path: _only_sends(path) and path.new_hardware_address,
+        lambda path: _is_one_way(path) and path.new_hardware_address,
         "another host ({path.new_hardware_address}) has taken the IP address of {who}, whose daemon is still sending",
         "find the second host by its MAC address on the switch, and give it another IP address",
         members=True,
@@ -119,7 +119,7 @@ RULES: Final = (
         "loss",
         _is_lossy,
         "packets to or from {who} are lost at random",
-        "check the cable, switch port and interface there (ip -s link)",
+        "check the cable, switch port and interface of that node (ip -s link)",
         members=True,
         mutual=True,
     ),
@@ -140,7 +140,7 @@ RULES: Final = (
     ),
     Rule(
         "firewall",
-        lambda path: path.prohibited or (_only_sends(path) and path.port_closed),
+        lambda path: path.prohibited or (_is_one_way(path) and path.port_closed),
         "packets to the ring's port of {who} are rejected by a firewall",
         _OPEN_PORT,
         "whether the rejection comes from that host, from a router, or from another host with the same address",
@@ -216,15 +216,15 @@ def ruled_out(path: PathEvidence) -> tuple[str, ...]:
 
 
 def current_state(path: PathEvidence, at_departure: str) -> str:
-    """Return why a node is absent from the ring now, as a code such as "crash" or "hang".
+    """Return the current reason for a node's absence from the ring, as a code such as "crash" or "hang".
 
-    The code is derived from the latest network test results (`path`). If they are inconclusive, return `at_departure`,
-    the cause recorded when the node left.
+    `path` holds the latest network test results for the node. `at_departure` is the reason recorded when the node left,
+    and is returned if the tests are inconclusive.
     """
     if path.unicast is None and not _is_running(path):
         return at_departure
     if _is_running(path):
-        return "cut" if _only_sends(path) or at_departure == "cut" else "unknown"
+        return "cut" if _is_one_way(path) or at_departure == "cut" else "unknown"
     if path.host is None:
         return at_departure
     return "silence" if not path.host else "crash" if path.port_closed else "hang"

@@ -27,15 +27,16 @@ class RingPort(Protocol):
     def restart_unfinished(self, preface: bytes) -> None:
         """Resend a fragmented message from its first fragment, if a membership change interrupted it.
 
-        The packet `preface` is sent first, to make receivers discard the fragments that they already have. The ring has
-        one send queue for service synchronization and one for ordinary messages; only the active queue is affected.
+        The packet `preface` is sent first, to make receivers discard the fragments that they already have.
+
+        Service synchronization and ordinary messages have separate send queues. This affects only the queue now in use.
         """
 
     def synchronized(self) -> None:
         """Tell the ring that service synchronization has completed, so that it resumes sending ordinary messages."""
 
     def request_token(self) -> None:
-        """Ask for the token because this node has something to send, in case an idle ring is holding it."""
+        """Ask for the token because this node has something to send. On an idle ring, the token may be on hold."""
 
 
 class GroupsUpper(Protocol):
@@ -60,9 +61,9 @@ class GroupsUpper(Protocol):
         """Run the next step of service synchronization, if one is due. Called after this node forwards the token."""
 
     def waits_for_token(self) -> bool:
-        """Return whether service synchronization (cpg, quorum and so on) needs the token for its next step.
+        """Return whether service synchronization (cpg, quorum and so on) is waiting for the token to come round.
 
-        The step runs in `token_sent`.
+        Synchronization advances in `token_sent`, which is called after this node forwards the token.
         """
 
 

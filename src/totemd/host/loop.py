@@ -109,8 +109,9 @@ class Loop(trio.abc.Instrument):
 
 
 def watching_epoll(descriptor: int) -> int:
-    """Return the file descriptor of this process's epoll in which `descriptor` is registered; -1 if /proc shows
-    none.
+    """Find the epoll instance in this process that watches `descriptor`, by searching /proc.
+
+    Return the epoll's file descriptor, or -1 if none is found.
     """
     try:
         entries = list(Path("/proc/self/fdinfo").iterdir())

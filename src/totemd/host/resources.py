@@ -85,9 +85,9 @@ class Pressure:
         return self._cpus * time.monotonic() - busy_s
 
     def during(self, length_s: float) -> dict[str, float]:
-        """Return the percentages of a stall of `length_s` seconds that were spent waiting for CPU, memory and disk.
+        """Return how much of a daemon stall was spent waiting for CPU, memory and disk, in percent per resource.
 
-        Waiting time is counted since the last call of `during` or `look`.
+        `length_s` is the duration of the stall. Waiting time is counted since the last call of `during` or `look`.
         """
         before, self._before = self._before, self._waited_s(self._cpu_waits())
         waited = {name: waited_s - before.get(name, waited_s) for name, waited_s in self._before.items()}

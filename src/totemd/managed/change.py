@@ -48,13 +48,13 @@ _U32_MAX: Final = 2**32 - 1
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One revision of the replicated corosync.conf: its complete text, and who changed it when.
+    """One revision of the replicated corosync.conf, with its complete text, author and time.
 
     - `ident`: a random 16-byte id.
     - `base_version`: the config_version of the text that was edited.
     - `when`: the proposing node's wall-clock time, in Unix seconds.
     - `boxes`: new cluster keys, if any. The node `proposer` encrypts one copy for each node.
-    - `rollback_after_s`: a node that has no quorum for this long after applying the revision undoes it.
+    - `rollback_after_s`: how long a node may be without quorum after applying this revision, before it rolls back.
     """
 
     ident: bytes
@@ -149,7 +149,8 @@ def entry_of(change: Change, outcome: str, reasons: Mapping[NodeId, str] = _NO_R
 def box_context(cluster_id: bytes, change: Change) -> bytes:
     """Return the AES-GCM associated data for encrypting the new cluster keys that a configuration change carries.
 
-    It holds the ids of the cluster and the change, so the encrypted keys (`change.boxes`) cannot be reused in another.
+    The data includes the cluster id and the change id. The encrypted keys therefore cannot be replayed in a different
+    cluster or change.
     """
     # The version number cannot be included, because it is assigned after the keys are encrypted.
     return b"totemd key ring" + cluster_id + change.ident
@@ -171,8 +172,8 @@ class _Reader:
     def __init__(self, data: bytes, name: str, count: int, size_max: int, more: int = 0) -> None:
         """Unpack `data`, a configuration change or history entry that is serialized as a msgpack list.
 
-        Raise BadPacket unless it has `count` required fields, at most `more` optional ones, and at most `size_max`
-        bytes.
+        The list must have between `count` and `count + more` fields, and `data` must not exceed `size_max` bytes. Raise
+        BadPacket otherwise.
         """
         self._name = name
         if len(data) > size_max:

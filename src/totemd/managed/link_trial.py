@@ -19,8 +19,10 @@ TRIAL_TIMEOUT_S: Final = 3.0
 
 @record
 class Trial:
-    """A connectivity test of a new link: the test's random 16-byte id, the link's number and the
-    members' addresses on it."""
+    """A connectivity test of a new link.
+
+    `ident` is a random 16-byte id, and `number` is the link number. `addresses` has each member's address on the link.
+    """
 
     ident: bytes
     number: int
@@ -29,10 +31,11 @@ class Trial:
 
 @record
 class TrialResult:
-    """Whose test datagrams one member received on a new link.
+    """One member's result in the connectivity test of a new link.
 
-    `alone` lists the nodes that reached it by unicast, and `to_all` those that reached it by multicast. If the member
-    could not listen on the link, `problem` says why.
+    - `alone`: the nodes whose unicasts arrived.
+    - `to_all`: the nodes whose multicasts arrived.
+    - `problem`: an error message if the member could not listen on the link.
     """
 
     alone: frozenset[NodeId] = frozenset()
@@ -152,19 +155,18 @@ def _pair_problems(
 ) -> Iterable[str]:
     port = network.port
     ports = f"UDP ports {port - 1} and {port}" if network.group is not None else f"UDP port {port}"
-    size_advice = f"check that datagrams of {network.size_bytes} bytes pass"
     there, back = lost
     if ASK_UNICAST in there and ASK_UNICAST in back:
         yield (
             f"{one} and {other} cannot reach each other: check that both are connected, allow {ports} on both, and "
-            f"{size_advice}"
+            f"check that datagrams of {network.size_bytes} bytes pass"
         )
         return
     for sender, receiver, kinds in ((one, other, there), (other, one, back)):
         if ASK_UNICAST in kinds:
             yield (
                 f"{sender} cannot reach {receiver}, but the reverse works: allow {ports} on the receiver, and "
-                f"{size_advice}"
+                f"check that datagrams of {network.size_bytes} bytes pass"
             )
         elif ASK_MULTICAST in kinds and network.group is not None:
             yield f"multicasts from {sender} to {network.group} port {port} do not reach {receiver}: {IGMP_ADVICE}"

@@ -36,7 +36,7 @@ def with_version(text: str, version: int) -> str:
     totem = [section for section in _sections(parse(text, "configuration")) if section.path == "totem"]
     given = [setting.line for section in totem for setting in section.settings if setting.key == _VERSION_KEY]
     for number in given:
-        lines[number - 1] = _rewritten(lines[number - 1], version)
+        lines[number - 1] = _line_with_version(lines[number - 1], version)
     if not given and totem:
         lines.insert(totem[0].line, f"{_indentation(totem[0], lines)}{_VERSION_KEY}: {version}")
     elif not given:
@@ -82,11 +82,12 @@ def dropped_tombstones(old: str, new: str) -> list[str]:
 
 
 def undone_replacements(old: str, new: str) -> list[str]:
-    """Find the nodes that were moved to a new host, and whose move an edit of corosync.conf would undo.
+    """Detect whether an edit of corosync.conf would undo the replacement of a node's host.
 
-    `old` and `new` are the texts before and after the edit. A move is undone if the node's identity or `replaced_in`
-    key changes. Return the nodes' names or ids. Raise ConfigError if a text does not parse or has a non-numeric node
-    id.
+    `old` and `new` are the texts before and after the edit. Return the names or ids of the replaced nodes whose
+    identity or `replaced_in` key differs in `new`.
+
+    Raise ConfigError if a text does not parse or has a non-numeric node id.
     """
     after = {_nodeid(section): section for section in _listed(new)}
     return [
@@ -163,7 +164,7 @@ def _tables(root: Section) -> dict[str, dict[str, str]]:
     return tables
 
 
-def _rewritten(line: str, version: int) -> str:
+def _line_with_version(line: str, version: int) -> str:
     blanks = line[: len(line) - len(line.lstrip(_BLANKS))]
     return f"{blanks}{_VERSION_KEY}: {version}" + ("\r" if line.endswith("\r") else "")
 

@@ -72,10 +72,12 @@ class NodeShutdown:
         return self._context.now < self._forming_until
 
     def _announce_leave(self, reason: str, status: int) -> bool:
-        """Begin a clean shutdown: disconnect the local clients, and tell the other nodes' services about the departure.
+        """Begin a clean shutdown: disconnect the local clients, and multicast their cpg leave messages.
 
-        This multicasts the clients' cpg leave messages and, with allow_downscale, a votequorum leave message. Return
-        True if the node must stay in the ring to get them delivered. A timer for leaving the ring is then already set.
+        With allow_downscale, also multicast a votequorum leave message.
+
+        Return True if the node must stay in the ring until these messages are delivered. In that case, this method sets
+        a timer for leaving the ring.
         """
         context = self._context
 
@@ -105,8 +107,7 @@ class NodeShutdown:
     def look(self) -> None:
         """Leave the ring at once if a membership change has begun while this node is shutting down.
 
-        A clean shutdown normally waits until the ring has delivered the local clients' cpg leave messages. This ends
-        the wait when Totem is no longer in the state OPERATIONAL.
+        Without a membership change, a clean shutdown waits until the local clients' cpg leave messages are delivered.
         """
         # Do not wait for the cpg leave messages. If several nodes are stopped together, they then all leave in the
         # membership change that the first one started, instead of causing a second.

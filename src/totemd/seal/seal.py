@@ -253,8 +253,10 @@ class Seal:
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
         """Encrypt `body` and queue it for one node, bypassing the ring. Used for corosync.conf downloads.
 
-        `body` is at most CONTROL_SIZE_MAX bytes, and may get lost. Return False if the node has not authenticated or
-        was rejected. A node rejected only for its version of corosync.conf can still be sent to.
+        Delivery is not guaranteed. `body` must not exceed CONTROL_SIZE_MAX bytes.
+
+        Return False if the node has not authenticated or was rejected. As an exception, sending is allowed if the node
+        was rejected only because of its corosync.conf version.
         """
         if len(body) > CONTROL_SIZE_MAX:
             raise ValueError(f"control message payload too large: {len(body)} bytes, at most {CONTROL_SIZE_MAX}")
@@ -330,10 +332,10 @@ class Seal:
             self.renew(session)
 
     def recheck(self, activated: Collection[NodeId] = ()) -> None:
-        """Check all authenticated peers against a changed corosync.conf, and reject any that may no longer be members.
+        """Recheck all authenticated peers after corosync.conf has changed, and reject those no longer allowed.
 
-        `activated` lists the peers that are known to use the new corosync.conf already. They are not rejected as
-        outdated, although their handshakes named the old version.
+        `activated` lists the peers that have already switched to the new corosync.conf. These peers are not rejected
+        for the outdated version that they reported in their handshakes.
         """
         # Those peers made the change at the same position in the total order as this node.
         self._handshake.recheck(activated)
@@ -348,7 +350,7 @@ class Seal:
         return peer is not None and peer.full is not None
 
     def shown_by(self, nodeid: NodeId) -> Credentials | None:
-        """Return the credentials that node `nodeid` presented in its handshake; None unless it was accepted."""
+        """Return the credentials from the handshake of node `nodeid`, or None if that node has not been admitted."""
         peer = self._handshake.peers.get(nodeid)
         return None if peer is None or peer.full is None else peer.full.credentials
 
@@ -363,8 +365,7 @@ class Seal:
 
     @property
     def on_judged(self) -> Callable[[NodeId, Credentials, Verdict], None]:
-        """Callback for each decision of this node to admit or reject another node, called before the decision takes
-        effect."""
+        """The callback that runs just before this node admits or rejects another node."""
         return self._handshake.on_judged
 
     @on_judged.setter
@@ -410,7 +411,7 @@ class Seal:
 def _control_session(peer: Peer) -> Session | None:
     """Return the encryption session to use for a corosync.conf download to or from `peer`, or None.
 
-    A node can have several, because each restart begins a new one. Prefer the session last heard from.
+    A peer that has restarted can have several sessions. The session in which the peer last sent is preferred.
     """
     sessions = peer.sessions()
     if peer.talking in sessions:

@@ -1,7 +1,8 @@
 """Replicates the hashes of API tokens to all nodes (protocol/, chapter "Services", section "API tokens").
 
-Each node merges every table that it receives into its own. A revocation wins over the token itself, so tables converge
-in any order, and a node that was offline cannot bring a revoked token back.
+Nodes multicast their lists of tokens, and merge each received list into their own. A token that is revoked in either
+list stays revoked. The order of merging therefore does not matter, and a node that was offline cannot bring a revoked
+token back.
 """
 
 import re
@@ -32,7 +33,10 @@ Done = Callable[[ServiceError | None], None]
 
 @record
 class StoredToken:
-    """An API token with the SHA-256 of its secret. Times are seconds since 1970; `expires` is 0 if it never does."""
+    """An API token, stored with the SHA-256 of its secret.
+
+    `created` and `expires` are Unix times. `expires` is 0 for a token that never expires.
+    """
 
     digest: bytes
     name: str
@@ -117,9 +121,10 @@ class ApiTokens:
         return token
 
     def check_quorum(self, token: StoredToken) -> None:
-        """Check that this node has quorum, without which it might not know that the API `token` was revoked.
+        """Refuse the API `token` with ServiceError (BUSY) if this node has no quorum.
 
-        Raise ServiceError (BUSY) otherwise. Session tokens are local to this node, and always pass.
+        A node without quorum might have missed the token's revocation. Web login tokens are exempt, because they exist
+        only on this node.
         """
         if not token.session and not self._host.has_quorum:
             raise ServiceError(

@@ -58,7 +58,7 @@ class Process:
 
     @property
     def settled(self) -> bool:
-        """Whether this client has finished joining or leaving its CPG group, and has received all that it sent."""
+        """Whether this client has no CPG join or leave pending, and all its messages have been delivered back to it."""
         return self.joined == self.wants_in and self.own_heard == self.accepted
 
     def join(self) -> None:

@@ -122,8 +122,9 @@ class Seals:
         self._sealed[_tag(data)] = life.nodeid, life.number, _digest(plain)
 
     def opened(self, life: Daemon, data: bytes, opened: Datagram) -> None:
-        """Check that a packet that a daemon has accepted is not forged, replayed or from before its sender's
-        restart.
+        """Check a packet that the simulated daemon `life` has accepted.
+
+        Report a violation if the packet is forged, is a replay, or predates a known restart of the sender.
         """
         plain, claimed_sender = opened
         known = self._sealed.get(_tag(data))

@@ -69,9 +69,9 @@ _TEMPLATES: Final = {
     CauseKind.TOKEN_LOST_IN_COMMIT: "the token was lost in the COMMIT state",
     CauseKind.TOKEN_LOST_IN_RECOVERY: "the token was lost in recovery",
     CauseKind.NO_ANSWER: "no answer from node {nodes}",
-    CauseKind.SILENT: "node {nodes} is down: no node heard it within the failure timeout",
+    CauseKind.SILENT: "node {nodes} is down: no member heard from it within the failure timeout",
     CauseKind.SICK: "node {nodes} keeps stalling the ring",
-    CauseKind.ISOLATED: "the quorum lease lapsed: no answer from node {nodes}",
+    CauseKind.ISOLATED: "this node is isolated and cannot keep quorum: no answer from node {nodes}",
     CauseKind.REFUSED: "node {nodes} has quarantined this node",
     CauseKind.READMITTED: "node {nodes} is reachable again",
     CauseKind.NO_PROPOSAL: "consensus was reached but no commit token arrived",
@@ -137,7 +137,7 @@ class Departure(Enum):
 
 
 def describe(cause: Cause, joined: tuple[NodeId, ...], departures: Mapping[NodeId, Departure]) -> str:
-    """Describe a membership change in one line: the first cause, the nodes that joined, and how others departed."""
+    """Describe a membership change in one line: what triggered it, which nodes joined, and which left and why."""
     parts = [str(cause)]
     if joined:
         parts.append(f"joined: {', '.join(map(str, joined))}")

@@ -25,7 +25,10 @@ _SERIES: Final = {
 
 @record
 class Sample:
-    """This node's measurements at one time, in seconds since 1970. Latency and loss are those of the worst member."""
+    """One data point for the web UI's charts, measured by this node.
+
+    `time` is a Unix time. `latency_ms` and `loss_percent` are the worst values among the members.
+    """
 
     time: float
     members: int
@@ -36,7 +39,10 @@ class Sample:
 
 @record
 class Chart:
-    """A line chart, with the labels for the latest value and the top of its scale, and the line as an SVG path."""
+    """A line chart that is ready to render.
+
+    `path` is the line as an SVG path. `latest` labels the most recent value, and `top` labels the top of the y axis.
+    """
 
     title: str
     latest: str

@@ -199,8 +199,7 @@ class Tokens:
         self.hashed = (read_file(self._file, 1000) or b"").decode("ascii", "replace").strip()
 
     def change(self, given: object) -> str:
-        """Replace the /metrics access token with `given`, or with a random one if that is None, and return the new
-        token.
+        """Set the /metrics access token to `given` and return it. If `given` is None, generate a random token.
 
         Raise CommandError if `given` is invalid, or MachineError if the token's hash cannot be stored.
         """

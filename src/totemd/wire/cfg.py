@@ -74,7 +74,7 @@ class CryptoReconfig:
 
 @record
 class ReloadResult:
-    """A node's report on whether it accepted a cluster-wide configuration reload, which node `asker` requested."""
+    """A node's result of a cluster-wide configuration reload. `asker` is the node that requested the reload."""
 
     asker: NodeId
     cookie: int
@@ -104,7 +104,10 @@ def decode_kill_node(data: bytes) -> KillNode:
         )
     _, _, nodeid, length, reason = _KILL_NODE.unpack_from(data)
     if length > KILL_REASON_MAX + 1:
-        raise BadPacket("cfg kill reason too long", f"{length} bytes, expected at most {KILL_REASON_MAX + 1}")
+        raise BadPacket(
+            "cfg kill reason too long",
+            text=f"the reason in a request to kill a node has {length} bytes, expected at most {KILL_REASON_MAX + 1}",
+        )
     return KillNode(nodeid, reason[:length].split(b"\0", 1)[0].decode("utf-8", "replace"))
 
 

@@ -108,10 +108,10 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """Return the fragment number if `payload` holds only the next middle fragment of a large message, or else 0.
+    """Recognize a packet that holds only the next fragment of a large message, and return the fragment's number.
 
-    `continuation` is the number of the sender's previous fragment. A middle fragment is neither the first nor the last.
-    Its data starts at offset PART_OVERHEAD.
+    Return 0 for any other packet, and for the message's last fragment. `continuation` is the number of the sender's
+    previous fragment. The fragment's data starts at offset PART_OVERHEAD in `payload`.
     """
     size = len(payload) - PART_OVERHEAD
     # Compiled code reads single bytes without allocating an object.
@@ -129,7 +129,8 @@ def continued_as(payload: bytes, continuation: int) -> int:
 def encode_part(fragmented: int, continuation: int, piece: Buffer) -> bytes:
     """Encode a packet payload that holds a single message or fragment, `piece`.
 
-    `continuation` is nonzero if the piece continues the previous packet, and `fragmented` if more of it follows.
+    `continuation` is nonzero if the message began in an earlier packet. `fragmented` is nonzero if the message
+    continues in the next packet.
     """
     return b"".join((_ONE.pack(0, 0, fragmented, continuation, 1, len(piece)), piece))
 

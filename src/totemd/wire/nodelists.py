@@ -1,6 +1,7 @@
 """The wire format in which a node tells the others its nodelist (protocol/, chapter "Nodelists").
 
-This totemd extension appears in totem join messages and in a service message. Nodes without it ignore both.
+This is a totemd extension. The nodelist is sent in Totem join messages and in a service message. Nodes that do not
+support the extension ignore the extra data.
 """
 
 from functools import lru_cache
@@ -53,8 +54,8 @@ def stated_node(nodeid: NodeId, votes: int, address: str) -> StatedNode:
 class Nodelist:
     """A nodelist as sent to peers, so that they can detect differences from their own.
 
-    `digest` is a hash of the nodelist and quorum options in the sender's corosync.conf. `nodes` comes from the same
-    file, unless the sender has learned it from another node.
+    `digest` is a hash of the nodelist and quorum options in the sender's corosync.conf. `nodes` is either the list in
+    that file, or a list that the sender has adopted from another node.
     """
 
     transport: int
@@ -93,7 +94,7 @@ def fnv1a(data: bytes) -> bytes:
 
 
 @lru_cache(PROCESSOR_COUNT_MAX)
-def _packed(address: str) -> bytes:
+def _encode_address(address: str) -> bytes:
     """Encode an address, prefixed by its IP version."""
     one = ip_address(address)
     return bytes((one.version,)) + one.packed
@@ -105,7 +106,7 @@ def encode_nodelist(nodelist: Nodelist) -> bytes:
     count, version = len(nodelist.nodes), nodelist.version
     parts = [_HEAD.pack(FORMAT, flags, nodelist.transport, count, nodelist.ring, version, nodelist.digest)]
     for node in nodelist.nodes:
-        parts.append(_NODE.pack(node.nodeid, node.votes) + _packed(node.address))
+        parts.append(_NODE.pack(node.nodeid, node.votes) + _encode_address(node.address))
     return b"".join(parts)
 
 

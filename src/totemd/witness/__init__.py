@@ -1,1 +1,1 @@
-"""The witness server, which decides which node of a two-node cluster may continue alone, and its commands."""
+"""The witness server and its commands. A witness decides which node of a two-node cluster may continue alone."""

@@ -32,7 +32,8 @@ class Connections:
     def add(self, connection: Connection) -> None:
         """Register a new connection.
 
-        If too many connections are unauthenticated, drop the oldest one from the address that has the most.
+        If there are too many unauthenticated connections, find the IP address with the most of them, and drop that
+        address's oldest one.
         """
         with self._lock:
             self._open.append(connection)
@@ -42,7 +43,10 @@ class Connections:
                 self._drop(max(pending, key=lambda other: counts[other.source]))
 
     def authenticate(self, connection: Connection, witness_id: bytes, public_key: bytes) -> None:
-        """Record which node has authenticated on `connection`. Drop the node's oldest connection if it has too many."""
+        """Record which node has authenticated on `connection`.
+
+        If the node or its cluster now has too many connections, drop the oldest of them.
+        """
         with self._lock:
             connection.node = (witness_id, public_key)
             cluster = [other for other in self._open if other.node is not None and other.node[0] == witness_id]
@@ -61,7 +65,10 @@ class Connections:
             connection.socket.close()
 
     def sources(self) -> dict[tuple[bytes, bytes], str]:
-        """Return each connected node's IP address, keyed by (its cluster's id on this witness, its public key)."""
+        """Return each connected node's IP address, keyed by (witness id, node's public key).
+
+        The witness id identifies the node's cluster on this server.
+        """
         with self._lock:
             return {connection.node: connection.source for connection in self._open if connection.node is not None}
 

@@ -189,7 +189,7 @@ def test_join_warns_that_a_running_daemon_still_becomes_a_member(tmp_path, monke
     monkeypatch.setattr(cluster_join, "_wait_until_counted", interrupt)
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 130
-    assert "will become a member anyway. To undo, run totemctl cluster leave" in capsys.readouterr().err
+    assert "will finish joining the cluster. To undo, run totemctl cluster leave" in capsys.readouterr().err
 
 
 def test_join_stops_waiting_once_the_cluster_has_dropped_the_node(tmp_path, monkeypatch, capsys):

@@ -79,14 +79,14 @@ def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[s
     copy_hint = replica_setup.start_hint(files.config)
     lines = [f"warning: {warning}" for warning in warnings]
     lines += [
-        f"The cluster {arguments.name} has one node: {arguments.node_id}, {name}, {', '.join(addresses)}.",
+        f"The cluster {arguments.name} has one node: {name} (id {arguments.node_id}) at {', '.join(addresses)}.",
         f"  {files.config}  the configuration, identical on all nodes",
         f"  {files.key}  the cluster key; keep it secret",
         f"  {files.identity}  this node's identity",
         "Next:",
         f"  {files.start_hint()}",
         *([f"  {copy_hint:<28} runs a replica of the shared files"] if copy_hint else []),
-        "  totemctl cluster status      shows whether it has quorum",
+        "  totemctl cluster status      shows whether the cluster has quorum",
         "  totemctl cluster invite      prints a ticket for the next node",
     ]
     return "\n".join(lines)
@@ -122,8 +122,8 @@ def _own_address(given: str | None) -> str:
             raise CommandError(f'"{given}" is not an IP address')
         if needs_zone(given):
             raise CommandError(
-                f"{given} is a link-local address, which nodes cannot join over; choose a routable or unique local "
-                "(fd00::/8) address"
+                f"{given} is a link-local address, which new nodes cannot use to join; choose a routable or unique "
+                "local (fd00::/8) address"
             )
         if str(parsed) not in own and not parsed.is_loopback:
             raise CommandError(f"no interface has the address {given}; this host has {', '.join(own)}")
@@ -195,8 +195,8 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     if last not in (0, 0xFF):
         return []
     text = (
-        f"the cluster name {name} maps to the multicast address {group}, which another cluster is twice as likely as "
-        "usual to share. If this network has other clusters, check with `totemctl cluster mcast-addr`"
+        f"the cluster name {name} maps to the multicast address {group}, which has twice the usual risk of a "
+        "collision. If this network has other clusters, check with `totemctl cluster mcast-addr`"
     )
     return [text]
 

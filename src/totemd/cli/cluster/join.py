@@ -107,7 +107,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
         finish = _join_in_time(attempt, deadline)
         hint = _start(arguments, files)
     if hint is not None:
-        text = f"This host is node {finish.nodeid} ({name}) of {ticket.cluster}, without votes until it is a member.\n"
+        text = f"This host is node {finish.nodeid} ({name}) of {ticket.cluster}. It can vote once it joins the ring.\n"
         text += f"Start its daemon within {finish.patience_s} s:\n  {hint}{_replica_hint(files)}"
         facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": ticket.cluster, "put_aside": aside}
         print_result(arguments, text, **facts, counted=False, start=hint, changed=True)
@@ -120,7 +120,7 @@ _RESUME_HINT: Final = (
     "totemctl cluster join with the same ticket (without --replace); to undo, run totemctl cluster leave"
 )
 _DAEMON_STARTED_HINT: Final = (
-    "the daemon is running, and this host will become a member anyway. To undo, run totemctl cluster leave"
+    "the daemon is already running and will finish joining the cluster. To undo, run totemctl cluster leave"
 )
 
 
@@ -186,7 +186,9 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
     """Move the files of this host's previous cluster into a backup directory, and return that directory's path."""
     files.put_aside()
     progress(
-        arguments, f"moving the previous cluster's files to {files.aside}; they are restored if the join fails early"
+        arguments,
+        f"moving the previous cluster's files to {files.aside}; "
+        "they are restored if the join fails before this host has passed the network test",
     )
     return str(files.aside)
 
@@ -433,7 +435,7 @@ def _running_node(arguments: Namespace) -> tuple[NodeId, str] | None:
 
 def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -> None:
     """Wait until the local daemon reports that this node is a voting member. Raise JoinFailed on timeout."""
-    problem = "its daemon is not responding"
+    problem = "the local daemon is not responding"
     while time.monotonic() < deadline:
         try:
             with blocking.connect(arguments.socket, name="totemctl") as client:
@@ -443,12 +445,12 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
         except JoinFailed:
             raise
         except TotemdClientError as error:
-            problem = f"its daemon is not responding ({error})"
+            problem = f"the local daemon is not responding ({error})"
         time.sleep(POLL_S)
     raise JoinFailed(
-        f"this host was added as node {nodeid} but has no votes yet: {problem}. See the daemon's log. Its reservation "
-        f"in the nodelist lasts {JOIN_TIMEOUT_S} s; to resume, run totemctl cluster join with the same ticket "
-        "(without --replace)"
+        f"this host was added as node {nodeid} but has no votes yet: {problem}. See the daemon's log. The cluster "
+        f"reserves the nodelist entry for {JOIN_TIMEOUT_S} s. To resume, run totemctl cluster join with the same "
+        "ticket (without --replace)"
     )
 
 
@@ -461,16 +463,16 @@ def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:
     if any(refusal.reason == Reason.UNLISTED for refusal in status.refused_by):
         # A node that rejects us as unlisted has a newer configuration than the one this host received.
         raise JoinFailed(
-            "the cluster dropped this host's reservation in the nodelist because its daemon did not become a member "
+            "the cluster dropped this host's reservation in the nodelist because the host did not join the ring "
             f"within {JOIN_TIMEOUT_S} s. Stop the daemon (systemctl stop {daemon_unit()}) and run totemctl cluster "
             "join again"
         )
     if len(status.members) < 2:
-        return "its daemon has found no other node"
+        return "the local daemon has found no other node"
     if not status.quorate:
         return "there is no quorum"
     entries = {entry.key: entry.value for entry in client.cmap_list("nodelist.node.")}
     for key, value in entries.items():
         if key.endswith(".nodeid") and value == nodeid:
-            return "its votes do not count yet" if key[: -len("nodeid")] + JOINING_VOTES in entries else ""
+            return "the join is not complete" if key[: -len("nodeid")] + JOINING_VOTES in entries else ""
     return "the configuration no longer lists this node"

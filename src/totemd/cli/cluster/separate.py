@@ -72,16 +72,17 @@ def _keyfile_hint(document: Section, keyfile: Path) -> str:
     if keyfile.is_file() or value_of(document, "totem", "crypto_cipher") in (None, "none"):
         return ""
     return (
-        f"There is no key file {keyfile}. If the daemon is started with --keyfile, use --keyfile FILE here as well.\n"
+        f"There is no key file {keyfile}. If the daemon is started with --keyfile, "
+        "pass the same --keyfile FILE to this command.\n"
     )
 
 
 def _next_steps() -> str:
     return f"""\
-The other nodes still expect its vote. On one of them run `totemctl cluster remove {socket.gethostname()}` (or use the
-name or id that they know it by), which also rotates the key. If they have no quorum without this node, first run
-`totemctl cluster expected N --yes`. Do not start this node with the old files again, and separate any storage that it
-shares with them."""
+The other nodes still expect this node's vote. On one of them, run `totemctl cluster remove {socket.gethostname()}`,
+which also rotates the cluster key. If the nodelist has a different name for this node, use that name or the node id.
+If the other nodes have no quorum, first run `totemctl cluster expected N --yes`.
+Do not start this node with the old files again, and separate any storage that it shares with the cluster."""
 
 
 def _read(path: Path) -> Section:

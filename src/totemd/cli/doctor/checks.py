@@ -71,12 +71,12 @@ def check_configuration(configuration: Configuration) -> Iterator[Finding]:
 def check_service() -> Iterator[Finding]:
     """Check that the units that require corosync.service can start."""
     if units := left_without_corosync():
-        text = f"{', '.join(units)} cannot start: corosync.service is required, but the daemon runs as totemd.service"
+        text = f"{', '.join(units)} cannot start without corosync.service, but the daemon runs as totemd.service"
         yield problem("service", text, "stop the cluster services on this node, then run totemctl replace-corosync")
 
 
 def check_names(configuration: Configuration) -> Iterator[Finding]:
-    """Check that each host name in the nodelist resolves to a usable address on this host."""
+    """Check that this host can resolve each host name in the nodelist to a usable address."""
     by_name = [node for node in configuration.nodes if numeric(node.addresses[0]) is None]
     family: IpVersion = "ipv6" if configuration.transport.ipv6 else "ipv4"
     failed = False
@@ -122,7 +122,7 @@ def check_address(configuration: Configuration) -> Iterator[Finding]:
         yield problem("address", f"no interface on this host has this node's ring address {address}", remedy)
         return
     if interface.flags & IFF_LOOPBACK and len(configuration.nodes) > 1:
-        text = f"{address} is on {interface.name}: only nodes on this host can be reached"
+        text = f"{address} is on the loopback interface {interface.name}, so nodes on other hosts cannot be reached"
         yield advice("address", text, "a loopback address is fine for testing; a real cluster needs a network address")
     else:
         yield ok("address", f"{address} is on {interface.name}")
@@ -224,7 +224,7 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
     votes = [node.quorum_votes for node in configuration.nodes if node.quorum_votes]
     if quorum.witness is not None:
         if len(votes) == 2:
-            yield ok("quorum", "two nodes and a witness: while all are healthy, any one of the three may fail")
+            yield ok("quorum", "two nodes and a witness: any one of the three may fail, provided that all were healthy")
         else:
             yield advice(
                 "quorum",
@@ -233,13 +233,13 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
             )
         return
     any_of_them = may_fail(votes, sum(votes) + quorum.device_votes - quorum.expected_votes // 2 - 1)
-    witness = "a witness (totemctl cluster invite --witness)"
+    commands = "totemctl cluster invite --witness"
     if configuration.cluster_id is None:
-        witness = "a witness (run totemctl cluster adopt, then totemctl cluster invite --witness)"
+        commands = "run totemctl cluster adopt, then totemctl cluster invite --witness"
     if len(votes) == 2 and not quorum.two_node and quorum.device_model is None:
         remedy = (
-            f"add a third node or {witness}. If you do not use the shared files or locks, a quorum device or "
-            "two_node with fencing is enough"
+            f"add a third node or a witness ({commands}). If you do not use the shared files or locks, a quorum "
+            "device or two_node with fencing is enough"
         )
         yield advice("quorum", "two nodes: if one fails, the other loses quorum", remedy)
         return
@@ -247,7 +247,8 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
     if quorum.two_node:
         text = (
             "two_node: if either node fails, the other continues. If the network between them fails, both continue, "
-            f"so configure fencing. The shared files and locks still need both nodes, unless you add {witness}"
+            f"so configure fencing. The shared files and locks still need both nodes, "
+            f"unless you add a witness ({commands})"
         )
     yield ok("quorum", text)
     if quorum.device_model is not None:
@@ -255,8 +256,11 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
             "the quorum device's vote (qnetd) does not cover the shared files and locks: if half of the nodes are "
             "down, the files are read-only and lock holders are stopped, even with quorum"
         )
-        remedy = f"replace the device with {witness}" if len(votes) == 2 else "keep a majority of the nodes running"
-        yield advice("quorum", text, f"if you use the shared files or cluster locks, {remedy}")
+        if len(votes) == 2:
+            remedy = f"if you use the shared files or cluster locks, replace the device with a witness ({commands})"
+        else:
+            remedy = "if you use the shared files or cluster locks, keep a majority of the nodes running"
+        yield advice("quorum", text, remedy)
 
 
 def may_fail(votes: Iterable[int], spare: int) -> int:
@@ -306,8 +310,7 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     whole = status is not None and len(status.members) == len(configuration.nodes) > 1
     join = f"TCP {configuration.join_port}" if configuration.cluster_id else ""
     wanted = join if whole else " and ".join(filter(None, (f"UDP {ports}", join)))
-    are = "are" if " and " in ports else "is"
-    text = f"all nodes are in the ring, so UDP {ports} {are} open" if whole else ""
+    text = f"all nodes are in the ring, so no firewall blocks UDP {ports}" if whole else ""
     if not wanted:
         return ok("firewall", text)
     needed = f"{wanted} must be open to {'nodes that join' if whole else 'the other nodes'}"
@@ -328,7 +331,7 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
 
 
 def check_key(configuration: Configuration) -> Iterator[Finding]:
-    """Check that the ring's packets are encrypted or authenticated, and that only its owner can access the key file."""
+    """Check that the ring's packets are encrypted or authenticated, and that the key file is private to its owner."""
     protection_mode = protection(configuration)
     settings = configuration.seal or configuration.transport.knet
     if settings is None or protection_mode == "open":

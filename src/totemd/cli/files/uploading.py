@@ -32,10 +32,10 @@ Step = dict[str, object]
 
 @record
 class Group:
-    """Operations on the replicated file system that must go into the same transaction when a large upload is split up.
+    """File operations that must stay in one transaction when a large upload is split into several.
 
-    `steps` holds the required operations. `optional` holds those that set a file's mode, owner or time; they are left
-    out if the user lacks permission for them.
+    `steps` holds the required operations. `optional` holds operations that set a file's mode, owner or time. An
+    optional operation is skipped if the user lacks permission.
     """
 
     steps: Sequence[Step] = ()
@@ -63,10 +63,12 @@ class Uploader:
         remove: Iterable[str] = (),
         same_content: Collection[str] = (),
     ) -> None:
-        """Upload the items in `wanted`, and recursively delete the paths in `remove`.
+        """Upload files, links and directories to the shared files.
 
-        `present` describes what is already at the destination. Like `wanted`, it is keyed by destination path.
-        `same_content` lists the paths whose content is already correct.
+        - `wanted` maps each destination path to the item to upload.
+        - `present` maps destination paths to the entries that already exist.
+        - `remove` lists paths to delete recursively.
+        - `same_content` lists the paths whose content is already correct.
         """
         # Operations that free space run first. So if the final result fits the size limits, every step on the way fits
         # too.
@@ -154,7 +156,10 @@ class Uploader:
 
 
 def _is_root(files: Files) -> bool:
-    """Return whether this user has full access to the shared files, as root and the user running totemd-files have."""
+    """Return whether this user has full access to the shared files.
+
+    Full access is given to root and to the user who runs totemd-files.
+    """
     try:
         files.log()
     except Refused as error:

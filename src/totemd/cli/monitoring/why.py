@@ -62,7 +62,10 @@ def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[in
 
 
 def with_daemon_unit(explanation: Explanation) -> Explanation:
-    """Rewrite the commands that a diagnosis suggests to use corosync.service, if totemd runs as that systemd unit."""
+    """Return `explanation` with the right systemd unit name in its suggested commands.
+
+    The daemon may run as either totemd.service or corosync.service.
+    """
     return replace(explanation, remedy=advice_for_unit(explanation.remedy))
 
 

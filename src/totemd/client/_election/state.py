@@ -23,7 +23,7 @@ CLIENT_NAME: Final = "election"
 
 
 class ElectionState:
-    """Reads who leads an election from the shared file `path`, and derives the candidates' cpg group names."""
+    """Read access to one leader election, whose current leader is recorded in the shared file `path`."""
 
     def __init__(self, path: str, socket: Socket, files_socket: Socket) -> None:
         # All spellings of a path must give the same prefix, or candidates would take a live leader for absent.
@@ -51,7 +51,7 @@ class ElectionState:
     async def read(self, store: AsyncFiles) -> tuple[OwnerRecord | None, int]:
         """Read the shared file that names the election's leader, and return (decoded content, file version).
 
-        Return (None, 0) if the file does not exist. Raise Refused if its content is not that of an election.
+        Return (None, 0) if the file does not exist. Raise Refused if the file cannot be decoded.
         """
         try:
             entry = await store.get(self.path)
@@ -75,5 +75,5 @@ class ElectionState:
         return None, version
 
     def foreign_file(self) -> Refused:
-        """Return the error that reports an unrelated file at the path where the election stores its leader."""
-        return Refused("invalid", f"{self.path} is not an election's file: remove it, or choose another path")
+        """Return the error to raise if the file that should name the election's leader contains something else."""
+        return Refused("invalid", f"{self.path} is not a leader election file: remove it, or choose another path")

@@ -44,7 +44,8 @@ It returns None if the node is not in the text's nodelist, and raises TotemdErro
 class ConfigurationWriter:
     """Writes the replicated configuration to disk, validates proposed changes and detects manual edits.
 
-    The caller must open `files` first. The callback `changed` runs whenever the active configuration may have changed.
+    `files` gives access to the configuration files on disk, and must already be open. The callback `changed` runs
+    whenever the active configuration may have changed.
     """
 
     def __init__(
@@ -141,9 +142,9 @@ class ConfigurationWriter:
             return str(error)
 
     async def _store(self, effect: StoreChange) -> None:
-        """Write a state file that records changes of corosync.conf, and report success or failure to the node.
+        """Save the state of corosync.conf replication to disk, and tell the node whether the write succeeded.
 
-        `effect` gives the file's name and content.
+        `effect` gives the state file's name and content.
         """
         # A failed write of corosync.conf or the key file must be repeated successfully first. The stored version may
         # hold keys that are not in the key file yet, and replacing it with a newer version would lose them.
@@ -163,8 +164,8 @@ class ConfigurationWriter:
     async def _write(self, effect: WriteConfiguration | None) -> str:
         """Write the cluster's agreed configuration and encryption keys to the local corosync.conf and key file.
 
-        `effect` holds the text and keys. Return "" on success, or else an error message. A failed write is remembered
-        and scheduled for a retry, which calls this method with `effect=None`.
+        `effect` holds the text and keys to write, or is None to retry the last failed write. Return "" on success. On
+        failure, schedule a retry and return the error message.
         """
         failed = self._failed_write
         wanted = effect or failed

@@ -40,7 +40,7 @@ class _StaleBase(OperatorError):
     """A proposed configuration is based on a version that has been superseded."""
 
 
-def _based_on(base: int, text: str) -> Compose:
+def _guarded_edit(base: int, text: str) -> Compose:
     """Return a callback that guards a user's edit of corosync.conf against overwriting a concurrent change.
 
     `text` is the edited file, and `base` is the config_version that the user started from. The callback receives the
@@ -89,7 +89,7 @@ def _check(current: str, text: str, remedy: str) -> None:
 class ConfigurationFront:
     """The handler for client requests that show, validate, change or roll back the replicated configuration.
 
-    `file_state` returns the state of corosync.conf at its last check.
+    The callback `file_state` reports whether the local corosync.conf matched the cluster's version when last compared.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class ConfigurationFront:
         self._parsers = trio.CapacityLimiter(PARSERS_MAX)
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """Store the trio nursery in which clients' configuration requests will run as background tasks."""
+        """Prepare to run clients' configuration requests as background tasks in `nursery`. Return immediately."""
         self._nursery = nursery
 
     # Client requests
@@ -156,7 +156,7 @@ class ConfigurationFront:
         self, text: str, base_version: int | None, rollback_after_s: int, who: str, what: str, done: Done
     ) -> None:
         base = self._changes.current().version if base_version is None else base_version
-        compose = _based_on(base, text)
+        compose = _guarded_edit(base, text)
 
         async def propose() -> dict[str, object]:
             await self._check(text)
@@ -177,11 +177,13 @@ class ConfigurationFront:
             )
         text = entry.text
         # Pin the base: a change committed meanwhile, such as a removal, would bypass the check and be undone.
-        compose = _based_on(base, text)
+        compose = _guarded_edit(base, text)
 
         async def propose() -> dict[str, object]:
             await self._check(
-                text, f"Version {entry.version} predates the removal: make its changes in the current version instead"
+                text,
+                f"Version {entry.version} predates the node's removal: "
+                "edit the current version instead of rolling back",
             )
             deferred_keys = await self._after_restart(text)
             what = f"back to version {entry.version}"

@@ -1,8 +1,10 @@
 """The node's key file, which the daemon rewrites when the cluster rotates its encryption key.
 
 The file's path comes from the replicated configuration, unless totemd --keyfile overrides it. Another node could
-therefore point it at any file on this host. To protect unrelated files, the daemon overwrites only a file that it has
-used or written before, or that contains one of the cluster's keys.
+therefore set the path to any file on this host. To protect unrelated files, a file is overwritten in only two cases:
+
+- The daemon has used or written the file before.
+- The file contains one of the cluster's keys.
 
 A changed path takes effect at the daemon's next start. Until then, both the old and the new file are kept up to date.
 """
@@ -43,11 +45,10 @@ class KeyFile:
         self._path_overridden = False
 
     def open(self, text: str) -> None:
-        """At startup, load the saved SHA-256 of the encryption key file that this node last wrote or used.
+        """At startup, load the saved hash by which the daemon recognizes its own encryption key file.
 
-        The digest lets a key rotation verify that it is not overwriting an unrelated file. `text` is the content of
-        corosync.conf. If it names a key file other than the one in use, the daemon is assumed to have been started with
-        --keyfile. Raises MachineError.
+        The hash keeps a key rotation from overwriting an unrelated file. `text` is the content of corosync.conf, and is
+        used to detect whether --keyfile overrides the configured path. Raises MachineError.
         """
         # A daemon started with its own key file ignores the path in the configuration.
         self._path_overridden = _configured_path(text) != self.path
@@ -68,10 +69,10 @@ class KeyFile:
         self.write(key_ring if found is None else _with_new_sending_key(found, key_ring))
 
     def use(self) -> None:
-        """Save the SHA-256 of the encryption key file in use, so that the daemon can recognize the file later.
+        """Mark the encryption key file in use as this daemon's own, by saving the file's SHA-256.
 
-        A key rotation overwrites only a file that it recognizes, in case totem.keyfile points at an unrelated one.
-        Raises MachineError.
+        Key rotation checks the hash, to avoid overwriting an unrelated file if totem.keyfile is wrong. Raises
+        MachineError.
         """
         found = self._read(self.path)
         if found is None:
@@ -105,7 +106,10 @@ class KeyFile:
             self._write_next(key_ring)
 
     def objection(self, seal: SealSettings | None) -> str:
-        """Return the reason why a proposed configuration's key file is unusable on this host, or ""."""
+        """Check the key file named in a proposed corosync.conf. Return an error message, or "" if it is usable.
+
+        `seal` holds the proposed encryption settings.
+        """
         path = None if seal is None else Path(seal.keyfile)
         if path is None or path == self.path:
             return ""
@@ -157,10 +161,10 @@ class KeyFile:
 
 
 def _with_new_sending_key(found: bytes, key_ring: bytes) -> bytes:
-    """Return the content of a key file, updated so that outgoing packets are encrypted with the cluster's new key.
+    """Return the key file content `found`, updated to use the cluster's new key for outgoing packets.
 
-    A key file holds several keys, one of which is used for sending. `found` is the file's current content. `key_ring`
-    has the same format and supplies the new sending key. If either does not parse, return `key_ring` unchanged.
+    The new key is taken from `key_ring`, which is also in key file format. If either argument is malformed, return
+    `key_ring` unchanged.
     """
     # The older keys in `key_ring` are ignored, because a node keeps only the old keys that it has used itself.
     with suppress(OperatorError):

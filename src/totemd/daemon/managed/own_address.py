@@ -1,4 +1,4 @@
-"""Finds a managed node's own nodelist entry and address at startup, after its name or address may have changed."""
+"""Finds this node's nodelist entry and address at startup, even if the cluster has changed its name or address."""
 
 import time
 from collections.abc import Callable
@@ -22,9 +22,10 @@ QUERY_S: Final = 5.0
 
 
 def own_node(text: str, state_dir: Path, option: str | None) -> str | None:
-    """Return the id, name or address of this host's entry in the corosync.conf `text`; None if unknown.
+    """Find this host's nodelist entry in the corosync.conf `text`, and return a --node value that selects it.
 
-    `option` is the value of --node. If that matches no entry, the entry is looked up by this host's uuid.
+    `option` is the user's --node value, or None. If `option` matches no entry, search by this host's uuid and return
+    the node id found. In all other cases, return `option` unchanged.
     """
     nodes = EditedText(text).nodes
     naming = ("name", "nodeid", "ring")
@@ -38,10 +39,10 @@ def own_node(text: str, state_dir: Path, option: str | None) -> str | None:
 
 
 class AddressSearch:
-    """Asks the other nodes whether the cluster's configuration has a new IP address for this node.
+    """Periodically asks the other nodes whether the cluster has assigned this node a new IP address.
 
-    The query is repeated, and the answer is saved in `state_dir`. `text` is this node's corosync.conf, and
-    `configuration` is its parsed form. The callback `tell` gets progress messages.
+    The answer is saved in `state_dir`. `text` is this node's corosync.conf, and `configuration` is the same file,
+    parsed. The callback `tell` gets progress messages.
     """
 
     def __init__(self, configuration: Configuration, text: str, state_dir: Path, tell: Callable[[str], None]) -> None:
@@ -89,9 +90,7 @@ class AddressSearch:
             self._query = AddressQuery(self._configuration, load_identity(self._state_dir))
 
     def close(self) -> None:
-        """Close the sockets used to ask other nodes for this node's address, so that the daemon can bind the ring's
-        port.
-        """
+        """Close the query's sockets, so that the daemon can bind the ring's port."""
         if self._query is not None:
             self._query.close()
             self._query = None

@@ -64,7 +64,7 @@ def _ring_progress(state: Measured) -> Observation:
     return _failure(Explanation("ring_progress", seen.evidence, seen.advice, "", seen.nodes, (), "unknown", ruled_out))
 
 
-def _diagnosed(area: str, passed: str) -> Check:
+def _area_check(area: str, passed: str) -> Check:
     """Build a health check that reports the problems that `totemctl why` finds in one `area`, such as "links".
 
     Each problem is a separate failure. `passed` is the text to show if there are none.
@@ -88,12 +88,12 @@ CHECKS: Final = (
     Check("files_store", Severity.CRITICAL, lambda state: state.store_reply),
     Check("files_writable", Severity.CRITICAL, file_checks.writable),
     SERVICES,
-    _diagnosed("members", "all nodes are in the ring"),
-    _diagnosed("state_disk", "no daemon reports a disk error"),
-    _diagnosed("configuration_file", "no node has rejected its configuration file"),
-    _diagnosed("links", "no link is reported down or lossy"),
-    _diagnosed("daemon_warnings", "the daemon has no other warnings"),
-    _diagnosed("ring_stability", "no repeated crashes, and no unexplained token loss"),
+    _area_check("members", "all nodes are in the ring"),
+    _area_check("state_disk", "no daemon reports a disk error"),
+    _area_check("configuration_file", "no node has rejected its configuration file"),
+    _area_check("links", "no link is reported down or lossy"),
+    _area_check("daemon_warnings", "the daemon has no other warnings"),
+    _area_check("ring_stability", "no repeated crashes, and no unexplained token loss"),
     Check("quorum_device", Severity.WARNING, checks.quorum_device),
     Check("witness", Severity.WARNING, checks.witness),
     Check("quorum_margin", Severity.WARNING, checks.quorum_margin),

@@ -21,18 +21,18 @@ REASONS: Final = {
     "no_quorum": "the cluster has no quorum",
     "no_majority": "too few replicas are present: a majority is required. "
     "If the disks of the others are lost, see: totemctl files forget --help",
-    "damaged": "a replica has lost writes (a damaged journal, or a disk that was rolled back), and the intact replicas "
-    "that are present may lack them too. Start the missing nodes. "
+    "damaged": "a replica has lost writes (a damaged journal, or a disk that was rolled back). Those writes may now "
+    "exist only on absent replicas. Start the missing nodes. "
     "To accept the loss, see: totemctl files forget --help",
     "no_witness_vote": "the other replica is absent, and this node does not have the witness's vote: the witness is "
     "unreachable, or the other replica may have newer writes. Start totemd-files on the other node. "
-    "If its disk is lost, see: totemctl files forget --help",
-    "stale": "this replica lacks writes that the witness has recorded: it was offline, or a disk was rolled back. "
-    "Start totemd-files on the other node. To accept the loss, see `totemctl cluster witness takeover --help` if that "
-    "node is gone, and otherwise `totemctl files forget --help`",
+    "If that node's disk is lost, see: totemctl files forget --help",
+    "stale": "this replica lacks writes that the witness has recorded: the replica was offline, or a disk was rolled "
+    "back. Start totemd-files on the other node. To give up those writes instead, see `totemctl files forget --help` "
+    "or, if the other node is gone, `totemctl cluster witness takeover --help`",
     "no_store": "the shared files are not initialized yet: start all nodes, or run `totemd-files serve --init` on one",
     "other_store": "this node's replica belongs to another cluster or was initialized separately: "
-    "move its database away to get this cluster's files",
+    "move the replica's database elsewhere, so that this node can copy the files from the cluster",
     "upgrade": "totemd-files on some nodes is too old for the others: upgrade totemd there, and restart totemd-files",
 }
 """Maps each code for why writes to the shared files are blocked to the explanation shown to users."""
@@ -158,10 +158,12 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
 
 
 def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replicas: frozenset[bytes]) -> str:
-    """Return why file writes cannot resume with only the replicas in `present`, or "" if they can.
+    """Check that the replicas in `present` are sure to hold every acknowledged write between them.
 
-    They can if every acknowledged write is sure to be on one of those replicas. The reasons are "no_majority" and
-    "damaged" (too many replicas are absent or have lost data).
+    Return "" if so, meaning that writes can resume. Otherwise return a reason code:
+
+    - "no_majority": too few replicas are present.
+    - "damaged": a majority is present, but too many replicas have lost data.
     """
     if not _is_majority(present, replicas):
         return "no_majority"
@@ -179,8 +181,10 @@ def _with_witness(
     - `floor` is a file system version that the witness knows to be committed.
     - `obstacle` is the reason that would block writes if there were no witness.
 
-    Return (reason, replica ids). The reason says why writes stay blocked, and is "" if they can resume. The ids name
-    the replicas whose agreement counts.
+    Return two values:
+
+    - The reason why writes stay blocked, or "" if writes can resume.
+    - The ids of the replicas that count towards a write majority.
     """
     newest, is_pair = max(hello.version for hello in hellos.values()), len(replicas) == WITNESSED_REPLICAS
     if newest < floor and not (is_pair and is_takeover(floor)):
@@ -200,9 +204,9 @@ def _with_witness(
 
 
 def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:
-    """Build the table of replicas that count towards a write majority, with one for each process in `members`.
+    """Return a `VotingReplica` for each totemd-files process in `members`, keyed by replica id.
 
-    The ids and node names come from `hellos`, the processes' state reports. At most REPLICAS_MAX replicas are included.
+    `hellos` holds each process's state report. Only the first REPLICAS_MAX members are included.
     """
     return {hellos[one].copy: VotingReplica(one[0], hellos[one].name) for one in islice(members, REPLICAS_MAX)}
 

@@ -76,7 +76,7 @@ class Process:
 
 
 def process_of(thread: int) -> int:
-    """Return the process that a thread belongs to, or the thread's own id if /proc does not show it."""
+    """Return the process id for the thread id `thread`. If the thread is not visible in /proc, return `thread`."""
     try:
         os.close(os.pidfd_open(thread))
     except (OSError, AttributeError):

@@ -78,7 +78,7 @@ NAME: Final = Kind(f"a name of 1 to {NAME_MAX} characters", _name)
 TARGET: Final = Kind("a path, or an entry's ident", _target)
 TIMEOUT: Final = Argument("timeout_s", _seconds(TIMEOUT_MAX_S), required=False, default=TIMEOUT_S)
 WAIT: Final = Argument("wait_s", _seconds(WAIT_MAX_S), required=False, default=0.0)
-CALLER: Final = Argument("caller", Kind("a list of a user name followed by group names", _names), required=False)
+CALLER: Final = Argument("caller", Kind("a list of names: first the user, then the groups", _names), required=False)
 STEPS: Final = Argument("steps", Kind(f"a list of 1 to {STEPS_MAX} steps", _list))
 
 _RIGHTS: Final = (

@@ -1,4 +1,4 @@
-"""The ctime of each entry: the time of its last change. Unlike the mtime, users cannot set it."""
+"""Tracks the ctime (time of last change) of each shared file and directory. Users cannot set a ctime."""
 
 from totemd.files.core.entry import Entry
 from totemd.files.core.state import Stored
@@ -24,8 +24,7 @@ class ChangeTimes:
     def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:
         """Set the ctime (as in stat(2)) of each file modified by `changes` to at least `time_ns`.
 
-        `unwritten` is the caller's dict of ctimes that it has yet to save to disk, by file id. The new ones are added
-        to it.
+        The new ctimes are also added to `unwritten`, keyed by file id, for the caller to save to disk.
         """
         # A file's ctime must always increase, even if the clock of the writing node is behind.
         for ident, before in changes.previous:

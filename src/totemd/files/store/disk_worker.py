@@ -69,10 +69,10 @@ class DiskWorker:
         self._jobs.put(job)
 
     def write(self, file: int, address: int, size: int, place: int) -> bool:
-        """Start writing the buffer at `address` to a file with Linux asynchronous IO. Return False if that is not
-        possible.
+        """Start a file write with Linux asynchronous IO, and return whether it could be started.
 
-        The buffer must not change until the write ends.
+        `size` bytes are written from the memory at `address` to the file offset `place`. That memory must not change
+        until the write ends.
         """
         # Such a write starts sooner than one in a thread, which must wait for the GIL.
         if self._aio is None:

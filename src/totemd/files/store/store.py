@@ -124,7 +124,7 @@ class FileStore:
     def survey(self) -> dict[str, object]:
         """Ask all nodes for the health of their file replicas and disks, and return the reports received so far.
 
-        No new request is sent if some node has just sent one.
+        The request is skipped if any node has made the same request very recently.
         """
         if self._survey is None:
             return {"undelivered_s": None, "stores": []}
@@ -174,7 +174,10 @@ class FileStore:
             raise FileError(outcome.code, outcome.text or f"the change was rejected ({outcome.code})")
 
     def name_of(self, number: int) -> str:
-        """Convert a local operation's sequence number to a cluster-wide id, as used by `totemctl files outcome`."""
+        """Return the cluster-wide id of the local file operation with sequence number `number`.
+
+        Users pass this id to `totemctl files outcome` to learn whether the operation took effect.
+        """
         assert self.replica is not None
         return f"{self.replica.identity.life.hex()}-{number}"
 
@@ -262,13 +265,13 @@ class FileStore:
                 )
             else:
                 saved.append(path)
-        for paths, severity, result in ((saved, "warning", "are saved"), (lost, "error", "could not be saved")):
+        for paths, severity, outcome in (
+            (saved, "warning", f"copies are saved in {directory}"),
+            (lost, "error", f"copies could not be saved in {directory}"),
+        ):
             if paths:
                 names = ", ".join(paths[:10])
-                text = (
-                    f"some files were changed only on this node during a partition; "
-                    f"copies {result} in {directory}: {names}"
-                )
+                text = f"some files were changed only on this node during a partition; {outcome}: {names}"
                 self.log(severity, text)
                 self.notes.say(severity, text)
 
@@ -289,7 +292,7 @@ class FileStore:
     # Tasks
 
     async def run(self) -> None:
-        """Run the store until cancelled, reconnecting to the daemon as needed."""
+        """Run this node's replica of the shared files until cancelled, reconnecting to totemd as needed."""
         # The clock is read ten times per change, and `trio.current_time` would look it up each time.
         self._clock = trio.lowlevel.current_clock().current_time
         async with trio.open_nursery() as nursery:

@@ -29,7 +29,7 @@ Names = tuple[str, ...]
 
 @record
 class EventPath:
-    """The path of a changed file, with the permissions that its parent directories had when it changed."""
+    """The path of a changed file, and the permissions of its parent directories at the time of the change."""
 
     names: Names
     # A parent is gone if the same transaction removed it. That removal has its own event.
@@ -39,7 +39,7 @@ class EventPath:
 
 @record
 class RecordedEvent:
-    """A file change event, with the directory permissions that decide which clients may see its paths."""
+    """A file change event, saved with the directory permissions that determine which clients may receive it."""
 
     event: Event
     place: EventPath
@@ -77,7 +77,7 @@ class Watcher:
             self._send(version, what, max(place.names, self._path, key=len))
 
     def start_anew(self, version: int) -> None:
-        """Tell the client to reread everything that it watches. This is sent in place of individual change events."""
+        """Tell the client to reread all watched files, instead of sending an event for each change."""
         self._send(version, "all", self._path)
 
     def _is_visible(self, place: EventPath) -> bool:
@@ -87,8 +87,8 @@ class Watcher:
     def _has_permission(self, place: EventPath) -> bool:
         """Return whether the watching user has permission to learn of a change at the path `place`.
 
-        The user needs search (x) permission on all its parent directories. From the watched directory downwards, read
-        permission is needed too.
+        The user needs search (x) permission on every directory that leads to `place`. Those at or below the watched
+        directory must also be readable.
         """
         if self.caller.is_root:
             return True

@@ -1,4 +1,4 @@
-"""Converts records to and from the JSON files in which services and leader elections keep their state."""
+"""JSON encoding and decoding for the state files of highly available services and leader elections."""
 
 import json
 from dataclasses import MISSING, asdict, fields, is_dataclass
@@ -29,7 +29,10 @@ def encode(document: Any) -> bytes:
 
 
 def decode(kind: type[T], data: bytes) -> T:
-    """Parse and validate a file as a record of class `kind`. Unknown keys are ignored. Raises InvalidDocument."""
+    """Parse the JSON in `data` into an instance of the dataclass `kind`, ignoring unknown keys.
+
+    Raise InvalidDocument if the JSON is malformed or has an invalid value.
+    """
     try:
         value = json.loads(data)
     except (ValueError, RecursionError) as error:

@@ -56,9 +56,7 @@ class Answer:
 
 
 def deferred_answer(client: Client, ident: int) -> Answer:
-    """Mark a client's request as one to be answered later, and return the callback that answers it. `ident` is its
-    id.
-    """
+    """Defer the reply to the client request with the id `ident`. Return a callback that sends the reply."""
     client.begin_later(ident)
     return Answer(client, ident)
 

@@ -1,5 +1,7 @@
-"""State shared by all client connections (sessions) of a node: the services, and the clients that wait for room in the
-send queue."""
+"""State shared by all client connections of a node.
+
+This includes the services (cpg, cmap and others) and the list of clients waiting for room in the send queue.
+"""
 
 from collections.abc import Callable
 from typing import Protocol

@@ -28,9 +28,9 @@ class IdentityVerifier:
     def __init__(
         self, fingerprint: bytes, uuid: bytes, public_key: bytes, random_bytes: Callable[[int], bytes]
     ) -> None:
-        """Prepare to verify a joining node that claims `uuid` and `public_key`.
+        """Prepare to verify that a joining node has the identity that it claims (`uuid` and `public_key`).
 
-        `fingerprint` identifies the member's certificate.
+        `fingerprint` identifies the TLS certificate of the local node, which does the verifying.
         """
         self._binding = fingerprint + uuid
         self._public_key = public_key

@@ -41,7 +41,7 @@ class KnetNetwork:
         peer = self._knet.peers.get(nodeid)
         if peer is None:
             return None
-        own = {number: _scoped(address) for number, address in self._context.configuration.local.links}
+        own = {number: _with_scope_id(address) for number, address in self._context.configuration.local.links}
         if nodeid == self._context.nodeid:
             address = own.get(LOOPBACK)
             ways = () if address is None else (PeerLink(LOOPBACK, address, address, connected=True, mtu_bytes=MTU_MAX),)
@@ -50,13 +50,15 @@ class KnetNetwork:
             nodeid,
             peer.reachable,
             tuple(
-                PeerLink(number, own.get(number, ""), _scoped(link.address), link.up, self._knet.payload_bytes(link))
+                PeerLink(
+                    number, own.get(number, ""), _with_scope_id(link.address), link.up, self._knet.payload_bytes(link)
+                )
                 for number, link in sorted(peer.links.items())
             ),
         )
 
 
-def _scoped(address: str) -> str:
-    """Append "%2" to an IPv6 address that has no scope id, to match the link status printed by corosync's tools."""
+def _with_scope_id(address: str) -> str:
+    """Format a link address as corosync's tools do, by appending "%2" to an IPv6 address without a scope id."""
     # Those tools show IPv6 addresses with the suffix "%2", whatever the interface.
     return f"{address}%2" if ":" in address and "%" not in address else address

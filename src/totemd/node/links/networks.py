@@ -1,8 +1,10 @@
 """Redundant networks for an encrypted ring (protocol/, chapter "Sealed datagrams", section "Several networks").
 
-Nodes exchange encrypted pings on each network. Multicasts use the first network that reaches all live nodes, and a
-token uses the first one that reaches its receiver. When the ring misses a packet or a ping is late, all traffic goes
-over all networks until it is clear which of them work. Duplicates are recognized by their headers.
+Nodes test each network with encrypted pings. Multicasts use the first network that reaches all live nodes. The token
+uses the first network that reaches the token's recipient.
+
+After a lost packet or a late ping, all traffic is sent on every network until it is clear which networks work.
+Receivers recognize the duplicates by their headers.
 """
 
 from collections.abc import Collection, Iterator
@@ -225,9 +227,7 @@ class Networks:
                 links[number].reason = links[number].obstacle = reason
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
-        """Return the status of each link to node `nodeid`. Given the local node's id, return its own address on each
-        link.
-        """
+        """Return the status of each link to node `nodeid`. For the local node, return each link's local address."""
         if nodeid == self._context.nodeid:
             return [link_map(number, address) for number, address in self._context.configuration.local.links]
         now = self._context.now

@@ -128,7 +128,10 @@ class LinkQuality:
         self._ring.core.membership.announce(FEATURE_BEATS)
 
     def ring_formed(self, change: RingMembership) -> None:
-        """Start measuring packet loss and latency in a new ring. Stop if any member lacks support for that."""
+        """Start measuring packet loss and latency in a new ring.
+
+        Measuring is turned off if this node is alone, or if any member does not support the probes.
+        """
         context = self._context
         members = change.members
         if len(members) < 2 or not self._ring.core.membership.all_announced(FEATURE_BEATS, members):
@@ -304,9 +307,9 @@ class LinkQuality:
         return found
 
     def _losses_of_links(self) -> dict[Way, float]:
-        """Return the fraction of link pings lost between each member and this node.
+        """Return the fraction of lost pings for each member, keyed by (member's id, this node's id).
 
-        The keys are (member's id, this node's id). If a member has several links, the lowest loss is reported.
+        If there are several links to a member, the link with the lowest loss is used.
         """
         found = {}
         links, membership = self._envelope.monitored_links(), self._context.membership

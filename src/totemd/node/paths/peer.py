@@ -74,7 +74,7 @@ class Peer:
             self._heard_at, self._stall_ms, self.side_port = -inf, 0, 0
 
     def sent_join(self, flags: int) -> None:
-        """Record whether the node's daemon answers diagnostic pings, according to the `flags` of its join message."""
+        """Handle the `flags` of a join message from this peer, which say whether it supports diagnostic pings."""
         self.answers_echoes = self._announced = bool(flags & JOIN_ECHO)
 
     def heard(self, echo: Echo, now: float) -> bool:
@@ -105,7 +105,7 @@ class Peer:
 
     @property
     def has_stopped_answering_icmp(self) -> bool:
-        """Whether the node's host used to send ICMP replies to probes, but has sent none for the last two."""
+        """Whether the peer's host has sent ICMP replies in the past, but did not answer the last two probes."""
         return len(self.host_probes) > 1 and -inf < self._host_at < self.host_probes[-2]
 
     def answered_tcp(self, now: float) -> None:
@@ -144,9 +144,9 @@ class Peer:
         }
 
     def _sends_steadily(self, now: float) -> bool:
-        """Return whether pings from the peer have arrived at regular intervals since it last answered one of ours.
+        """Return whether the peer has kept pinging this node at regular intervals since its last reply to our pings.
 
-        That suggests that its daemon is running, but that packets get through in one direction only.
+        If so, the peer's daemon is probably running, but packets get through in only one direction.
         """
         times = [at for _, at in self._requests if at > self._answered_at]
         gaps = [later - earlier for earlier, later in pairwise(times)]

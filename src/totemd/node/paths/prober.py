@@ -131,9 +131,9 @@ class PathProber:
             self.check(self._is_lossy)
 
     def check(self, is_lossy: bool) -> None:
-        """Start diagnostic pings if any node needs them, as when it is missing from the ring or the ring has stalled.
+        """Start diagnostic pings if there is a fault to investigate, such as a missing node or a stalled ring.
 
-        `is_lossy` says whether packet loss between members is currently being observed.
+        `is_lossy` says whether packets are currently being lost between members.
         """
         self._is_lossy = is_lossy
         if not self._running and self._targets():
@@ -222,9 +222,10 @@ class PathProber:
     # Receiving
 
     def heard(self, echo: Echo) -> None:
-        """Handle a diagnostic ping from another daemon, or its reply to a ping from this node.
+        """Handle a diagnostic ping or ping reply from another daemon.
 
-        A ping is answered in the way it came (unicast, multicast or diagnostic port), and never with a larger packet.
+        A ping is answered on the channel on which it arrived: unicast, multicast or the diagnostic UDP port. The reply
+        is never larger than the ping.
         """
         context = self._context
         if not self._enabled or echo.target != context.nodeid or echo.slot >= SLOTS or context.stopping:

@@ -68,7 +68,7 @@ class Sightings:
                 self.note(node.nodeid, anomaly, source)
 
     def forget(self, nodeid: NodeId) -> None:
-        """Forget that a node's packets had the wrong address or encryption, now that it has joined the ring."""
+        """Clear the address and encryption mismatches recorded for a node. Called when the node joins the ring."""
         for anomaly in (Anomaly.OTHER_ADDRESS, Anomaly.UNENCRYPTED, Anomaly.ENCRYPTED):
             self._seen.pop((nodeid, anomaly), None)
 
@@ -76,7 +76,7 @@ class Sightings:
         return self._seen.get((nodeid, anomaly))
 
     def current(self, nodeid: NodeId, anomaly: Anomaly) -> Sighting | None:
-        """Return when node `nodeid` sent packets with the fault `anomaly`, such as a wrong source address.
+        """Return the record of recent packets from node `nodeid` with the fault `anomaly`, such as a wrong address.
 
         Return None if no such packet has arrived in the last EXPIRES_S seconds.
         """

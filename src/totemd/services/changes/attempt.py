@@ -1,4 +1,4 @@
-"""The state of one two-phase commit of a configuration change. It lasts no longer than the ring in which it starts."""
+"""The state of one two-phase commit of a configuration change. The attempt ends if a new ring forms."""
 
 from dataclasses import dataclass, field
 from math import inf
@@ -20,12 +20,12 @@ DISK_TIMEOUT_S: Final = 5.0
 class Attempt:
     """The state of one two-phase commit, in which the ring's members decide on a proposed change to corosync.conf.
 
-    If the change is rejected, a second two-phase commit follows, so that the members also store the rejection. In that
-    second `Attempt`, `change` is None and `refused` holds the rejected change.
-
-    - `firm`: the change cannot be rejected, because an earlier ring may already have committed it.
+    - `firm`: true if the change must be accepted, because an earlier ring may already have committed it.
     - `voters`: the members that must write the decision to disk.
     - `unable`: the members whose disk write failed, with their errors.
+
+    If the members reject the change, a second `Attempt` stores the rejection on their disks. In that attempt, `change`
+    is None and `refused` holds the rejected change.
     """
 
     number: int

@@ -24,7 +24,7 @@ def witness_problem(old: Configuration, new: Configuration, members: Collection[
             return f"removing the witness needs both nodes, but node {absent} is not in the ring; start or remove it"
     elif before is None:
         if len(voters) != 2 or sum(old.votes.values()) != 2 or new.voter_keys != voters:
-            return "adding a witness needs the same two nodes with one vote each before and after the change"
+            return "adding a witness needs two nodes with one vote each, and the same change must not replace them"
         if absent:
             return f"adding a witness needs both nodes, but node {absent} is not in the ring; start it first"
     elif before.ident != after.ident:
@@ -32,8 +32,8 @@ def witness_problem(old: Configuration, new: Configuration, members: Collection[
     elif dropped := [nodeid for nodeid, key in present.items() if new.voter_keys.get(nodeid) != key]:
         # That node could become the holder before it learns of the commit, and would then never release the vote.
         return (
-            f"node {dropped[0]} cannot lose its vote or identity while it is running in a cluster with a witness; "
-            "stop it first, or run `totemctl cluster witness remove`"
+            f"cannot remove the vote or change the public key of running node {dropped[0]} in a cluster with a "
+            "witness; stop that node first, or run `totemctl cluster witness remove`"
         )
     return None
 
@@ -48,9 +48,10 @@ def witness_terms(configuration: Configuration) -> tuple[bytes, dict[NodeId, byt
 
 
 def suspends_witness(accepted: Accepted | None, peer: NodeId) -> bool:
-    """Return whether the other node, `peer`, may already have removed the witness from corosync.conf.
+    """Return whether this node must stop using the witness because a change that removes it is pending.
 
-    If so, this node must stop using the witness. `accepted` is this node's vote on the pending change, if any.
+    The other node, `peer`, may already have committed that change. `accepted` holds the pending corosync.conf change
+    that this node has agreed to, if any.
     """
     if accepted is None or accepted.change is None or peer not in accepted.members:
         return False

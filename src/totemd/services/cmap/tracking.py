@@ -24,7 +24,7 @@ ALL_KINDS = TrackKind.DELETE | TrackKind.MODIFY | TrackKind.ADD
 
 @record
 class CmapChanged:
-    """The event for an added, modified or deleted cmap key. `old` is None if added, and `new` is None if deleted."""
+    """The event for a change of a cmap key. `old` is None for an added key, and `new` is None for a deleted key."""
 
     kind: TrackKind
     key: str

@@ -22,6 +22,7 @@ TIME_MAX: Final = 2**36
 DEPTH_MAX: Final = 6
 """Maximum nesting depth of an event's details."""
 
+_DROP_REASON: Final = "bad event of the history"
 _KIND: Final = re.compile(r"[a-z][a-z_]{0,39}")
 
 
@@ -97,7 +98,7 @@ def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
     """Decode the result of `encode_event`. Raise BadPacket if it is invalid."""
     if type(data) is not bytes or len(data) > HISTORY_EVENT_BYTES_MAX:
         raise BadPacket(
-            "bad event of the history",
+            _DROP_REASON,
             text=f"invalid cluster history event: expected an encoded event of at most {HISTORY_EVENT_BYTES_MAX} bytes",
         )
     try:
@@ -109,7 +110,7 @@ def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
     except Exception as error:
         # msgpack raises many exception types, and missing or mistyped fields raise the usual built-in ones.
         raise BadPacket(
-            "bad event of the history",
+            _DROP_REASON,
             text=f"invalid cluster history event: cannot decode the event: {type(error).__name__}: {error}"[:200],
         ) from None
     return HistoryEvent(node, number, float(time), kind, tuple(nodes), text, details)
@@ -130,9 +131,7 @@ def _check(time: Any, kind: Any, nodes: Any, text: Any, details: Any) -> None:
         and _is_json_compatible(details, DEPTH_MAX)
     )
     if not good:
-        raise BadPacket(
-            "bad event of the history", text=f"a cluster history event of kind {str(kind)[:50]!r} has an invalid field"
-        )
+        raise BadPacket(_DROP_REASON, text=f"a cluster history event of kind {str(kind)[:50]!r} has an invalid field")
 
 
 def _is_json_compatible(value: Any, depth: int) -> bool:

@@ -1,4 +1,4 @@
-"""Checkers that the failure detector excludes crashed nodes in time, and keeps nodes that only stall briefly."""
+"""Simulator checks of failure detection: crashed nodes must be excluded in time, and briefly stalled nodes kept."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -25,7 +25,7 @@ def gone_in_time(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
                 if story is gone or gone.node not in others or story.node not in others or not lives_on:
                     continue
                 if gone.node in _members_at(story, ended.time + GONE_S):
-                    text = f"node {story.node} still has node {gone.node} as a member {GONE_S:.0f} s after it failed"
+                    text = f"node {gone.node} failed {GONE_S:.0f} s ago, but is still in the ring of node {story.node}"
                     yield text, ended.time + GONE_S
 
 

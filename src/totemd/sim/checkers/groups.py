@@ -199,7 +199,7 @@ class _SameViews:
         if [_content(change) for change in known] != [_content(change) for change in changes]:
             text = (
                 f"the group's membership changes differ in ring {self.ring} between {place[0]} and {place[1]}: "
-                f"{story.node_label} saw {len(changes)}, {other} saw {len(known)}"
+                f"{story.node_label} saw {len(changes)} changes, {other} saw {len(known)}"
             )
             yield text, time
 

@@ -12,7 +12,7 @@ from totemd.sim.schedules.witness_runs import WitnessRun
 
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
-    """Generate the faults and workload of a simulation from `seed`, for a cluster of `nodes[0]` to `nodes[1]` nodes."""
+    """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
     if faults.witness:
         return (WitnessFileRun if faults.files else WitnessRun)(seed, faults).schedule()
     if faults.long_run:

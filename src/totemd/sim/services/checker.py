@@ -1,8 +1,8 @@
 """The simulator's checks of highly available services.
 
 - A service never runs on two nodes at once.
-- Each new owner has a higher fencing token.
-- It is not stopped because of a fault on another host.
+- Each new owner of a service has a higher fencing token than the previous owner.
+- A service is not stopped because of a fault on another host.
 """
 
 from math import inf
@@ -23,7 +23,7 @@ class OwnerChecker:
     An overlap is tolerated in two cases:
 
     - A host's clock runs too fast or too slow.
-    - The service was taken over from a node that cannot kill its processes, and it uses no watchdog.
+    - The service has no watchdog, and the previous host is unable to kill the service's processes.
     """
 
     def __init__(self, sim: Simulation) -> None:
@@ -68,7 +68,7 @@ class OwnerChecker:
         return self._sim.now <= self._clock_fault_at[nodeid] + self._lease_s + self.takeover_s
 
     def submitted(self, name: str, old: OwnerRecord | None, new: OwnerRecord) -> None:
-        """Record an attempt to change the file that names the owner of service `name`, from `old` to `new`."""
+        """Record an attempt to replace the ownership record `old` of service `name` with `new`."""
         terms = new.terms
         self.takeover_s = max(self.takeover_s, Terms(terms.grace_s, terms.stop_s, terms.watchdog_s).takeover_s)
         if old is None or not old.owner.instance or old.owner.nodeid == new.owner.nodeid:

@@ -110,7 +110,7 @@ class ServiceCluster:
     def perform(self, action: Action) -> None:
         """Carry out a scheduled simulator action if it concerns highly available services.
 
-        For any action, first start or kill totemd-services on the hosts that have been powered on or off.
+        Every call also starts totemd-services on hosts that are now on, and kills it on hosts that are now off.
         """
         sim = self._sim
         self._update_runners()
@@ -148,7 +148,7 @@ class ServiceCluster:
                     workload.fail()
 
     def _not_running(self, without: NodeId = 0) -> list[str]:
-        """Return the services that are not running, ignoring node `without`."""
+        """Return the names of the services that are running nowhere, or only on node `without`."""
         running = {
             name
             for nodeid, runner in self._runners.items()
@@ -164,7 +164,7 @@ class ServiceCluster:
             self._sim.violated("a service fails over", "OWN-5", f"service {missing[0]} has no new owner {when}")
 
     def finish(self) -> None:
-        """At the end of a simulation, check that all services can be started, and then end the service runners."""
+        """At the end of a simulation, check that all services can be started. Then stop totemd-services everywhere."""
         sim, admin = self._sim, self._admin
         for systemd in self._hosts.values():
             systemd.stop_s = JOB_S

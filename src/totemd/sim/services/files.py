@@ -37,7 +37,10 @@ def _put(snapshot: Snapshot, path: str, document: object) -> list[Step]:
 
 
 class Administrator:
-    """Carries out an administrator's commands on any node that accepts writes. Each is retried until it succeeds."""
+    """A simulated administrator who manages highly available services.
+
+    Commands run on any node whose shared files are writable, and are retried until they succeed.
+    """
 
     def __init__(self, sim: Simulation, files: FileChecker) -> None:
         self._sim = sim
@@ -96,7 +99,7 @@ class Administrator:
         self._edit(name, lambda old: replace(old, started=False))
 
     def remove(self, name: str) -> None:
-        """Delete a highly available service's definition and ownership record, unless a node still owns it."""
+        """Delete a service's definition and ownership record. Do nothing if a node still owns the service."""
 
         def plan(snapshot: Snapshot) -> list[Step]:
             found, paths = snapshot.owners.get(name), (f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}")

@@ -26,5 +26,5 @@ def witness_lines(number: int) -> str:
 
 
 def with_witness(text: str, number: int) -> str:
-    """Return the corosync.conf `text` with a witness whose id is `number`. With 0, return it without a witness."""
+    """Return the corosync.conf `text` with the witness id set to `number`. If `number` is 0, remove the witness."""
     return re.sub(r" witness \{[^}]*\}\n", "", text).replace("quorum {\n", f"quorum {{\n{witness_lines(number)}")

@@ -21,9 +21,9 @@ _REASONS: Final = {
 
 
 def peers(core: Core) -> list[NodeId]:
-    """Return the nodes that take part in totemd's failure detection with this node.
+    """Return the other members of the current or forming ring that take part in totemd's failure detection.
 
-    These are the other members of the current or forming ring, except any that are known not to support it.
+    A member is assumed to take part unless it is known to lack the feature.
     """
     membership = core.membership
     return [
@@ -42,9 +42,7 @@ def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
-    """Return how well node `reporter` says it receives packets from node `about`; None if it has not said so
-    recently.
-    """
+    """Return what node `reporter` has recently reported about packet reception from node `about`, or None."""
     link = core.detector.links.get(reporter)
     return None if link is None else link.report_on(about, core.now, core.detector.timing)
 
@@ -52,8 +50,11 @@ def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
 def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> bool:
     """Return whether node `nodeid` appears to be down, rather than just cut off from this node.
 
-    That is the case if the token has stopped arriving, this node receives nothing from `nodeid`, and none of the nodes
-    in `witnesses` reports receiving anything from it.
+    `witnesses` are the peers whose reports are consulted. All of the following must hold:
+
+    - The token has stopped arriving.
+    - This node receives nothing from `nodeid`.
+    - None of those peers reports receiving anything from `nodeid`.
     """
     detector = core.detector
     if core.now - detector.visited_at <= detector.timing.silent_s:
@@ -76,8 +77,8 @@ def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
 def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) -> dict[Cut, Measurement]:
     """Return the measured quality of the network paths among `nodes` and this node, keyed by (sender, receiver).
 
-    The result combines all of this node's own measurements with those that `nodes` report in their heartbeats. If
-    `ends` is given, reported measurements are included only for paths to or from a node in `ends`.
+    The measurements come from this node and from the peers' heartbeats. `ends`, if given, limits the peers'
+    measurements to paths that start or end at one of those nodes. Local measurements are always included.
     """
     detector, now = core.detector, core.now
     found: dict[Cut, Measurement] = {}

@@ -23,9 +23,10 @@ SHORTEN_HEARTBEATS: Final = 3
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """At startup, assume that the other nodes still count this node's vote, for about `bound_s` more seconds.
+    """At startup, assume that the other nodes still count this node's vote from before the restart.
 
-    `bound_s` is the longest failure timeout in use before the restart, plus the length of any `totemctl pause`.
+    This keeps the vote from counting in two rings at once. The assumption lasts about `bound_s` seconds: the longest
+    failure timeout in use before the restart, plus any `totemctl pause`.
     """
     # The restart has lost the record of which nodes were really granted a quorum lease.
     listed = core.detector.voting.votes()
@@ -36,7 +37,7 @@ def assume_previous_grants(core: Core, bound_s: float) -> None:
 def report(core: Core) -> None:
     """Tell votequorum which members' votes count towards quorum now, and schedule the next check.
 
-    Each member must renew its vote regularly. A vote that is not renewed in time stops counting.
+    A member's vote counts only for a limited time after that member last confirmed it.
     """
     detector, lease, membership, now = core.detector, core.detector.lease, core.membership, core.now
     counted: frozenset[NodeId] | None = None
@@ -67,18 +68,18 @@ def report(core: Core) -> None:
 
 
 def may_grant(core: Core, holder: NodeId) -> bool:
-    """Return whether this node may renew the time-limited permission for member `holder` to count its vote.
+    """Return whether member `holder` may be given more time to count this node's vote towards quorum.
 
-    The permission is not renewed for members that this node considers failed.
+    Return False for a member that this node considers failed.
     """
     membership = core.membership
     return holder in membership.proc and holder not in membership.failed
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return for how many seconds this node allows member `holder` to count its vote towards quorum.
+    """Return for how many seconds member `holder` may count this node's vote towards quorum.
 
-    `asked_at` is the time at which that member asked for permission.
+    `asked_at` is the time at which `holder` asked to count the vote.
     """
     # The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
     # if quorum needs this node's vote. It never exceeds the maximum recorded on disk, because a restarted daemon waits
@@ -94,10 +95,12 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """Record that node `holder` has stopped counting this node's vote towards its quorum.
+    """Record that node `holder` has stopped counting this node's vote towards quorum.
 
-    A ring without `holder` then need not wait for that node before it counts the vote. `ring_seq` identifies the ring
-    in which `holder` stopped counting. `gone` means that `holder` has left or crashed.
+    A vote must never count in two rings at once. After this call, `holder` no longer prevents this node from voting in
+    another ring.
+
+    `ring_seq` identifies the ring in which `holder` stopped counting. `gone` means that `holder` has left or crashed.
     """
     # Nothing is released if this node has granted `holder` a quorum lease in a newer ring.
     detector = core.detector
@@ -110,7 +113,8 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
     """Return the time until which this node delays forming a ring of `candidates`, or -inf for no delay.
 
-    Nodes left out of the new ring may count this node's vote for a little longer. The delay lets that time run out.
+    Nodes left out of the new ring may still have permission to count this node's vote. The delay lasts until that
+    permission expires.
     """
     # A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
     # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
@@ -128,10 +132,12 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether this node would wait at least `bound_s` seconds before voting again after a crash.
+    """Return whether it is crash-safe to let other nodes count this node's vote for `bound_s` seconds.
 
-    Only then is it safe to let other nodes count its vote for that long. The wait is the longer of the configured
-    failure timeout and a duration saved on disk. If both are too short, this function starts saving `bound_s` to disk.
+    It is safe if a restarted daemon would wait at least that long before voting again. The daemon waits for the failure
+    timeout or for a delay saved on disk, whichever is longer.
+
+    If that wait is too short, also start saving `bound_s` as the new delay.
     """
     # `bound_s` is the failure timeout plus any planned pause (`totemctl pause`).
     # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
@@ -156,9 +162,10 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Handle the completion of the disk write that saves how long this node must wait to vote after a restart.
+    """Record that a new restart delay of `seconds` has been saved to disk.
 
-    `seconds` is the saved value: the failure timeout plus any planned pause (`totemctl pause`).
+    A restarted daemon waits this long before it votes again. The delay is the failure timeout plus any planned pause
+    (`totemctl pause`).
     """
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:

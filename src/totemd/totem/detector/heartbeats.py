@@ -24,9 +24,9 @@ HEARD_MS: Final = 1000
 
 
 def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
-    """Multicast a heartbeat that reports how well this node hears each node in `about`.
+    """Multicast a heartbeat that reports how well this node receives packets from each node in `about`.
 
-    Also unicast a test packet to each of those nodes that is in `probed` or has asked for one.
+    A node in `about` also gets a unicast test packet if it is listed in `probed` or has requested a test.
     """
     detector, now = core.detector, core.now
     # Start at a random number, so that echoes meant for the previous incarnation do not match.
@@ -57,8 +57,8 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
 def renounce_all(core: Core) -> None:
     """Stop counting the other members' quorum votes until the next ring, and announce this in a heartbeat.
 
-    The announcement lets the others reach quorum without this node sooner. They would otherwise have to wait for a
-    timeout, because a vote must never count in two rings at once.
+    A vote must never count in two rings at once. Without the announcement, the other members would have to wait for a
+    timeout before using their votes in a ring without this node.
     """
     if core.detector.guards:
         for nodeid in core.detector.lease.members:
@@ -105,7 +105,7 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
 def receive(core: Core, heartbeat: Heartbeat) -> None:
     """Handle a peer's heartbeat, and record the link quality that it reports.
 
-    A peer's quorum vote counts only for a limited time, which the heartbeat may extend.
+    The heartbeat may also extend the time for which the peer's vote counts towards this node's quorum.
     """
     detector, now, sender = core.detector, core.now, heartbeat.sender
     link = detector.link(sender, now)

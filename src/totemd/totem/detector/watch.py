@@ -35,7 +35,13 @@ def run(core: Core) -> None:
     late = detector.enabled and _is_late(core)
     cases = detector.quarantine.cases
     tested = [nodeid for nodeid, case in cases.items() if admission.is_on_probation(core, nodeid, case)]
-    asks = late or bool(tested) or detector.counted is not None or now < detector.measure_until or _lease_is_old(core)
+    asks = (
+        late
+        or bool(tested)
+        or detector.counted is not None
+        or now < detector.measure_until
+        or _lease_expires_soon(core)
+    )
     peers = evidence.peers(core)
     measuring = asks or now < detector.answer_until
     for nodeid in (*peers, *tested) if measuring else ():
@@ -78,10 +84,10 @@ def _is_late(core: Core) -> bool:
     return core.now >= detector.progress_at + detector.timing.late_s
 
 
-def _lease_is_old(core: Core) -> bool:
+def _lease_expires_soon(core: Core) -> bool:
     """Return whether a member's vote is about to stop counting because it has not been confirmed recently.
 
-    Normally each token rotation confirms the votes. If the token is late, heartbeats must do so.
+    Votes are normally confirmed by each token rotation, or by heartbeats if the token is late.
     """
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s
@@ -120,7 +126,10 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
 
 
 def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
-    """Process a received heartbeat. Abandon a merge with the sender's ring if that ring refuses this node."""
+    """Process a received heartbeat.
+
+    If the heartbeat says that the sender's ring refuses this node, stop trying to merge with that ring.
+    """
     if not core.parameters.silence_s:
         return
     detector, sender = core.detector, heartbeat.sender

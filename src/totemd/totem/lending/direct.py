@@ -56,9 +56,10 @@ def packets_max(core: Core) -> int:
 
 
 def want_token(core: Core) -> None:
-    """Record that this node needs the token while the ring is idle, so that `use_token` will fetch it.
+    """Request the token on an idle ring, where it has stopped rotating.
 
-    If the token cannot be sent directly to this node, make it rotate with a token hold cancel, as corosync does.
+    If the token can be sent directly to this node, only set a flag; `use_token` acts on the flag later. Otherwise,
+    restart the rotation with a token hold cancel, as corosync does.
     """
     lending = core.lending
     if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):
@@ -87,7 +88,7 @@ def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
 
 
 def use_token(core: Core) -> None:
-    """Multicast the queued packets if this node holds the idle ring's token. Otherwise request the token if needed."""
+    """On an idle ring, multicast the queued packets if this node has the token, or else request it if needed."""
     ordering, lending = core.ordering, core.lending
     lending.wanted = False
     if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:
@@ -172,7 +173,7 @@ def _send(core: Core) -> int:
 
 
 def _update_fcc(core: Core, seq: int) -> None:
-    """Add the messages sent while the token was not rotating to its flow control count (fcc).
+    """Update the token's flow control count (fcc) with the messages sent while the token was not rotating.
 
     `seq` is the sequence number of the last such message.
     """
@@ -254,7 +255,8 @@ def _give(core: Core, nodeid: NodeId) -> None:
 def handle_loan(core: Core, loan: TokenLoan) -> None:
     """Handle a token that was sent directly to this node instead of around the ring.
 
-    A member receives it in order to send. The representative receives it when the senders have finished.
+    On an idle ring, the representative lends the token to members that want to multicast. This function handles both
+    the loan and the token's return to the representative.
     """
     membership, ordering, lending = core.membership, core.ordering, core.lending
     core.stats.token_loan_rx += 1
@@ -381,7 +383,7 @@ def ask_again(core: Core) -> None:
 
 
 def handle_ask(core: Core, ask: TokenAsk) -> None:
-    """Handle a member's request to be sent the token out of turn. Forward it if another node holds the token."""
+    """Handle a member's request to get the token out of turn. If another node has the token, forward the request."""
     membership, lending = core.membership, core.lending
     core.stats.token_ask_rx += 1
     if ask.ring != membership.ring or membership.state is not State.OPERATIONAL or ask.asker == core.me:
@@ -406,9 +408,10 @@ def handle_ask(core: Core, ask: TokenAsk) -> None:
 
 
 def _forward(core: Core, ask: TokenAsk) -> None:
-    """Pass another node's request for the token on to the presumed holder, or else to the representative.
+    """Forward a request for the token to the node that probably has the token, or else to the representative.
 
-    If there is no node left to try, or HOPS_MAX is reached, send a hold cancel instead.
+    Give up if no node is left to try, or if the request has been forwarded HOPS_MAX times. In that case, send a hold
+    cancel to make the token rotate.
     """
     membership = core.membership
     rep = membership.ring.rep

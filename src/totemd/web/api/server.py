@@ -86,7 +86,7 @@ class Api:
             await response(scope, receive, send)
 
     async def _route(self, request: Request, send: Send) -> Response | None:
-        """Run the operation that the request names. Return its response, or None if that has already been sent."""
+        """Dispatch an HTTP request by method and path. Return the response, or None if it was already sent."""
         path, method = request.scope["path"], "GET" if request.method == "HEAD" else request.method
         if (method, path) == ("GET", f"{PREFIX}/openapi.json"):
             return Response(_document(), media_type="application/json")
