@@ -1,4 +1,4 @@
-"""All size and count limits, each with its reason. Some are fixed by what corosync peers accept."""
+"""totemd's size and count limits, with the reason for each. Some are needed for corosync compatibility."""
 
 from typing import Final
 

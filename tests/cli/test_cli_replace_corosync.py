@@ -72,7 +72,7 @@ def test_failed_daemon_start_suggests_a_working_undo(machine, monkeypatch):
         return ""
 
     monkeypatch.setattr(module, "_systemctl", systemctl)
-    with pytest.raises(CommandError, match="To revert: totemctl replace-corosync --undo --now"):
+    with pytest.raises(CommandError, match="To switch this node back, run: totemctl replace-corosync --undo --now"):
         run()
     monkeypatch.setattr(module, "replaces_corosync", lambda: True)
     monkeypatch.setattr(module, "_runs", lambda unit: unit == UNITS[0])

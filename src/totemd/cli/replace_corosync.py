@@ -115,7 +115,7 @@ def _start(units: list[str], *, undo: bool) -> None:
         _systemctl("start", *units)
     except CommandError as error:
         back = f"totemctl replace-corosync {'' if undo else '--undo '}--now"
-        raise CommandError(f"{error}. See journalctl -u corosync. To revert: {back}") from None
+        raise CommandError(f"{error}. See journalctl -u corosync. To switch this node back, run: {back}") from None
 
 
 def _check_configuration(*, undo: bool) -> None:

@@ -1,4 +1,7 @@
-"""Detects a frozen daemon from missing keepalives, without IO (protocol/, chapter "Native socket", [NAT-40])."""
+"""Lets a client detect that the daemon is frozen, by noticing that keepalives have stopped arriving.
+
+This module does no IO. See protocol/, chapter "Native socket", [NAT-40].
+"""
 
 from typing import Final
 
@@ -39,8 +42,8 @@ class Liveness:
     def keepalive(self, ident: int, data: object) -> QuorumStatus | None:
         """Handle a keepalive from the daemon for the quorum subscription `ident`.
 
-        While keepalives are missing, subscribers are told that quorum is lost. If this keepalive ends such a gap,
-        return the real quorum state for the subscriber. Otherwise return None.
+        Normally return None. If the subscriber was told that quorum is lost because keepalives had stopped, return the
+        last real quorum state, which the caller must report again.
         """
         timeout_s = expect_map(data, KEEPALIVE).get("timeout_s")
         if not isinstance(timeout_s, int | float) or not timeout_s > 0:

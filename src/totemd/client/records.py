@@ -34,7 +34,7 @@ class Welcome:
 
 @record
 class NodeLink:
-    """The status of one network link to a node. For the local node, it describes this node's own end of the link."""
+    """The status of one network link to a node. The local node's entry describes the local end of the link."""
 
     number: int
     address: str
@@ -240,10 +240,10 @@ class FailureTimeout:
 
 @record
 class QuorumLease:
-    """The status of this node's quorum leases, the short-lived promises by which members let it count their votes.
+    """The status of this node's quorum leases, which keep two partitions from being quorate at once.
 
-    While a lease lasts, the member's vote counts only in rings that include this node. Members keep renewing their
-    leases, and a vote stops counting when its lease expires. This keeps two partitions from being quorate at once.
+    A lease is a member's short-lived promise that its vote counts only in rings that include this node. Members renew
+    their leases continually. When a lease expires, this node stops counting that member's vote.
     """
 
     granted_by: tuple[NodeId, ...]
@@ -547,7 +547,7 @@ class NodeState:
 
 @record
 class QuorumStatus:
-    """An event with the ring's quorum state and vote counts, sent when quorum is gained, lost or confirmed."""
+    """An event that reports the ring's quorum state and vote counts. The state may be unchanged."""
 
     quorate: bool
     ring: Annotated[RingId, IfEmpty(NO_RING)]
@@ -685,11 +685,10 @@ class HistoryEvent:
 
 @record
 class DaemonRestarted:
-    """An event that reports that the client lost its connection for `reason` and has reconnected. Events may be
-    missing.
+    """An event that reports that the client has reconnected to the daemon, and may have missed events.
 
-    `previous` and `incarnation` identify the daemon process before and after. If they are equal, the daemon did not
-    restart and only this connection was closed.
+    `reason` says why the connection was lost. `previous` and `incarnation` are the ids of the daemon process before and
+    after reconnecting. Equal ids mean that the daemon did not restart and only this connection was closed.
     """
 
     incarnation: str

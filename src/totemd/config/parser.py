@@ -74,7 +74,7 @@ def parse(text: str, file: str) -> Section:
     if len(open_sections) > 1:
         left = open_sections[-1]
         last_line = text.count("\n") + 1
-        brace_hint = _swallowed_brace(text, left.line)
+        brace_hint = _misplaced_brace_hint(text, left.line)
         raise ConfigError(
             f"this section is never closed; add a line with }} (the file ends at line {last_line}){brace_hint}",
             file=file,
@@ -100,13 +100,14 @@ def remark(value: str) -> str:
         return f'; a comment needs a line of its own: "{found.group(1)}" is not treated as a comment here'
     if _QUOTED.fullmatch(value):
         return "; quotation marks are read as part of the value: remove them"
-    return "; lines must not end with a semicolon: remove it" if value.endswith(";") else ""
+    return "; lines must not end with a semicolon" if value.endswith(";") else ""
 
 
-def _swallowed_brace(text: str, begin: int) -> str:
-    """Return a hint for an "unclosed section" error if a closing brace shares a line with a setting, or else "".
+def _misplaced_brace_hint(text: str, begin: int) -> str:
+    """Look for a line such as `key: value }`, which would explain why a section is never closed.
 
-    Such a line looks like `key: value }`. The file's `text` is searched from after line number `begin`.
+    Search `text` below line number `begin`. Return a hint to append to the error message, or "" if there is no such
+    line.
     """
     # The brace on such a line is read as part of the value, so the section is never closed.
     for number, line in enumerate(text.split("\n")[begin:], begin + 1):

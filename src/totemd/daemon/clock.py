@@ -11,7 +11,7 @@ _ORIGIN_S: Final[float] = SystemRandom().uniform(10_000, 200_000)
 
 
 class Clock:
-    """An implementation of `trio.abc.Clock`."""
+    """The monotonic clock of the daemon's event loop. It implements `trio.abc.Clock`."""
 
     def start_clock(self) -> None:
         """Do nothing: the clock is always running."""

@@ -587,7 +587,7 @@ class Daemon:
         self._log_rate_limited("warning", "TOTEM", f"cannot send to {address}: {reason}")
 
     def _log_rate_limited(self, level: str, subsystem: str, text: str) -> None:
-        """Log a recurring failure at most once per LOG_REPEAT_S."""
+        """Log `text`, but at most once every LOG_REPEAT_S seconds if the same text recurs."""
         now = time.monotonic()
         if now >= self._suppress_until:
             self._recently_logged.clear()
@@ -597,7 +597,7 @@ class Daemon:
             self._logger.log(level, subsystem, text)
 
     async def _watch_interface(self) -> None:
-        """Watch the network interfaces, and tell the node when its IP address goes down or comes back."""
+        """Watch the network interfaces, and notify `Node` when the local ring address goes down or comes back."""
         # Unlike corosync, the daemon does not fall back to the loopback address.
         with ExitStack() as opened:
             changes = None
@@ -627,9 +627,9 @@ class Daemon:
                 self._node.interface_carries(interface.name, interface.mtu_bytes, trio.current_time())
 
     async def _check_new_interface(self) -> None:
-        """Check the network interface that has this node's new address.
+        """Check whether this node's new address is up, after a configuration change has replaced the address.
 
-        This runs as a separate task, so that it does not call into `Node` while `Node` is still handling the change.
+        Run this as a separate task. It calls into `Node`, which must first finish handling the configuration change.
         """
         self._check_interface()
 

@@ -23,10 +23,12 @@ OVERLOAD_PERCENT: Final = 40.0
 
 @record
 class AbsenceTexts:
-    """The messages that `totemctl why` shows for one possible cause of nodes missing from the ring, such as a crash.
+    """The texts that `totemctl why` prints for one cause of a node's absence from the ring, such as a crash.
 
-    `of_one` describes the cause for a single node, and `of_several` for more. `remedy` says what to do. `undecided`
-    says what remains uncertain about the cause.
+    - `of_one`: the rest of a sentence that starts with one node, as in "node 3 has crashed".
+    - `of_several`: the plural form, as in "nodes 2, 3 have crashed".
+    - `remedy`: what the operator should do.
+    - `undecided`: an open question about the cause, printed after "Not known yet:".
     """
 
     of_one: str
@@ -214,9 +216,9 @@ def return_of(
         return None
     event, how = departure
     own = _recorded_while_away(nodeid, event, joined, events)
-    why, proof = _reason(own, _CAUSES.get(how, "silence"))
+    sentence, proof = _explain_return(nodeid, own, _CAUSES.get(how, "silence"))
     evidence = (*proof, joined) if event == joined else (event, *proof, joined)
-    return f"node {nodeid} is back; {why}", evidence
+    return sentence, evidence
 
 
 def _recorded_while_away(
@@ -243,32 +245,33 @@ def _recorded_while_away(
     return [each for each in events if each.node == nodeid and belongs(each)]
 
 
-def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
-    """Explain why a node that has rejoined the ring was away. Return the text and the logged events that support it.
+def _explain_return(nodeid: NodeId, own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
+    """Return (a sentence that explains a rejoined node's absence, the logged events that support it).
 
-    `own` holds the events that the node itself logged while it was away. `cause` is the reason that the other nodes
-    assumed when it left. If the node logged a stop or a crash, that takes precedence over `cause`.
+    `own` holds the events that node `nodeid` logged during its absence. `cause` is the reason that the other nodes
+    assumed at the time. A stop or crash in `own` takes precedence over `cause`.
     """
     # The node may have been started and stopped several times since.
     ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
     for event in sorted(ends, key=lambda event: event.kind != _OWN_EVENT_KINDS.get(cause)):
         if event.kind == "stopped":
-            return f"it had been stopped: {event.details.get('reason')}", (event,)
+            return f"node {nodeid} is back; it had been stopped: {event.details.get('reason')}", (event,)
         if event.details.get("machine") == "restarted":
-            return "its host had lost power, or was rebooted without a clean shutdown", (event,)
-        return "its daemon had crashed, or was killed", (event,)
+            return f"node {nodeid} is back; its host had lost power, or was rebooted without a clean shutdown", (event,)
+        return f"node {nodeid} is back; its daemon had crashed, or was killed", (event,)
     if cause == "cut":
-        return "one of its links had been broken in at least one direction", ()
+        return f"node {nodeid} is back; one of its links had been broken in at least one direction", ()
     if cause == "quarantined":
-        return "it had been excluded because the links to it were lossy, slow or flapping", ()
+        return f"node {nodeid} is back; it had been excluded because the links to it were lossy, slow or flapping", ()
     for event in reversed(own):
         if event.kind == "stalled":
-            overloaded = overloaded_resource(event)
-            why = f"its host had been overloaded, processes waited for {overloaded}" if overloaded else "it had stalled"
-            return f"{why}: {event.text}", (event,)
+            if resource := overloaded_resource(event):
+                sentence = f"node {nodeid} is back; its host had been overloaded, and processes waited for {resource}"
+                return f"{sentence}: {event.text}", (event,)
+            return f"node {nodeid} is back; it had stalled: {event.text}", (event,)
         if event.kind == "membership" and event.details.get("left"):
-            return "its network had been cut: its daemon kept running alone", (event,)
-    return "the reason for its absence is unknown", ()
+            return f"node {nodeid} is back; its network had been cut: its daemon kept running alone", (event,)
+    return f"node {nodeid} is back; the reason for its absence is unknown", ()
 
 
 def overloaded_resource(stall: HistoryEvent) -> str:

@@ -19,7 +19,7 @@ def spare_votes(status: Status) -> int:
 
 
 def standby_note(status: Status) -> str:
-    """Return a note for status output if the witness (a two-node cluster's tie-breaker) is on standby, or else ""."""
+    """Return the text to append to a vote count if the witness is ready to break a tie; otherwise ""."""
     return "; the witness's vote is on standby" if status.witness and status.witness.state == "ready" else ""
 
 
@@ -32,12 +32,15 @@ def witness_fault(witness: WitnessStatus) -> tuple[str, str] | None:
     return {
         "unknown": (f"{subject} has no record of this node", _ADD_AGAIN),
         "enrolling": (f"{subject} is not fully added yet", "keep both nodes running until the witness is ready"),
-        "retiring": (f"{subject} is being removed", "keep both nodes running until the removal ends"),
+        "retiring": (f"{subject} is being removed", "keep both nodes running until the witness is removed"),
     }.get(witness.state)
 
 
 def missing_vote(status: Status) -> tuple[str, str] | None:
-    """Return the reason why this node does not get the witness's vote, and the remedy; None if nothing prevents it."""
+    """Explain why the witness (a two-node cluster's tie-breaker) does not vote for this node.
+
+    Return (reason, remedy), or None if there is no witness or no obstacle.
+    """
     witness = status.witness
     if witness is None:
         return None
@@ -47,7 +50,7 @@ def missing_vote(status: Status) -> tuple[str, str] | None:
     if witness.holder not in (None, status.nodeid):
         reason = f"node {witness.holder} continued alone with the witness's vote, and may have newer data"
     remedy = (
-        "only if the other node is powered off and lost for good, run `totemctl cluster witness takeover --yes`; "
-        "this node then continues alone, and the other node's latest writes are discarded"
+        "only if the other node is powered off and lost for good, run `totemctl cluster witness takeover --yes`. "
+        "This node then continues alone, and the other node's latest writes are discarded"
     )
-    return f"this node is stale, because {reason}", remedy
+    return f"this node's data is stale, because {reason}", remedy

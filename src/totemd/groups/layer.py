@@ -21,7 +21,7 @@ This layer also prevents four errors that corosync has:
 - A node that delivers the last barrier late could send a transitional packet after it, which the others would
   reassemble in their regular buffers.
 
-Messages that are not part of synchronization avoid the last two by waiting for its end:
+To prevent the last two errors, ordinary messages are held back until synchronization has ended:
 `multicast(..., after_sync=True)`.
 """
 
@@ -276,10 +276,10 @@ class Groups:
         return available >= size // self._per_packet + 1
 
     def _may_send(self) -> bool:
-        """Return whether a new message can be queued without overtaking older ones.
+        """Return whether a new message can be queued without overtaking messages that were held back.
 
-        Ordinary messages are held back during service synchronization. Once it has ended, this method tries to queue
-        them, and returns False if any remain. During synchronization it always returns True.
+        Ordinary messages are held back during service synchronization, and the result is then always True. Afterwards,
+        this method first tries to queue the held messages, and returns False if some do not fit.
         """
         if self._held and self._synchronized:
             self._release()

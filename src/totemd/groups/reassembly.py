@@ -102,12 +102,11 @@ class Reassembly:
         return sum(one.size for part in (self._regular, self._transitional) for one in part.values())
 
     def take_middle(self, sender: NodeId, payload: bytes) -> bool:
-        """Store a packet from the middle of a long, fragmented message, as a fast path. Return whether it was stored.
+        """Try the fast path for a packet from the middle of a long, fragmented message.
 
-        `payload` must hold only the next fragment expected from `sender`, and that must not be the message's last. For
-        any other packet nothing changes, and the caller must use `receive`.
+        If `payload` holds only the next middle fragment expected from `sender`, store the fragment and return True.
+        Otherwise change nothing and return False. The caller must then pass the packet to `receive`.
         """
-        # This is a fast path. Any other packet changes nothing here.
         waiting = self.current.get(sender)
         if waiting is None:
             return False

@@ -92,7 +92,10 @@ class Admin:
         return View(snapshot, ring, self._daemon.nodes(), present, "" if store["writable"] else store["text"])
 
     def _snapshot(self) -> Snapshot:
-        """Return a consistent snapshot of the services' shared files, rereading any that change meanwhile."""
+        """Read the replicated files that define the highly available services and record their state.
+
+        Files that change during the read are read again, to get a consistent snapshot.
+        """
         entries = []
         for _ in range(ATTEMPTS_MAX):
             listed: dict[str, int] = {}
@@ -127,7 +130,9 @@ class Admin:
                 self._daemon.status()
                 pending = str(error)
             if time.monotonic() >= deadline:
-                raise Refused("timeout", f"not finished after {timeout_s:g} s, but the request stands: {pending}")
+                raise Refused(
+                    "timeout", f"not finished after {timeout_s:g} s, but the nodes will keep trying: {pending}"
+                )
             report(pending)
             time.sleep(POLL_S)
 
@@ -248,7 +253,7 @@ class Admin:
         return Operation(bool(self._write(decide)), partial(_why_pending, name, 0))
 
     def drain(self, nodeid: NodeId) -> Operation:
-        """Move all services off a node, and keep them off. Refused if one of them could run nowhere else."""
+        """Move all services off a node, and keep them off. Raise Refused if a service could run nowhere else."""
         moved: list[str] = []
 
         def decide(view: View) -> Writes:
@@ -341,7 +346,7 @@ class Admin:
             if not writes:
                 return 0
             if EXPOSED in map(snapshot.invalid.get, (POLICY, *writes)):
-                raise Refused("invalid", f"the service runners would ignore the change because {EXPOSED}")
+                raise Refused("invalid", f"totemd-services would ignore the change because {EXPOSED}")
             if not switches_maintenance and (snapshot.policy.maintenance or POLICY in snapshot.invalid):
                 cause = f"{POLICY} is invalid" if POLICY in snapshot.invalid else "maintenance is on"
                 raise Refused("invalid", f"{cause}: run `totemctl service maintenance off` first")
@@ -391,7 +396,9 @@ def _validate(view: View, name: str, settings: Definition) -> None:
     if unknown := {*settings.prefer, *settings.allow} - {node.nodeid for node in view.nodes}:
         raise Refused("invalid", f"not in this cluster: {view.label(*sorted(unknown))}")
     if settings.allow and (banned := set(settings.prefer) - set(settings.allow)):
-        raise Refused("invalid", f"preferred nodes must be allowed: add {view.label(*sorted(banned))} to --allow")
+        raise Refused(
+            "invalid", f"every node in --prefer must also be allowed: add {view.label(*sorted(banned))} to --allow"
+        )
     if settings.failback and not settings.prefer:
         raise Refused("invalid", "--failback needs --prefer, which names the nodes to return to")
     fenced = {
@@ -401,8 +408,9 @@ def _validate(view: View, name: str, settings: Definition) -> None:
         if name in (short, slow) and terms.watchdog_s < other.stop_s + 1:
             raise Refused(
                 "invalid",
-                f"services share a host's watchdog: the --watchdog of {short} ({terms.watchdog_s} s) must be "
-                f"at least 1 s longer than the --stop-timeout of {slow} ({other.stop_s:g} s)",
+                f"the --watchdog of {short} ({terms.watchdog_s} s) must be "
+                f"at least 1 s longer than the --stop-timeout of {slow} ({other.stop_s:g} s), "
+                "because all services on a host share one watchdog",
             )
     for node in view.nodes:
         for address in (node.address, *(link.address for link in node.links)):
@@ -452,13 +460,13 @@ def _obstacle(service: ServiceStatus, nodeid: NodeId) -> str:
         if node.nodeid == nodeid:
             hint = f"; `totemctl service start {service.name}` resets the failure counts" if node.failures else ""
             return f"{node.name}: {node.problem or 'it did not take the service over'}{hint}"
-    return f"node {nodeid}: it is not available"
+    return f"node {nodeid}: the node is not available"
 
 
 def _why_pending(name: str, written: int, view: View) -> str:
-    """Return why a service is not yet running or stopped as requested, or "" if it is.
+    """Return why service `name` has not reached its requested state (running or stopped); "" once it has.
 
-    `written` is the version that the replicated file system had once the request was stored.
+    `written` is the replicated file system's version just after the request was stored.
     """
     definition, service, found = _changeable(view, name), view.service(name), view.held(name)
     if not definition.started:

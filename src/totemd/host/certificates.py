@@ -25,9 +25,9 @@ FILE_SIZE_MAX: Final = 65536
 
 
 def open_certificate(state_dir: Path, name: str = CERTIFICATE_FILE) -> tuple[ssl.SSLContext, bytes]:
-    """Return a TLS server context for the certificate in the file `name`, and its SHA-256 fingerprint.
+    """Load or create the certificate file `name`. Return (a TLS server context, the SHA-256 fingerprint).
 
-    Blocks on disk IO. Raises MachineError if the certificate cannot be created or loaded.
+    This blocks on disk IO, and raises MachineError on failure.
     """
     file = state_dir / name
     found = own_certificate(file)
@@ -45,10 +45,10 @@ def open_certificate(state_dir: Path, name: str = CERTIFICATE_FILE) -> tuple[ssl
 
 
 def own_certificate(file: Path, names: Iterable[str] = ()) -> bytes:
-    """Return the SHA-256 of the certificate in `file`, which also holds its key.
+    """Return the SHA-256 fingerprint of the certificate in `file`, which also holds the private key.
 
-    If there is no usable certificate, create one for the host names or addresses in `names`. Blocks. Raises
-    MachineError.
+    If there is no usable certificate, create one for the host names or addresses in `names`. This blocks on disk IO,
+    and raises MachineError on failure.
     """
     data = read_file(file, FILE_SIZE_MAX)
     if data is None or not _is_usable(data):
@@ -58,7 +58,7 @@ def own_certificate(file: Path, names: Iterable[str] = ()) -> bytes:
 
 
 def fingerprint(pem: bytes) -> bytes:
-    """SHA-256 of the certificate in `pem`."""
+    """Return the SHA-256 fingerprint of a PEM-encoded certificate."""
     text = pem.decode("ascii")
     begin = text.index("-----BEGIN CERTIFICATE-----")
     return sha256(ssl.PEM_cert_to_DER_cert(text[begin:])).digest()

@@ -51,9 +51,9 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
 
 
 async def notify_when_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
-    """Send READY=1 to systemd once the daemon can serve clients.
+    """Wait until the daemon can serve clients (`served`), then send READY=1 to systemd.
 
-    Send it anyway if the daemon stops first, or after FIRST_RING_S seconds.
+    The wait also ends if the daemon stops (`ended`), or after FIRST_RING_S seconds. READY=1 is sent in every case.
     """
     # On READY=1, systemd starts corosync's clients. They do not retry their connection, so an earlier notification
     # would make them fail.

@@ -17,7 +17,7 @@ from totemd.wire.groups import SERVICE_GROUP, Buffer
 
 
 class NodeControl(Protocol):
-    """The operations of the whole node that services use: the quorum state, shutdown and reload."""
+    """The interface through which a service queries quorum, stops the daemon or reloads the configuration."""
 
     @property
     def has_quorum(self) -> bool: ...

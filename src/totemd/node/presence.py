@@ -1,8 +1,8 @@
-"""Tells totemd-files, the local daemon for shared files and locks, whether the cluster still counts it as alive.
+"""Tells the local totemd-files (the server for shared files and locks) whether the cluster sees it as alive.
 
-Other nodes do not expire a lock while the totemd-files on the lock holder's node counts as alive. That process can
-therefore renew its clients' locks without a multicast, even if the ring is stalled (docs/locks.md, "Why two holders
-never overlap").
+While a totemd-files process is seen as alive, other nodes do not expire the locks of its clients. The process can
+therefore renew those locks without a multicast, even if the ring is stalled (docs/locks.md, "Why two holders never
+overlap").
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -29,7 +29,8 @@ def expect_keepalive(
 ) -> None:
     """Start or restart a client's keepalive timer, which calls `expired` after `timeout_s` seconds.
 
-    The wait is split into `ticks` steps, so that a stall of the daemon itself uses up only one of them.
+    The timeout is counted down in short steps, of which `ticks` remain. A stall of the daemon itself therefore costs
+    the client only one step, however long the stall lasts.
     """
     action = expired if ticks == 1 else partial(expect_keepalive, context, timer, timeout_s, expired, ticks - 1)
     context.timers.set(timer, context.now + timeout_s / TICKS, action)
@@ -93,9 +94,9 @@ class Presence:
             self._terms = {pid: self._new_term() for pid in self._terms}
 
     def holds_lease(self) -> bool:
-        """Return whether this node can be sure that no quorum forms without it at the moment.
+        """Return whether this node can be sure that the other nodes cannot currently form a quorum without it.
 
-        Members give each other time-limited promises (leases) not to form one. This node needs leases from members that
+        A lease is a member's time-limited promise not to form such a quorum. This node needs leases from members that
         together have a majority of the votes.
         """
         # The configured votes may have changed since the last change of the leases.
@@ -135,11 +136,14 @@ class Presence:
         evict()
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
-        """Answer a keepalive from totemd-files, and tell it whether it may renew locks without a multicast.
+        """Handle a keepalive from totemd-files, and decide whether that process may renew locks without a multicast.
 
-        It may while the cluster still counts the process as alive. Return (0, ()) if it may not, or else (term, nodes):
+        Such renewals are allowed only while the cluster still counts the process as alive. If they are allowed, return
+        (term, nodes):
         - term: a number that changes whenever other nodes might have declared the process dead.
         - nodes: the members that currently promise not to form a quorum without this node.
+
+        Otherwise return (0, ()).
         """
         # The keepalive also restarts the process's liveness timeout.
         if pid not in self._terms:
@@ -152,7 +156,7 @@ class Presence:
     def _all_stores_defer(self, pid: int) -> bool:
         """Return whether all totemd-files processes in the cluster support renewing a lock without a multicast.
 
-        Return False if the local one, process `pid`, has not joined their process group.
+        `pid` is the local totemd-files. The result is False until it has joined the totemd-files process group.
         """
         # A process with that support lets no lock expire while the holder's own totemd-files is still a member. Older
         # versions ignore that rule.

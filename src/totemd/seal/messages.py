@@ -56,7 +56,7 @@ class Credentials:
 
 @record
 class Hello:
-    """The announcement that the sender has just started, which prompts other nodes to authenticate it."""
+    """The message that a node sends at startup, to prompt the other nodes to begin an authentication handshake."""
 
 
 @record
@@ -201,7 +201,7 @@ def _nonce(data: bytes) -> bytes:
 
 
 def _text(data: bytes, start: int, length: int) -> str:
-    """Decode `length` bytes of UTF-8 at offset `start`."""
+    """Decode a UTF-8 text field of a handshake message. Raise BadPacket if the field is truncated or invalid."""
     if len(data) < start + length:
         raise BadPacket(
             "control message truncated",

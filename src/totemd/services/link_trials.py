@@ -6,7 +6,7 @@ Such a test is called a trial (service id 34; protocol/, chapter "Joining", sect
     HEARD -> each member reports which nodes it has received from
     END   -> every member closes its sockets on that network, before any later message is delivered
 
-Only one trial runs at a time. A membership change also ends it.
+Only one trial runs at a time. A membership change ends the running trial.
 """
 
 from collections.abc import Callable
@@ -36,9 +36,9 @@ class Function(IntEnum):
 
 
 class LinkTrials:
-    """The service that tests a new network between all members before it is added to corosync.conf.
+    """The service that tests connectivity between all members on a new link, before the link is configured.
 
-    `trial` is the running test, and `heard` holds the members' results.
+    The attribute `trial` is the test in progress, or None. `heard` holds each member's result, by node id.
     """
 
     service_id: ClassVar[int] = ServiceId.TRIALS
@@ -123,7 +123,7 @@ class LinkTrials:
 
 
 def _ignore(trial: Trial | None) -> None:
-    """Ignore the start or end of a link test. This is the default until a real callback is set."""
+    """Do nothing. This is the default for the callback `LinkTrials.on_change`."""
 
 
 def _number(value: object, most: int, least: int = 1) -> int:

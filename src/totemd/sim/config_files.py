@@ -30,8 +30,10 @@ def configuration_text(
 ) -> str:
     """Return the text of a corosync.conf for a simulated cluster with one node for each entry of `votes`.
 
-    `listed` restricts the nodelist to the given nodes. `renumbered` is a pair (real id, false id) that lists one node
-    under a false id. A nonzero `links` selects knet with that many links.
+    - `totem`, `quorum`: the (key, value) settings of those sections.
+    - `listed`: the nodes to include in the nodelist; None for all.
+    - `renumbered`: a pair (real id, false id), to list one node under a false id.
+    - `links`: the number of knet links; 0 selects the udp transport.
     """
     keys = {i: key_line(i) if "witness" in dict(quorum) else "" for i in range(1, len(votes) + 1)}
     sections: dict[str, Callable[[int], str]] = {"device": device_lines, "witness": witness_lines}
@@ -115,7 +117,7 @@ class ConfigFiles:
         self._device_votes[nodeid] = str(votes)
 
     def set_nodelist(self, nodeid: NodeId, listed: tuple[NodeId, ...], version: int) -> None:
-        """Set the nodelist in the node's file to `listed` plus the node itself."""
+        """Edit a node's corosync.conf to list only that node and `listed`, and set config_version to `version`."""
         self._listed[nodeid] = tuple(sorted({nodeid, *listed}))
         self._totem[nodeid]["config_version"] = str(version)
 

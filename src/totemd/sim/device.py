@@ -1,7 +1,7 @@
-"""A simulated quorum device: an arbiter (like corosync-qnetd) and a client on each host (like corosync-qdevice).
+"""A simulated quorum device: an arbiter (like corosync-qnetd) and a client per host (like corosync-qdevice).
 
-All hosts reach the arbiter. It gives its vote to one ring at a time, and only once no daemon outside that ring still
-counts the vote. How a real arbiter learns that, by its own timeouts or by fencing, is not tested here.
+All hosts can reach the arbiter, which votes for one ring at a time. The vote moves to a new ring only when no daemon
+outside that ring still counts it. A real arbiter ensures this with timeouts or fencing, which are not simulated.
 """
 
 from collections.abc import Mapping

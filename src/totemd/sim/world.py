@@ -136,9 +136,10 @@ class World(Cluster):
                     self._stop_together(stop, settle_s)
 
     def _check_rings_stable(self) -> None:
-        """Run the simulation a little longer, and report a violation if the membership still keeps changing.
+        """Run the simulation a little longer, and report a violation if the membership keeps changing.
 
-        This holds even if the nodes cannot all form one ring, for example because their nodelists differ.
+        The membership must settle even if the nodes cannot all form one ring, for example because their nodelists
+        differ.
         """
         self.run_until(self.now + LINGER_APART_S)
         rings = {life.nodeid: (life.node.ring.ring, set(life.node.ring.members)) for life in self.living}
@@ -150,7 +151,7 @@ class World(Cluster):
             self.violated("a ring that works stays", "LST-4", text)
 
     def _check_group(self) -> None:
-        """Check that every node finally lists exactly the processes that are in the group."""
+        """Check that every node has the correct member list for the workload's cpg group when the simulation ends."""
         expected = {(life.nodeid, life.number) for life in self.living if life.process.joined}
         for life in self.living:
             known = {(member.nodeid, member.pid) for member in life.node.cpg.members(GROUP)}
@@ -168,7 +169,7 @@ class World(Cluster):
     def _histories(self) -> dict[NodeId, tuple[tuple[NodeId, int, bytes], ...]]:
         """Return each running node's copy of the cluster's event history, by node id.
 
-        A copy has one tuple for each node that recorded events: (its id, its last event number, its encoded log).
+        A copy holds one tuple (node id, last event number, encoded log) for each node that has recorded events.
         """
         found = {}
         for life in self.living:
@@ -191,7 +192,7 @@ class World(Cluster):
                 by_result.setdefault((info.total_votes, info.quorum, quorate), life.nodeid)
         if len(by_result) > 1:
             text = "; ".join(
-                f"node {nodeid} has {total} votes, needs {quorum}, and is {'' if yes else 'not '}quorate"
+                f"node {nodeid} counts {total} votes and needs {quorum} (quorate: {yes})"
                 for (total, quorum, yes), nodeid in by_result.items()
             )
             self.violated("all count alike", "VQ-19", f"the members disagree on votes or quorum: {text}")
@@ -278,9 +279,9 @@ class World(Cluster):
             self.lives[host.nodeid].dies_in = phase, int(float(effects))
 
     def _note_lasting_cuts(self, seconds: float) -> None:
-        """Record that the currently blocked network paths will stay blocked for `seconds`.
+        """Record that the network paths that are now blocked will stay blocked for `seconds`.
 
-        The simulator later checks that the membership adapted to them in time.
+        A checker later verifies that the membership adapted to these faults in time.
         """
         nodes = tuple(life.nodeid for life in self.living if not life.leaving)
         cuts = tuple(sorted(pair for pair in self.network.blocked if set(pair) <= set(nodes)))
@@ -384,7 +385,10 @@ class World(Cluster):
                     self.note(Measured(self.now, life.nodeid, life.number, name, value, bound))
 
     def unexpected_exit(self) -> Ended | None:
-        """Return the first event in which a daemon exited without being told to and without a host fault; or None."""
+        """Return the first event in which a daemon exited of its own accord, or None.
+
+        Exits caused by a simulated host fault do not count.
+        """
         return next(
             (
                 event

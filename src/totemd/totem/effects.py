@@ -29,11 +29,11 @@ class Unicast:
 class PersistRingSeq:
     """A request from the ring protocol to its caller to write ring sequence number `seq` to disk.
 
-    Later requests, such as to send packets, must wait for the write. They need not if `ahead` is true, which means that
-    the write only reserves numbers for future rings.
+    Later requests, such as to send packets, must wait for the write. The exception is a write with `ahead` set, which
+    only reserves numbers for future rings.
 
-    To write asynchronously, return True from `emit`, the callback that receives this request. Then call
-    `Ring.effects_performed` once the write and the requests queued behind it are done.
+    To write asynchronously, return True from `emit`, the callback that receives this request. Call
+    `Ring.effects_performed` once the write and all waiting requests are done.
     """
 
     seq: int
@@ -42,9 +42,10 @@ class PersistRingSeq:
 
 @record
 class LastWill:
-    """A request to set this daemon's last will: a packet that a helper process sends to all nodes if the daemon dies.
+    """A request to set the packet that a helper process sends to all nodes if this daemon dies.
 
-    `data` replaces any packet set earlier. If it is empty, nothing is sent. `repeat` allows sending it more than once.
+    `data` replaces any earlier packet, and empty `data` cancels it. With `repeat`, the helper may send the packet more
+    than once.
     """
 
     data: bytes

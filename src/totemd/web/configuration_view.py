@@ -62,7 +62,7 @@ async def _unmanaged_view(status: Status, file: str) -> ViewResult:
 async def _previous_version(
     source: Source, shown: ConfigurationVersion, entries: Sequence[HistoryEntry]
 ) -> ConfigurationVersion | None:
-    """Return the configuration version on which `shown` is based, or None if it is unavailable."""
+    """Return the version of corosync.conf on which `shown` is based; None if the older version is unavailable."""
     base = next((entry.base_version for entry in reversed(entries) if entry.version == shown.version), 0)
     try:
         return await source.ask(lambda client: client.config_show(base)) if base else None
@@ -71,7 +71,7 @@ async def _previous_version(
 
 
 def _text_of(file: str) -> tuple[str, str]:
-    """Return a configuration file's text with secrets redacted, and an error message if it cannot be read."""
+    """Read a configuration file. Return (its text with secrets redacted, ""), or ("", an error message)."""
     try:
         return without_secrets(read_text(file)), ""
     except (CommandError, ConfigError) as error:

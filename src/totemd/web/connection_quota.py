@@ -32,8 +32,9 @@ class ConnectionQuota:
         self._scans = 0
 
     def make(self) -> None:
-        """Make room: while there are too many connections, drop the oldest one from the IP address that has the
-        most.
+        """Close connections until their number is within the limit.
+
+        Each step closes the oldest connection of the IP address that has the most connections.
         """
         self._scans += 1
         by_address: dict[str, list[tuple[int, int, int]]] = defaultdict(list)

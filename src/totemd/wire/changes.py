@@ -118,10 +118,10 @@ class Rejected:
 
 @record
 class Unable:
-    """A node's reply that a proposed change to corosync.conf is valid, but that the node cannot write it to disk.
+    """A node's reply that it finds a proposed change to corosync.conf valid, but cannot save it to disk.
 
-    `number` identifies the proposal. `remembers` is true if an earlier, uncommitted proposal may still be on that disk,
-    where a restart would find it.
+    `number` identifies the proposal. `remembers` is true if the node may still have an earlier, uncommitted proposal on
+    disk, and could load that proposal after a restart.
     """
 
     ring: RingId
@@ -160,10 +160,10 @@ class Confirm:
 
 @record
 class Revert:
-    """A message that tells the members to go back to the previous corosync.conf.
+    """A message that tells the members to roll back to the previous corosync.conf.
 
-    It is sent when the cluster has had no quorum for too long after applying the file with config_version `version`.
-    The rollback is provisional until quorum returns.
+    It is sent if the cluster stays inquorate for too long after a configuration change. `version` is the config_version
+    to abandon. The rollback is provisional until quorum returns.
     """
 
     ring: RingId

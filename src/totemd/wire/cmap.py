@@ -82,7 +82,7 @@ def decode_cmap_values(data: bytes) -> CmapValues:
 def _decode_item(data: bytes, offset: int) -> tuple[CmapItem, int]:
     start = offset + _ITEM.size
     if start > len(data):
-        raise BadPacket("cmap item truncated", f"the message has {len(data)} bytes, expected at least {start}")
+        raise BadPacket("cmap item truncated", f"the cmap message has {len(data)} bytes, expected at least {start}")
     length, name, kind, size = _ITEM.unpack_from(data, offset)
     if length > CMAP_KEY_MAX:
         raise BadPacket("cmap key too long", f"{length} bytes, expected at most {CMAP_KEY_MAX}")
@@ -91,7 +91,7 @@ def _decode_item(data: bytes, offset: int) -> tuple[CmapItem, int]:
     end = start + size
     if end + _padding(size) > len(data):
         raise BadPacket(
-            "cmap value truncated", f"the message has {len(data)} bytes, expected at least {end + _padding(size)}"
+            "cmap value truncated", f"the cmap message has {len(data)} bytes, expected at least {end + _padding(size)}"
         )
     return CmapItem(name[:length], kind, data[start:end]), end + _padding(size)
 

@@ -31,7 +31,9 @@ def status(arguments: Namespace) -> int:
     with connect(arguments) as client:
         witness, names = client.status().witness, names_of(client.nodes())
     if witness is None:
-        text = "This cluster has no witness. To add one to two nodes: totemctl cluster invite --witness"
+        text = (
+            "This cluster has no witness. To give a two-node cluster a witness, run: totemctl cluster invite --witness"
+        )
         print_result(arguments, text, witness=None)
         return EXIT_ERROR
     delay = f", round trip {witness.round_trip_s * 1000:.0f} ms" if witness.round_trip_s else ""

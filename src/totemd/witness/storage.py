@@ -181,9 +181,9 @@ class Storage:
         return reply
 
     def describe(self, sources: Sources) -> list[dict[str, object]]:
-        """Return each cluster's status for `totemctl witness status`, without waiting for the disk.
+        """Return the status of each cluster that this witness serves, for `totemctl witness status`.
 
-        `sources` holds the IP addresses of the connected nodes.
+        `sources` holds the IP addresses of the connected nodes. This method never waits for a disk write.
         """
         return [cluster.describe(sources) for cluster in self._clusters.copy().values()]
 

@@ -234,8 +234,8 @@ def test_nodes_that_have_not_stored_a_change_are_named(
     full = [{"nodeid": 3, "name": "tope", "reason": "No space left on device"}]
     accept(daemon, "config_propose", {**ACCEPTED, "reasons": full})
     assert run("config", "apply", file) == 0
-    told = "tope cannot store this version of the configuration and cannot vote on changes until it does: "
-    told += "No space left on device.\n"
+    told = "tope cannot store this version of the configuration: No space left on device. "
+    told += "Until that is fixed, the node cannot vote on configuration changes.\n"
     assert told in capsys.readouterr().out
 
 

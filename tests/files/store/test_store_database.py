@@ -230,5 +230,5 @@ def test_pruning_computes_the_total_size_once(tmp_path, monkeypatch):
 
 def test_the_advice_for_a_corrupt_database_covers_a_single_replica(tmp_path):
     (tmp_path / "corrupt").write_bytes(b"x" * 10000)
-    with pytest.raises(MachineError, match="if there is none, import a backup"):
+    with pytest.raises(MachineError, match="If no other replica exists, import a backup"):
         Database(tmp_path / "corrupt")

@@ -114,7 +114,7 @@ def test_internal_groups_are_for_administrators_only(world: World, group: bytes)
         code, message = listed.refused(do, group=group, **given)
         assert (code, message.partition(";")[0]) == (
             "access",
-            "process groups whose names begin with totemd. are for root and the daemon's own user",
+            "process groups whose names begin with totemd. are reserved for root and the daemon's own user",
         )
     members[0].ok("cpg_multicast", group=group, data=b"secret")
     world.settle()

@@ -94,7 +94,8 @@ class _Participant:
     def store(self, offer: Offer, *, same_file: bool) -> None:
         """Save the corosync.conf and keys proposed by the node that coordinates `totemctl cluster adopt`.
 
-        Multicast the result to all nodes: a `Ready` message on success, or `OfferRejected` on failure.
+        `same_file` says whether that node's existing configuration matches this node's. The result is multicast to all
+        nodes: `Ready` on success, or `OfferRejected` on failure.
         """
         try:
             self.machine.store(offer, same_file=same_file)
@@ -106,9 +107,10 @@ class _Participant:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Return whether `message` orders this node to switch to the new corosync.conf. If so, save the order.
+        """Return whether `message` is the `Go` message, which tells this node to switch to the new corosync.conf.
 
-        The node that coordinates `totemctl cluster adopt` sends this order once all nodes have stored the file.
+        If so, record the decision on disk. The node that coordinates `totemctl cluster adopt` sends `Go` once all nodes
+        have stored the new file.
         """
         if isinstance(message, Go) and message.ident == self.stored:
             # With the order on disk, an interrupted `totemctl cluster adopt` can finish the switch later.
@@ -121,9 +123,9 @@ class AdoptionFollower(_Participant):
     """A node's part in a `totemctl cluster adopt` that was started on another node: receiving the new corosync.conf."""
 
     def run(self) -> None:
-        """Receive and save a new configuration from the node on which `totemctl cluster adopt` was started first.
+        """Receive and save a new configuration from the node that coordinates `totemctl cluster adopt`.
 
-        Return when that node says to start using it. Raise CommandError on failure.
+        Block until the coordinator tells all nodes to switch to the new configuration. Raise CommandError on failure.
         """
         deadline = time.monotonic() + LEADER_TIMEOUT_S
         leader, digest = self._wait_for_leader(deadline)
@@ -207,7 +209,7 @@ class AdoptionLeader(_Participant):
         deadline = time.monotonic() + FOLLOWERS_TIMEOUT_S
         try:
             while not self._begun:
-                self._proceed()
+                self._offer_when_all_present()
                 if self._leader.complete:
                     self._begin()
                 elif (event := self.group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
@@ -237,9 +239,10 @@ class AdoptionLeader(_Participant):
             self._begun = True
             self.send(Go(self._leader.offer.ident))
 
-    def _proceed(self) -> None:
-        """Print which nodes have yet to run `totemctl cluster adopt`. Once all have, send the new configuration and
-        keys.
+    def _offer_when_all_present(self) -> None:
+        """Send the new configuration and keys if every node is running `totemctl cluster adopt`.
+
+        Otherwise print the names of the nodes that are still missing.
         """
         missing = self._leader.missing
         if missing and missing != self._waits_for:
@@ -332,7 +335,7 @@ class AdoptionLeader(_Participant):
             if card.digest != self.machine.card.digest
         ]
         if differing:
-            lines.append(f"This node's configuration will replace a different one on: {', '.join(differing)}.")
+            lines.append(f"The configuration on {', '.join(differing)} differs, and will be replaced by this node's.")
         lines.append(
             "All daemons will restart now, along with services that require them (pacemaker). Messages pause for "
             f"{EXPECTED_PAUSE}."

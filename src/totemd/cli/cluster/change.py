@@ -129,17 +129,19 @@ def _is_unchanged(copy: Path, text: str) -> bool:
 async def propose_text(client: Client, text: str, base: int, what: str, rollback_after_s: float) -> ChangeOutcome:
     """Propose `text` as the cluster's next corosync.conf, and return the outcome.
 
-    `base` is the version that was edited, and must still be current. `what` describes the change for the history.
-    `rollback_after_s` is how long the nodes wait for quorum with the new version before they try to roll back.
+    - `base`: the config_version that was edited. The proposal fails if the cluster has a newer one.
+    - `what`: a description of the change, for the configuration history.
+    - `rollback_after_s`: how long the nodes wait for quorum with the new version before they try to roll back.
     """
     seconds = max(1, round(rollback_after_s))
     return await client.config_propose(text, base_version=base, what=what, rollback_after_s=seconds)
 
 
 def _base_version(text: str, path: str, now: ConfigurationVersion, *, force: bool) -> int:
-    """Return the cluster's current config_version, after checking that the proposed corosync.conf is not older.
+    """Return the config_version on which to base a change to corosync.conf: the last committed version.
 
-    Raise CommandError if the file's config_version is too low or is not a number. `force` permits a low version.
+    Raise CommandError if the proposed `text` has an invalid or older config_version. With `force`, an older one is
+    accepted.
     """
     number = value_of(parse(text, path), "totem", "config_version")
     try:
@@ -238,9 +240,9 @@ def _run_editor(copy: Path) -> None:
 
 
 def run_change(arguments: Namespace, propose: Propose, warnings: Sequence[str] = (), **facts: object) -> int:
-    """Propose a configuration change to the cluster, print its progress, and return the command's exit status.
+    """Propose a configuration change to the cluster, print its progress, and return the exit status.
 
-    `facts` are added to the JSON result of an accepted change.
+    If the change is accepted, `warnings` and any extra keyword arguments are included in the --json output.
     """
     with report_pending_change(arguments):
         return running.run(_Change(arguments, propose, {**facts, "warnings": warnings}).run)
@@ -266,8 +268,8 @@ class _Change:
             for reason in outcome.reasons:
                 name = printable(reason.name or f"node {reason.nodeid}")
                 self._print(
-                    f"{name} cannot store this version of the configuration and cannot vote on changes until it does: "
-                    f"{printable(reason.reason)}."
+                    f"{name} cannot store this version of the configuration: {printable(reason.reason)}. "
+                    "Until that is fixed, the node cannot vote on configuration changes."
                 )
             confirmed = await self._wait_for_confirmation(client, outcome.version)
         if self._arguments.json:
@@ -279,8 +281,8 @@ class _Change:
             print_restart_notice(outcome)
         else:
             print(
-                "totemctl: no quorum with this version of the configuration yet (a witness's vote does not count for "
-                "this); nodes roll back to the previous version automatically where that is safe. "
+                "totemctl: no quorum with this version of the configuration yet (not counting any witness's vote). "
+                "The nodes will roll back to the previous version automatically if they can do so safely. "
                 "See totemctl cluster config history",
                 file=sys.stderr,
             )

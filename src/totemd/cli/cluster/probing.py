@@ -18,10 +18,10 @@ BATCH_MAX = 1000
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
-    """Test the network between this host's `address` and the nodes of a cluster that it is about to join.
+    """Test the network between this host's `address` and the cluster that this host is about to join.
 
-    `order` lists the nodes to test. Return (problems, proofs). The proofs are secret values from the nodes' replies,
-    with which this host can show the cluster that the replies arrived.
+    `order` lists the nodes to test. Return (problems, proofs). A proof is a secret value from a node's reply. This host
+    later shows the proofs to the cluster, as evidence that the replies arrived.
     """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,

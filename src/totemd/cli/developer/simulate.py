@@ -207,7 +207,7 @@ class _Progress:
 
     def summary(self, job: Job, violations: int, *, interrupted: bool) -> str:
         least, most = job.nodes
-        what = f"{self.seeds} seeds of {least} to {most} nodes, faults {job.faults}: " + (
+        what = f"{self.seeds} seeds on clusters of {least} to {most} nodes (--faults {job.faults}): " + (
             "no violation" if not violations else f"violations: {violations} seeds"
         )
         figures = f"{self.wall_s:.1f} s, {self._rates()}, {self.steps} steps, {self.packets} packets"
@@ -314,7 +314,7 @@ def _report(job: Job, schedule: Schedule, violations: list[Violation], arguments
             _save(Path(arguments.save), encode_schedule(schedule), out)
         return
     print("minimizing the schedule ...", file=out, flush=True)
-    small, runs = shrink(schedule, lambda candidate: _breaks(candidate, violations[0].property, job))
+    small, runs = shrink(schedule, lambda candidate: _violates(candidate, violations[0].property, job))
     path = Path(arguments.save or f"simulate-{schedule.seed}.txt")
     text = f"# {violations[0].property} [{violations[0].anchor}]\n{encode_schedule(small)}"
     print(
@@ -335,7 +335,7 @@ def _save(path: Path, text: str, out: TextIO) -> None:
     print(f"replay: {shlex.join(['totemctl', 'simulate', '--schedule', str(path), '--trace', '-'])}", file=out)
 
 
-def _breaks(schedule: Schedule, guarantee: str, job: Job) -> bool:
+def _violates(schedule: Schedule, guarantee: str, job: Job) -> bool:
     try:
         outcome = run_seed(schedule.seed, nodes=job.nodes, faults=preset(job.faults), schedule=schedule)
     except OperatorError:

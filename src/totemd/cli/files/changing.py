@@ -160,7 +160,7 @@ def forget(arguments: Namespace) -> int:
     """Run `totemctl files forget`: remove offline replicas, so that a write needs only a majority of the rest."""
     if arguments.lost == (arguments.node is not None):
         raise WrongUsage(
-            "specify either NODE or --lost: NODE forgets one node's replica, --lost forgets all absent replicas"
+            "specify either NODE or --lost: give NODE to forget one replica, or --lost to forget all absent replicas"
         )
     if arguments.lost:
         return _forget_lost(arguments)
@@ -205,14 +205,16 @@ def _forget_lost(arguments: Namespace) -> int:
         sentences.append(f"Forgot the replicas on these nodes: {names}.")
     elif lost:
         sentences.append(f"These replicas would be forgotten, and writes that only they have would be lost: {names}.")
-    if damaged:
-        verb = "are" if arguments.yes else "would be"
-        sentences.append(
-            f"Writes missing from these damaged replicas {verb} given up as lost: {printable(', '.join(damaged))}."
-        )
+    damaged_names = printable(", ".join(damaged))
+    if damaged and arguments.yes:
+        sentences.append(f"Writes missing from these damaged replicas are given up as lost: {damaged_names}.")
+    elif damaged:
+        sentences.append(f"Writes missing from these damaged replicas would be given up as lost: {damaged_names}.")
     if status["reason"] == "stale":
         sentences.append(
-            f"Recent writes that no online replica has {'are' if arguments.yes else 'would be'} given up as lost."
+            "Recent writes missing from all online replicas are given up as lost."
+            if arguments.yes
+            else "Recent writes missing from all online replicas would be given up as lost."
         )
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")

@@ -67,10 +67,12 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
 
 
 def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
-    """Upload `items` into the existing directory `path` of the shared files. Return whether it was atomic.
+    """Upload `items` into the existing shared directory `path`. Return whether the upload was atomic.
 
-    Raise CommandError if this would overwrite anything, unless `replaces` is True. If `replaces` is False rather than
-    None, the error suggests the option --replace.
+    `replaces` decides what happens if the upload would overwrite something:
+    - True: overwrite it.
+    - False: raise a CommandError that suggests --replace.
+    - None: raise a CommandError without that suggestion.
     """
     status = uploader.files.status()
     check_items(items, path, status)
@@ -145,7 +147,10 @@ class _TreeUpload:
         return item.kind == DIRECTORY or item.read() == content
 
     def run(self, status: Mapping[str, object]) -> bool:
-        """Upload the tree, through a staging directory if possible. Return whether it appeared in one atomic change."""
+        """Upload the directory tree, atomically if possible. Return whether the upload was atomic.
+
+        `status` is the status reply of totemd-files, which is used to check the size limits.
+        """
         replaced = Usage.of(entry for path, entry in self._present.items() if path not in self._containers)
         new = (item for path, item in self._wanted.items() if path not in self._containers or path not in self._present)
         growth = Usage.of(new) - replaced - Usage.of(self._trees(self._leftovers).values())
@@ -155,7 +160,7 @@ class _TreeUpload:
         }
         staged = self._staged(staging_paths)
         if not (growth + replaced + Usage(len(staging_paths))).fits(status):
-            obstacle = "the size limits leave no room for a temporary copy of the upload"
+            obstacle = "a temporary copy of the upload would exceed the size limits (see totemctl files limits)"
         elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
             obstacle = "the uploaded paths would be too long inside a temporary directory"
         elif PRIVATE_PATH in self._top_level or (len(staged) > RECURSIVE_ENTRIES_MAX and not self._uploader.is_root):
@@ -191,7 +196,7 @@ class _TreeUpload:
             renames.append(Group(steps))
         changes = list(batches([*renames, self._last_steps(staging_paths.values())]))
         if len(changes) > 1:
-            self._warn_not_atomic(f"{len(self._top_level)} top-level entries are too many for one transaction")
+            self._warn_not_atomic(f"one transaction cannot move {len(self._top_level)} top-level entries into place")
         is_partly_there = bool(self._conflicts) and not self._replaces
         try:
             self._begin(staging_paths.values())

@@ -38,7 +38,10 @@ class AddressQuery:
     """One attempt to download the cluster's configuration, to learn whether this node's address has changed."""
 
     def __init__(self, configuration: Configuration, identity: Identity | None) -> None:
-        """Load the key and listen on the ring's port at all of the host's addresses. Raises OSError or TotemdError."""
+        """Load the cluster's encryption key, and listen on the ring's port at all of the host's addresses.
+
+        Raise OSError or TotemdError on failure.
+        """
         settings, cluster_id, transport = configuration.seal, configuration.cluster_id, configuration.transport
         assert settings is not None
         assert cluster_id is not None
@@ -65,7 +68,7 @@ class AddressQuery:
         self._socket.close()
 
     def poll(self) -> None:
-        """Handle the datagrams that have arrived and send those that are due, without blocking."""
+        """Advance the query without blocking: handle the other nodes' replies, and send any requests that are due."""
         now = time.monotonic()
         datagrams: list[tuple[bytes, str]] = []
         drain(self._socket, datagrams, BATCH_MAX, Counter())

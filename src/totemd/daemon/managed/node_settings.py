@@ -1,6 +1,7 @@
-"""Carries out `totemctl cluster node set` (protocol/, chapter "Changing a node").
+"""The daemon's side of `totemctl cluster node set`, which changes a node's address, name or votes.
 
-Once there is quorum, it also commits the addresses that were set locally with --without-quorum.
+An address set with --without-quorum applies only on this host at first. This module commits such addresses for the
+whole cluster once there is quorum. See protocol/, chapter "Changing a node".
 """
 
 import os
@@ -176,12 +177,15 @@ class NodeEditor:
                 await trio.sleep(POLL_INTERVAL_S)
 
     async def _confirm_address(self, nodeid: NodeId, wanted: NodeChange) -> None:
-        """Wait until an address change is safe from automatic rollback. Raise OperatorError if it was undone."""
+        """Wait until the cluster has kept quorum with a node's new address, which rules out automatic rollback.
+
+        Raise OperatorError if that does not happen, or if the address has changed again.
+        """
         await self._wait_confirmed()
         if not self._changes.confirmed or self._new_settings(nodeid, wanted):
             raise OperatorError(
-                f"the address {wanted.address} was set, but the cluster lost quorum or changed it again; keep the old "
-                "address on the host, and see totemctl cluster config history"
+                f"the address {wanted.address} was set, but then quorum was lost or the address was changed again; "
+                "keep the old address on the host, and see totemctl cluster config history"
             )
 
     # Votes
@@ -202,9 +206,9 @@ class NodeEditor:
             await self._commit(partial(compose, votes, rights), who, what)
 
     def _check_vote_change(self, nodeid: NodeId, target: int) -> VotingRights:
-        """Check that changing the votes of node `nodeid` to `target` is safe, and return all nodes' current votes.
+        """Raise OperatorError if it is unsafe to give node `nodeid` a total of `target` votes.
 
-        Raise OperatorError if it is not.
+        Otherwise return the current votes of all nodes.
         """
         configuration, votequorum = self._node.configuration, self._node.votequorum
         check_plain_majority(configuration)
@@ -271,7 +275,10 @@ class NodeEditor:
 
 
 def _prune(state_dir: Path, text: str) -> list[ProvisionalAddress]:
-    """Delete the address overrides (--without-quorum) that the corosync.conf `text` makes obsolete; return the rest."""
+    """Delete the obsolete address changes made with --without-quorum, and return those still pending.
+
+    A change is obsolete if the corosync.conf `text` no longer has the address that it replaces.
+    """
     stored = load_provisional(state_dir)
     pending = applicable(text, stored) if stored else []
     for each in stored:

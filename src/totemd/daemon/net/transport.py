@@ -93,7 +93,7 @@ class Transport:
         self._others = [target for nodeid, target in self._targets.items() if nodeid != configuration.local.nodeid]
         if self._has_new_address:
             try:
-                self._move()
+                self._switch_address()
             except MachineError as error:
                 # The old sockets stay in use until `reopen` succeeds.
                 self._cannot_send("other nodes from the new address", str(error))
@@ -103,8 +103,8 @@ class Transport:
     def _has_new_address(self) -> bool:
         return self._sockets.settings.local_address != self._settings.local_address
 
-    def _move(self) -> None:
-        """Switch link 0 to this node's new address. Raises MachineError."""
+    def _switch_address(self) -> None:
+        """Reopen the sockets of link 0 at this node's new address. Raise MachineError on failure."""
         self.flush()
         standby, old = self._open_extra_links().standby, self._sockets
         self._sockets = standby.open_link(self._settings, may_be_away=True)
@@ -167,14 +167,17 @@ class Transport:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
     def wake_for_messages(self, wake: bool) -> None:
-        """Set whether incoming messages wake the event loop. This also affects tokens that share a socket with them."""
+        """Set whether a packet arriving on a message socket wakes the event loop.
+
+        Unless `has_token_socket` is true, tokens can arrive on those sockets too, and are affected in the same way.
+        """
         for descriptor in (self.data_descriptor, self.further_descriptor):
             if descriptor >= 0:
                 self._epoll.modify(descriptor, select.EPOLLIN if wake else 0)
 
     @property
     def has_token_socket(self) -> bool:
-        """Whether all tokens arrive on a socket of their own."""
+        """Whether all tokens arrive on a dedicated socket, separate from the ring's messages."""
         return self.token_descriptor >= 0 and self._multilink is None
 
     def link_changed(self) -> None:
@@ -237,12 +240,12 @@ class Transport:
     def receive(
         self, has_all_up_to: Callable[[int], bool], *, tokens: bool = True, data: bool = True
     ) -> tuple[list[Datagram], bool]:
-        """Read a batch of datagrams. Return them, token first, and whether the sockets are known to be empty.
+        """Read a batch of datagrams. Return (the datagrams, whether the sockets are known to be empty).
 
-        The token may be returned alone if this node already has every message sent before it. To find out, this calls
-        `has_all_up_to` with the token's sequence number.
+        A token comes first in the batch. It may be returned alone if no earlier message is missing. The callback
+        `has_all_up_to(seq)` tells whether this node has every message up to the token's sequence number.
 
-        Pass `tokens=False` or `data=False` if the token socket or the message socket is known to be empty.
+        Pass `tokens=False` if the token socket is known to be empty, and `data=False` if the message socket is.
         """
         # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
         token = self.receive_token() if tokens else None

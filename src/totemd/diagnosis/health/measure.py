@@ -43,13 +43,14 @@ def measure(
     probe: bool,
     timeout_s: float = TIMEOUT_S,
 ) -> Measured:
-    """Collect the input for the health checks: test that the ring delivers messages and totemd-files commits writes.
+    """Test message delivery in the ring and writes in totemd-files, and return the input for the health checks.
 
     `status`, `nodes` and `events` come from the daemon and are included in the result. `store_socket` is the socket of
-    totemd-files, or None if it is not set up.
+    totemd-files, or None if totemd-files is not set up.
 
-    With `probe`, send a test message and an empty test write if the user is permitted to. Otherwise only observe the
-    token and the pending messages and writes. The state of all replicas is queried either way; any user may do that.
+    With `probe`, send a test message and an empty test write. Without `probe`, or if the user lacks permission, only
+    observe the token and the pending messages and writes. The state of all replicas is always queried, which needs no
+    privileges.
     """
     now = time.time()
     try:
@@ -61,7 +62,7 @@ def measure(
     if reply.outcome is Outcome.FAILED:
         reply = replace(reply, nodes=(status.nodeid,))
     if store and store.survey and store.survey.is_stalled and delivery.outcome is not Outcome.FAILED:
-        text = f"a message of totemd-files has not reached all members for {store.survey.undelivered_s:.0f} s"
+        text = f"a totemd-files multicast has not reached all members after {store.survey.undelivered_s:.0f} s"
         delivery = Observation(Outcome.FAILED, text)
     services = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
     return Measured(now, status, nodes, events, delivery, reply, store, commit, *services)
@@ -119,7 +120,7 @@ def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
 
 def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Observation:
     if first.vitals is None:
-        text = "the daemon is too old to report message delivery"
+        text = "the daemon is too old to report whether the ring is delivering messages"
         return Observation(Outcome.UNKNOWN, text, "run `totemctl health` as root, or upgrade and restart the daemon")
     passed = Observation(Outcome.PASSED, "the token circulates and no message is stuck (no test message was sent)")
     if _has_progressed(first, first):
@@ -170,7 +171,7 @@ def _measure_store(
 
 
 def _survey(files: Files, timeout_s: float) -> SurveyResults | None:
-    """Ask totemd-files on every node for the state of its replica. Return None if the local version cannot do that."""
+    """Query the state of every node's replica. Return None if the local totemd-files is too old for this."""
     try:
         for _ in _polls(timeout_s):
             results = decode(SurveyResults, files.survey())

@@ -113,8 +113,8 @@ class Operations:
     def _inode_for(self, entry: Stat, frozen_s: float = 0.0) -> Inode:
         """Return the inode to give the kernel for a file that was looked up.
 
-        The existing inode is replaced with a new one if the file's size has changed, or if open handles are still
-        reading older content.
+        The file gets a new inode if its size has changed, or if open handles are still reading older content. For
+        `frozen_s` seconds, the inode keeps its size even if another node resizes the file.
         """
         inode = self.inodes.current(entry.ident)
         pinned = None if inode is None else inode.pinned
@@ -164,8 +164,9 @@ class Operations:
         return True
 
     def attributes(self, inode: Inode, *, exists: bool = True) -> Attributes:
-        """Return an inode's cached stat(2) attributes, with size and mtime adjusted to match what read(2) would
-        return.
+        """Return an inode's cached stat(2) attributes. The size and mtime match the content that read(2) returns.
+
+        Pass `exists=False` for a removed file, to report a link count of 0.
         """
         entry, file, pinned = inode.entry, self._files.get(inode.ident), inode.pinned
         draft = None if file is None else file.draft
@@ -272,10 +273,10 @@ class Operations:
     def _retry_lookup(self, inode: Inode) -> Snapshot | None:
         """Raise ESTALE to make the kernel retry an open(2), because the file changed while it was being opened.
 
-        If the kernel is already retrying, do not raise. Instead, return the file content that was prefetched for the
-        retry, or None if there is none.
+        The kernel retries only once. During that retry, this method instead returns the file's prefetched content, or
+        None if nothing was prefetched.
         """
-        # The kernel retries only once, so a second ESTALE would reach the application.
+        # A second ESTALE would reach the application.
         if self._is_retrying():
             prefetched = self._prefetched.get(inode.number)
             return None if prefetched is None else Snapshot(self.backend.budget, *prefetched)
@@ -364,8 +365,10 @@ class Operations:
             self.release(file)
 
     def flush(self, file: int) -> None:
-        """Implement close(2): commit the file's writes if the caller opened the file, but not if it inherited the
-        descriptor."""
+        """Implement close(2): commit the file's buffered writes.
+
+        Nothing is committed if the calling process only inherited the descriptor, and did not open the file itself.
+        """
         handle, thread = self._handles[file], self._requester()[2]
         if handle.process >= 0 and (thread == handle.process or process_of(thread) == handle.process):
             handle.file.flush(handle)
@@ -376,7 +379,7 @@ class Operations:
         handle.file.sync(handle)
 
     def release(self, file: int) -> None:
-        """Close a handle whose last descriptor is gone."""
+        """Implement FUSE RELEASE: free a file handle after its last file descriptor has been closed."""
         handle = self._handles.pop(file)
         try:
             handle.file.finish(handle)

@@ -107,8 +107,9 @@ class OldVersion:
 class Loaded:
     """The contents of a replica's database, as read at startup.
 
-    `copy` is the id of this replica, and `store` that of the whole file system. `promised` is the highest epoch number
-    that this replica has accepted in the replication protocol.
+    - `copy`: the id of this replica.
+    - `store`: the id of the replicated file system as a whole.
+    - `promised`: the highest epoch number that this replica has accepted in the replication protocol.
     """
 
     state: State
@@ -170,7 +171,7 @@ class Database:
             return MachineError(f"{self.path}: {getattr(error, 'strerror', None) or error}")
         return MachineError(
             f"{self.path}: {error}. Move this database away, but keep it. The node then copies the files from "
-            "another replica; if there is none, import a backup"
+            "another replica. If no other replica exists, import a backup"
         )
 
     @property
@@ -284,7 +285,7 @@ class Database:
             return entry.kind, entry.version, entry.mtime_ns, entry.mode, entry.owner, entry.group
 
         def content(data: bytes) -> bytes:
-            """Add a file's content to those that will be inserted, without duplicates, and return its hash."""
+            """Queue `data` for insertion into the `contents` table, and return the hash that is its key."""
             digest = digest_of(data)
             contents[digest] = data
             return digest
@@ -385,10 +386,13 @@ class Database:
         return [OldVersion(*row) for row in rows]
 
     def old_at(self, path: str, time_ns: int, after: str, paths: int) -> tuple[list[OldVersion], str]:
-        """Return the files at or below `path` that were replaced or removed since `time_ns`, as they were at that time.
+        """Return one page of the old file versions that were current at `time_ns`, at or below `path`.
 
-        Each call examines up to `paths` paths and returns (versions, cursor). Pass the cursor as `after` to continue.
-        It is empty at the end.
+        Only files that have since been replaced or removed are included. `paths` limits how many paths one call
+        examines.
+
+        The result is (versions, cursor). Pass the cursor as `after` to get the next page. The last page has an empty
+        cursor.
         """
         first, end = _subtree_bounds(path)
         found = [] if after else self._old_version_at(path, time_ns)

@@ -135,7 +135,8 @@ class Disk:
     def write_s(self) -> float:
         """The disk's current write latency in seconds, for health checks.
 
-        This is the duration of the last write (0 unless it was recent), or of the write in progress if that is longer.
+        This is the duration of the last finished write or of the write in progress, whichever is longer. A write that
+        finished more than WRITE_REPORTED_S seconds ago is ignored.
         """
         now = time.monotonic()
         finished_s = self._last_write_s if now - self._write_ended_at < WRITE_REPORTED_S else 0.0
@@ -171,10 +172,10 @@ class Disk:
         self._database.close()
 
     def announce(self, causes: Sequence[OperationRecord]) -> None:
-        """Start writing the file operations `causes` to the write-ahead journal before they are applied in memory.
+        """Start writing file operations (`causes`) to the journal early, before they are applied in memory.
 
-        This is only an optimization, and is skipped if other disk writes are running or queued. Either way, the caller
-        must then apply each operation and pass the resulting changes to `put`.
+        This optimization is skipped if other disk writes are running or queued. The caller must always go on to apply
+        each operation, and pass the resulting changes to `put`.
         """
         # Starting early lets the disk write overlap with applying the operations.
         if not causes or self._in_flight is not None or self._next:
@@ -206,9 +207,9 @@ class Disk:
                 self._journal_refused.set()
 
     async def ask(self, question: Callable[..., T], *arguments: object) -> T:
-        """Call the `Database` method `question` in a worker thread, and return its result.
+        """Run a database query in a worker thread, and return the result. `question` is a `Database` method.
 
-        The database is first brought up to date with the journal. Raise OSError if the disk fails.
+        All journaled changes are written to the database first. Raise OSError if the disk fails.
         """
         async with self._database_lock:
             await self._checkpoint()
@@ -219,7 +220,8 @@ class Disk:
     ) -> None:
         """Run the background disk writes until cancelled.
 
-        Call `written` with each batch of changes, in order, once it is durable.
+        The callback `written` receives each batch of changes, in order, once the batch is durable. `readiness` watches
+        the file descriptor that signals a finished journal write.
         """
         self._on_written = written
         readiness.register(self._worker.bell, self._on_journal_write)
@@ -297,9 +299,9 @@ class Disk:
             log("notice", "the disk is writable again: this node has resumed saving the shared files")
 
     async def _checkpoint(self) -> None:
-        """Write the journaled changes to the database, or raise OSError and leave it unchanged.
+        """Write the journaled changes to the database. The caller must hold the database lock.
 
-        The caller holds the database lock.
+        On failure, raise OSError and leave the database unchanged.
         """
         journaled, self._journaled = self._journaled, Unwritten()
         if not journaled:

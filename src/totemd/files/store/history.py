@@ -76,9 +76,9 @@ class PastEntry:
 
 @record
 class Page:
-    """One page of the result of a file history query.
+    """One page of the answer to the query "which files have changed since a given time?".
 
-    It lists the files that have changed since the requested time, with their earlier metadata.
+    `entries` holds the metadata that the files had before each change.
     """
 
     # `version` is a version that the file system had reached by that time. `after` is the cursor for the next page, or
@@ -94,7 +94,7 @@ class History:
     """The undo log of file changes, kept in the replica's SQLite database. The caller manages the transactions."""
 
     def __init__(self, connection: sqlite3.Connection, now_ns: int) -> None:
-        """Open the undo log without writing to it, because totemd-files must be able to start on a full disk."""
+        """Open the log of past file changes. Nothing is written, so that totemd-files can start on a full disk."""
         self._connection = connection
         self._started_ns = now_ns
         recorded, self._version = self._fact("history_version"), self._fact("version") or 0
@@ -131,9 +131,9 @@ class History:
         return ChangeTimes({ident: shared.setdefault(time, time) for ident, time in rows}, self._unrecorded_ns)
 
     def prepare(self) -> None:
-        """Create the undo log's tables if they are missing.
+        """Create the database tables that log past file changes, if they are missing.
 
-        If an older totemd release has changed files without logging that, mark the period as a gap in the log.
+        Older totemd releases change files without updating this log. Any such period is marked as a gap.
         """
         for table in _TABLES:
             self._connection.execute(table)
@@ -144,7 +144,10 @@ class History:
         self._set_fact("unrecorded_ns", self._unrecorded_ns)
 
     def _add_gap(self, reason: str, until_ns: int, version: int) -> None:
-        """Record that the undo log lacks the changes made between its last record and the time `until_ns`."""
+        """Mark the log of past file changes as incomplete, from its last record until the time `until_ns`.
+
+        `version` is the file system's change counter at the end of this gap.
+        """
         since_ns = max(
             self._query_int("SELECT until_ns FROM history ORDER BY number DESC LIMIT 1"),
             self._query_int("SELECT until_ns FROM history_gaps ORDER BY version DESC LIMIT 1"),
@@ -188,7 +191,7 @@ class History:
             self._drop(last - records_max * 3 // 4)
 
     def expire(self, before_ns: int) -> None:
-        """Drop the records at the start of the log that are older than `before_ns`."""
+        """Trim the log of past file changes: delete the leading records from before the time `before_ns`."""
         kept = self._query_int("SELECT min(number) FROM history WHERE until_ns >= ?", before_ns)
         self._drop(kept - 1 if kept else self._query_int("SELECT max(number) FROM history"))
 
@@ -238,7 +241,7 @@ class History:
         )
 
     def _is_ambiguous(self, time_ns: int, number: int, now_ns: int) -> bool:
-        """Return whether it is unclear which changes happened before `time_ns`, because the clock was set back."""
+        """Return whether a backward clock jump makes it unclear which file changes happened before `time_ns`."""
         # `number` is the last record with a timestamp up to `time_ns`. Timestamps that are out of order or in the
         # future reveal the clock change.
         next_ns = self._query_int("SELECT until_ns FROM history WHERE number = ?", number + 1)
@@ -246,10 +249,10 @@ class History:
         return next_ns > now_ns or self._query_int(later, number, time_ns, now_ns) > 0
 
     def contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """Return the old file content for each given undo log record, or None where the content is no longer kept.
+        """Return the content that files had before the given changes, with None for content no longer kept.
 
-        `records` are (record number, file version) pairs. The result is cut short to fit `bytes_max`, but the first
-        record is always answered.
+        `records` identifies each change as (undo log record number, file version). The list is truncated to fit
+        `bytes_max`, but always includes the first item.
         """
         query = "SELECT data FROM history JOIN contents ON content = digest WHERE number = ? AND version = ?"
         found: list[bytes | None] = []

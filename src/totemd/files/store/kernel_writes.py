@@ -69,7 +69,7 @@ class KernelWrites:
         return int(written)
 
     def close(self) -> None:
-        """Wait for any write in progress, and destroy the context."""
+        """Wait for any write in progress, and free the Linux AIO context with io_destroy(2)."""
         if self._context.value:
             self._call(self._destroy, self._context)
             self._context.value = 0

@@ -37,8 +37,9 @@ PART: Final = 500
 class Finding:
     """The result of checking one node's replica of the shared files for corruption.
 
-    `digest` is a hash of the whole replica, for comparison between nodes. `mended` is the number of entries that were
-    repaired. `problem` describes any damage that remains in memory or on disk, or is empty.
+    - `digest`: a hash of the whole replica, for comparison between nodes.
+    - `mended`: the number of entries that were repaired.
+    - `problem`: a description of the damage that remains in memory or on disk; "" if there is none.
     """
 
     # The id is the fencing token of the cluster lock that was taken to start the verification.
@@ -77,12 +78,12 @@ class Verification:
         self._finding = Finding(0, 0, b"", "")
         self._buckets: Sequence[tuple[Entry, ...]] = ()
         self._digests: Sequence[int] = ()
-        store.followers.append(self._follow)
+        store.followers.append(self._start_if_requested)
 
-    def _follow(self, changes: Stored) -> None:
-        """Take a snapshot of this node's files if some node has just requested a corruption check.
+    def _start_if_requested(self, changes: Stored) -> None:
+        """Start checking this replica for corruption if the just-applied `changes` include a request to do so.
 
-        `changes` are the replicated changes that were just applied.
+        This method takes a snapshot of the files, which `run` then checks.
         """
         # The start signal is the grant of a reserved cluster lock. All replicas apply that grant at the same version,
         # so their snapshots are comparable.
@@ -115,8 +116,8 @@ class Verification:
     async def _check_memory(self, buckets: Sequence[tuple[Entry, ...]], digests: Sequence[int]) -> tuple[int, str]:
         """Find corrupt files and directories in memory, and repair them from disk.
 
-        `buckets` are groups of files, and `digests` are the groups' expected checksums. Return (the number repaired, a
-        description of any remaining problem).
+        Each item of `buckets` is a group of entries, whose checksum must equal the corresponding item of `digests`.
+        Return (the number of entries repaired, a description of any remaining problem).
         """
         repaired = checked = 0
         for bucket, (entries, digest) in enumerate(zip(buckets, digests, strict=True)):

@@ -77,10 +77,12 @@ class Host(Protocol):
     """The interface through which totemd-services uses systemd, the shared files, the watchdog and the history."""
 
     def workload(self, name: str, resources: Resources) -> Workload:
-        """Return an object that manages a service's units and addresses. Its condition is UNKNOWN at first.
+        """Return a `Workload` that manages the systemd units and IP addresses (`resources`) of service `name`.
 
-        If a previous totemd-services process started different resources for this service and they may still be active,
-        the object manages those instead of `resources`.
+        Its condition is UNKNOWN at first.
+
+        An earlier totemd-services process may have started the service with different resources. If those could still
+        be active, the `Workload` manages them instead of `resources`.
         """
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
@@ -96,7 +98,10 @@ class Host(Protocol):
         """
 
     def withdraw(self) -> None:
-        """Disconnect totemd-services from totemd for a second, so that other nodes begin to take over its services."""
+        """Disconnect from totemd for a second, so that other nodes begin to take over this node's services."""
 
     def note(self, name: str, event: str, text: str) -> None:
-        """Log that service `name` has "started", "stopped", "failed" or is "blocked", and add it to the history."""
+        """Record an event of service `name` in the log and in the cluster history.
+
+        `event` is "started", "stopped", "failed" or "blocked".
+        """

@@ -69,7 +69,10 @@ class Runner:
         self._place()
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
-        """Handle the daemon's reply to a quorum query sent at `sent_at`. Pass `LeaseState()` after a disconnect."""
+        """Handle `lease`, the daemon's reply to a quorum query that was sent at the time `sent_at`.
+
+        If the connection to the daemon is lost, call this with an empty `LeaseState()`.
+        """
         self._lease = lease
         for service in self.services.values():
             service.ownership.polled(lease, sent_at, now)
@@ -92,13 +95,16 @@ class Runner:
         return min((service.definition.terms.poll_s for service in self.services.values()), default=POLL_MAX_S)
 
     def owned(self, now: float) -> list[Service]:
-        """Return the services that are recorded as owned by this node, except those frozen by maintenance mode."""
+        """Return the services whose recorded owner is this node. Omit those left running for maintenance mode."""
         frozen = self._snapshot is not None and self._snapshot.policy.maintenance
         mine = [service for service in self.services.values() if service.ownership.may_inherit(now)]
         return [one for one in mine if not (frozen and one.left_running(now) and one.ownership.stop_at == inf)]
 
     def step(self, now: float) -> float:
-        """Start or stop services, publish this node's state and feed the watchdog. Return when to call again."""
+        """Start or stop services, publish this node's state and feed the watchdog.
+
+        Return the time at which `step` must be called again.
+        """
         if self._snapshot is None:
             return now + self.poll_s
         situation = self._feed_watchdog(Situation(now, self._lease, self._snapshot.policy.maintenance, self._leaving))
@@ -112,7 +118,7 @@ class Runner:
             if service.removed and service.stopped and not ownership.may_inherit(now):
                 service.workload.close()
                 del self.services[name]
-        self._withdraw_if_useless(now)
+        self._withdraw_if_release_stuck(now)
         return min(deadline for deadline in deadlines if deadline > now)
 
     def _feed_watchdog(self, situation: Situation) -> Situation:
@@ -150,11 +156,11 @@ class Runner:
             self._report_at = inf
             self._host.write(path, encode(report), None, done)
 
-    def _withdraw_if_useless(self, now: float) -> None:
-        """Disconnect briefly from the daemon if this node has stopped all its services but cannot release them.
+    def _withdraw_if_release_stuck(self, now: float) -> None:
+        """Disconnect briefly from totemd if this node has stopped all its services but remains their owner.
 
-        Releasing a service needs a write to the shared files, which fails if totemd-files is down, for example. The
-        disconnect lets other nodes take over anyway.
+        Giving up ownership needs a write to the shared files, which can fail, for example if totemd-files is down.
+        Disconnecting lets other nodes take the services over without that write.
         """
         owned = self.owned(now)
         useless = owned and all(service.stopped for service in owned) and self._lease.quorate

@@ -243,8 +243,9 @@ class RingWriter:
         return self.write_all([message]) > 0
 
     def write_all(self, messages: list[bytes]) -> int:
-        """Add as many of `messages` to the ring buffer as fit, and return their number. Raise BadRing if it is
-        corrupt.
+        """Add as many of `messages` to the ring buffer as fit, and return how many were added.
+
+        Raise BadRing if the buffer is corrupt.
         """
         parts = self._parts
         count = 0

@@ -76,7 +76,7 @@ class AccessPolicy:
         )
         return (
             f"uid {peer.uid} (gid {peer.gid}) may not use this socket; only root, uid {self.own_uid} and users "
-            "listed in the configuration may. For read-only access, list it in section readers; for full access, "
+            "listed in the configuration may. For read-only access, add the user to section readers; for full access, "
             f"add a section uidgid with the line `uid: {peer.uid}`. {how_to_edit}"
         )
 
@@ -113,13 +113,14 @@ class AccessPolicy:
         if reads_only:
             raise ServiceError(
                 Code.ACCESS,
-                f"uid {peer.uid} has read-only access: for full access, list it in section uidgid of corosync.conf",
+                f"uid {peer.uid} has read-only access: "
+                "for full access, add the user to section uidgid of corosync.conf",
             )
         if group.startswith(RESERVED) and not self.administers(peer):
             raise ServiceError(
                 Code.ACCESS,
-                f"process groups whose names begin with {RESERVED.decode()} are for root and the daemon's own user; "
-                "choose another name",
+                f"process groups whose names begin with {RESERVED.decode()} are reserved for root and the daemon's "
+                "own user; choose another name",
             )
 
     def check_key(self, peer: Credentials, key: str) -> None:
@@ -133,7 +134,8 @@ class AccessPolicy:
     def check_library_votes(self, peer: Credentials) -> None:
         """Raise ServiceError (ACCESS) if the libvotequorum or libcmap client `peer` may not change quorum votes.
 
-        If totemd manages corosync.conf, only root and the daemon's own user may. Otherwise this check always passes.
+        If totemd manages corosync.conf, the client must run as root or as the daemon's own user. In other clusters,
+        every client passes this check.
         """
         # An unmanaged cluster behaves like corosync, where any client with full access may change votes. A managed
         # cluster has only totemd nodes, and allows only administrators.

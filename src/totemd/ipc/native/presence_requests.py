@@ -16,7 +16,7 @@ _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
 
 class _Watch:
-    """A handle that ends the daemon's hang detection for a totemd-files process when that process disconnects."""
+    """A totemd-files client's registration for keepalive monitoring, which ends when the client disconnects."""
 
     def __init__(self, presence: PresencePort, pid: int) -> None:
         self._presence = presence
@@ -55,7 +55,7 @@ def _poll(services: Services, client: Client, ident: int, given: Arguments) -> o
     if endpoint is None:
         raise ServiceError(
             Code.NOT_EXIST,
-            "lease_poll: the client must first join the process group named by the arguments 'prefix' + 'instance'",
+            "lease_poll: the client must first join the process group whose name is 'prefix' followed by 'instance'",
         )
     if services.contenders is None:
         raise ServiceError(Code.NOT_SUPPORTED, "cannot confirm quorum: this node has no failure detector")

@@ -98,7 +98,10 @@ class GroupSubscription:
         self._put(self._deliver_prefix, self._services.group_events.encode(event), joined_max=JOINED_BYTES_MAX)
 
     def _put(self, prefix: bytes, encoded: bytes, *, joined_max: int) -> None:
-        """Queue a process group event for the client, as one frame made of `prefix` followed by `encoded`."""
+        """Queue a process group event for the client, as one frame made of `prefix` followed by `encoded`.
+
+        The two parts are copied into one buffer only if they total at most `joined_max` bytes.
+        """
         # Data longer than `joined_max` bytes is queued without copying, so that all clients share one buffer.
         size_bytes = len(prefix) + len(encoded)
         if not self._fits(size_bytes):

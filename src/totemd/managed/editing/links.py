@@ -80,9 +80,12 @@ def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink
 
 
 def usable_address(configuration: Configuration, given: str, owner: NodeId | None = None) -> str:
-    """Return the IP address `given` in canonical form.
+    """Validate `given` as a node's IP address on a link, and return the address in canonical form.
 
-    Raises OperatorError if it does not suit the cluster's other addresses, or if a node other than `owner` has it.
+    Raise OperatorError if the address:
+    - is not the numeric address of a single host;
+    - would mix IPv4 with IPv6, or loopback with other addresses, in the cluster; or
+    - already belongs to a node other than `owner`.
     """
     parsed = numeric(given) if _ADDRESS.fullmatch(given) else None
     if parsed is None or parsed.is_unspecified or parsed.is_multicast or given == BROADCAST_ADDRESS:

@@ -1,7 +1,7 @@
 """Provisional addresses: new node addresses that a host uses before they are in its corosync.conf.
 
-Nodes must reach each other to commit or download a new configuration. After their addresses have changed, they
-therefore need the new addresses first (protocol/, chapter "Changing a node").
+They break a circular dependency. To commit or download a configuration with new addresses, the nodes must already reach
+each other at those addresses. See protocol/, chapter "Changing a node".
 """
 
 from collections.abc import Collection

@@ -28,7 +28,7 @@ class Retirement:
         self._serial = 0
 
     def begin(self, settings: WitnessSettings, serial: int) -> None:
-        """Start notifying a witness that the cluster has removed it. `serial` is the id to use for the request."""
+        """Start sending a removal notice to a witness that the cluster no longer uses. `serial` is the request id."""
         self._serial = serial
         version = self._context.configuration.config_version
         self._send(AskWitness(settings, Request(settings.ident, serial, Action.RETIRE, 0, (), version)), ATTEMPTS)

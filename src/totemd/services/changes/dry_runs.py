@@ -60,7 +60,7 @@ class DryRuns:
             self._send(Check(self._ring, ident, text.encode()))
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Handle a membership change: record the new ring, and fail all unfinished dry runs."""
+        """Record the new ring after a membership change, and fail all configuration checks still in progress."""
         self._ring, self._members = ring, members
         asked, self._dry_runs = self._dry_runs, {}
         for _, _, done in asked.values():

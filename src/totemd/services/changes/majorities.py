@@ -56,7 +56,10 @@ def voting_rights(configuration: Configuration) -> VotingRights:
 
 
 def overlap(old: VotingRights, new: VotingRights) -> bool:
-    """Return whether every majority of `old` shares a node with every majority of `new`."""
+    """Return whether every majority under the `old` votes shares a node with every majority under `new`.
+
+    If so, changing the votes cannot cause split brain.
+    """
     left = old.total - old.quorum
     if left < 0:
         return True
@@ -88,10 +91,10 @@ def next_votes(rights: VotingRights, nodeid: NodeId, target: int) -> int:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most votes that a former minority of the nodes could have after a change of quorum votes.
+    """Return the most `new` votes that any set of nodes with at most `left` of the `old` votes can have.
 
-    `old` and `new` give each node's votes before and after the change. A minority is any set of nodes that had at most
-    `left` votes. If a minority can become a majority, the change risks split brain.
+    `old` and `new` give each node's votes before and after a configuration change. The caller uses the result to check
+    whether a former minority could become a majority, which would risk split brain.
     """
     # This is a knapsack problem.
     free = 0
@@ -156,7 +159,7 @@ def _tie_breaker_differs(old: QuorumSettings, new: QuorumSettings) -> bool:
 
 
 def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]) -> str:
-    """Check that `members` hold a majority, not counting the quorum device. Return "" if so, or else an error text."""
+    """Return an error message if `members` lack a majority without the quorum device's votes; otherwise ""."""
     # Configuration changes need such a majority. A quorum device may give quorum first to one partition and then to a
     # disjoint one. The device stores no configuration, so the second partition would miss the first one's changes.
     votes = configuration.votes
@@ -182,9 +185,9 @@ def can_decide_without_others(configuration: Configuration, nodes: Collection[No
 
 
 def can_go_back(old: Configuration, new: Configuration) -> bool:
-    """Return whether a node can safely roll back from configuration `new` to `old` without asking the other nodes.
+    """Return whether a node can safely roll back from configuration `new` to `old` on its own.
 
-    It can only if both have the same votes and quorum rules.
+    This is safe only if both configurations have the same votes and quorum rules.
     """
     before, after = voting_rights(old), voting_rights(new)
     if before.quorum != after.quorum or _quorum_options(old.quorum) != _quorum_options(new.quorum):

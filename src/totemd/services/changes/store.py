@@ -48,7 +48,10 @@ class ChangeStore:
     def __init__(
         self, host: Host, environment: Environment, stored: Mapping[str, bytes], configuration: Configuration
     ) -> None:
-        """Load the configuration versions from the state files `stored`. Raise BadPacket if corrupt or missing."""
+        """Load the saved versions of corosync.conf from `stored`, which maps state file names to their contents.
+
+        Raise BadPacket if the saved state is corrupt or missing.
+        """
         ledger = load(stored)
         if ledger is None:
             raise BadPacket("bad configuration state", "the state directory has no committed configuration")
@@ -82,7 +85,10 @@ class ChangeStore:
     # Parsing
 
     def parse_change(self, change: Change, then: Callable[[ParseResult], None]) -> None:
-        """Parse the configuration in `change`, or use the cached result, and pass it to `then`, possibly at once."""
+        """Parse the corosync.conf text in `change`, and pass the result to the callback `then`.
+
+        If the result is cached, `then` is called before this method returns.
+        """
         known = self._parsed.get(change.ident)
         if known is not None:
             then(known)
@@ -110,7 +116,7 @@ class ChangeStore:
             self._environment.check(ident, text)
 
     def configuration_checked(self, ident: bytes, meaning: ParseResult) -> None:
-        """Pass the result of parsing a configuration text to the callbacks that wait for it."""
+        """Pass `meaning`, the result of parsing a corosync.conf text, to the callbacks of parse request `ident`."""
         for then in self._parse_callbacks.pop(ident, []):
             then(meaning)
 
@@ -190,7 +196,7 @@ class ChangeStore:
 
     @property
     def is_stored(self) -> bool:
-        """Whether this node's disk has the latest committed corosync.conf, and no vote for a later change."""
+        """Whether the latest committed corosync.conf is on this node's disk, with no later proposal pending there."""
         return self._on_disk[0].current.ident == self.ledger.current.ident and not self.remembers
 
     def _store_ledger(self, done: Callable[[str | None], None]) -> None:
@@ -247,7 +253,8 @@ class ChangeStore:
     def refuse(self, change: Change, why: str, reasons: Mapping[NodeId, str]) -> HistoryEntry:
         """Add a failed configuration change to the history, and return the new entry.
 
-        The outcome is "rejected" if `reasons` holds any node's objection, and "aborted" otherwise.
+        `why` describes the failure, and `reasons` holds the nodes' objections. The change is recorded as "rejected" if
+        any node objected, and otherwise as "aborted".
         """
         kept = dict(sorted(reasons.items())[:REASONS_KEPT_MAX])
         short = {nodeid: clipped(reason, REASON_KEPT_MAX) for nodeid, reason in kept.items()}
@@ -274,7 +281,10 @@ class ChangeStore:
         self.store_all()
 
     def confirm(self) -> None:
-        """Protect the current corosync.conf from automatic rollback, now that a ring has kept quorum with it."""
+        """Mark the current corosync.conf as known to work, so that it is never rolled back automatically.
+
+        Call this once a ring that uses this configuration has kept quorum.
+        """
         self.ledger = replace(self.ledger, confirmed=True)
         self._store_ledger(self._retry_on_error)
         self._prune_parsed()
@@ -299,11 +309,12 @@ class ChangeStore:
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Make the running daemon use the stored configuration (`ledger.active`), and write it to corosync.conf.
+        """Apply the stored configuration (`ledger.active`) to the running daemon, and write it to corosync.conf.
 
-        The configuration must already be parsed. If `key_ring` is given, also use and save those encryption keys. Do
-        nothing if the configuration is already in use and no keys are given. Shut the daemon down if the new settings
-        require a restart.
+        The configuration must already be parsed. If the new settings require a restart, the daemon shuts down.
+
+        `key_ring` holds new encryption keys to use and save, or is None. Without new keys, applying the same
+        configuration again does nothing.
         """
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:
@@ -324,13 +335,14 @@ class ChangeStore:
         """
         self.gone = True
         self._environment.taken_out()
-        by = f" by {clipped(change.who)}" if change.who else ""
         if replaced:
             reason = "this node was replaced by another host"
         elif change.kind == "leave":
-            reason = f"this node has left the cluster{by}"
+            reason = "this node has left the cluster"
         else:
-            reason = f"this node was taken out of the cluster{by}"
+            reason = "this node was taken out of the cluster"
+        if change.who and not replaced:
+            reason = f"{reason}, as requested by {clipped(change.who)}"
         self._host.shut_down(f"{reason} (configuration version {change.version})")
 
     def _prune_parsed(self) -> None:

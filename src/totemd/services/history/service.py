@@ -29,7 +29,7 @@ FOUND_BYTES_MAX: Final = 512 * 1024
 
 
 def own_file(nodeid: NodeId) -> str:
-    """Return the name of the state file with a node's own events, which is written after each event."""
+    """Return the name of the state file in which a node saves each history event that it records itself."""
     return f"history_{nodeid}"
 
 
@@ -205,10 +205,7 @@ class History:
         return [*log.after(0), *self._numbered(self._unreplicated)] if log is self.own else log.after(0)
 
     def _numbered(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Assign sequence numbers to `entries`, history events of this node that have not been replicated yet.
-
-        The numbers are consecutive, and continue from this node's last replicated event.
-        """
+        """Number this node's new history events (`entries`) consecutively, following its last replicated event."""
         return (
             Entry(number, entry.time, entry.kind, entry.data) for number, entry in enumerate(entries, self.own.last + 1)
         )
@@ -273,7 +270,7 @@ def _latest(log: NodeLog) -> float:
 
 
 def _encodable(text: str) -> str:
-    """Escape characters that cannot be encoded, such as those from non-UTF-8 file names."""
+    """Backslash-escape the characters that UTF-8 cannot encode, such as those from non-UTF-8 file names."""
     return text.encode(errors="backslashreplace").decode()
 
 

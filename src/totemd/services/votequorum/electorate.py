@@ -166,12 +166,11 @@ class Electorate:
 
     @property
     def ends_waiting(self) -> bool:
-        """Whether this node is quorate while another member is still blocked by wait_for_all.
+        """Whether this node can end another member's wait_for_all by announcing that it has quorum.
 
-        That member stops waiting once this node announces that it has quorum.
+        This is true if this node is quorate and some member is still waiting.
         """
-        # This can happen if their nodelists differ. This node must then announce its quorum, which ends the member's
-        # wait.
+        # This can happen if their nodelists differ.
         return self.quorate and any(voter.flags & NODE_WAITING_FOR_ALL for voter in self.present())
 
     @property
@@ -191,7 +190,7 @@ class Electorate:
         return max(self.own.device_votes, self.voters.device_votes)
 
     def with_device_votes(self, votes: int) -> "Electorate":
-        """Return a copy in which the quorum device has `votes` votes. The value is updated in every node's record."""
+        """Return a copy of the quorum state in which the quorum device has `votes` votes on every node."""
         voters = Voters(replace(voter, device_votes=votes) for voter in self.voters)
         return replace(self, voters=voters, device_vote=votes)
 

@@ -67,7 +67,10 @@ class ExpectedVotesChanged:
 
 @record
 class NodelistChanged:
-    """The event that tells votequorum clients a new ring's sorted members. It precedes that ring's quorum event."""
+    """The event that tells votequorum clients the members of a new ring, sorted by node id.
+
+    It is sent before the ring's `QuorumChanged` event.
+    """
 
     ring: RingId
     nodes: tuple[NodeId, ...]

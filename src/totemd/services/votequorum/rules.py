@@ -155,8 +155,11 @@ def _apply_device_info(electorate: Electorate, sender: NodeId, info: NodeInfo) -
 
 
 def apply_reconfigure(electorate: Electorate, change: Reconfigure) -> Electorate:
-    """Return the quorum state after applying a RECONFIGURE message, which changes votes or expected votes, or cancels
-    wait_for_all. Unknown nodes and parameters are ignored."""
+    """Return the quorum state after applying the RECONFIGURE message `change`.
+
+    The message changes votes, changes the expected votes, or cancels wait_for_all. It is ignored if it names an unknown
+    node or parameter.
+    """
     match change.param:
         case p if p == RECONFIGURE_EXPECTED_VOTES:
             return _expect(electorate, change.value, passing=change.nodeid == BY_FILES)
@@ -183,9 +186,9 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether the expected votes remain above `votes` because of expected_votes_tracking.
+    """Return whether the option expected_votes_tracking keeps the expected votes from dropping to `votes`.
 
-    That option holds them at the highest value ever seen.
+    With that option, the expected votes stay at the highest value ever seen.
     """
     # The expected votes never drop below the votes present, so only an excess over both values is due to tracking.
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes
@@ -203,10 +206,10 @@ def _stop_waiting(electorate: Electorate) -> Electorate:
 def apply_listed(
     electorate: Electorate, settings: QuorumSettings, votes: Mapping[NodeId, int], *, keeps_expected: bool
 ) -> Electorate:
-    """Return the quorum state after a change of the cluster-wide corosync.conf has taken effect.
+    """Apply a new version of the replicated corosync.conf to the quorum state, and return the new state.
 
-    `votes` maps each node in the new nodelist to its votes. With `keeps_expected`, the file's expected votes are
-    ignored, for example because an operator has overridden them.
+    `votes` maps each node in the new nodelist to its votes. Pass `keeps_expected` to ignore the file's expected votes,
+    for example because an operator has overridden them.
     """
     # All nodes call this at the same point in the total order. The quorum options, votes and expected votes change in
     # one step, so that quorum does not depend on the order in which nodes announce their votes.

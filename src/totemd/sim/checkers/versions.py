@@ -82,7 +82,7 @@ def _path(span: Span) -> _VersionSequence | None:
 
     Return None if service synchronization never finished, or if the initial version is unknown.
     """
-    before = _before(span)
+    before = _version_before(span)
     path = _VersionSequence(span)
     last: tuple[int, int] | None = None
     synchronized = False
@@ -107,7 +107,7 @@ def _path(span: Span) -> _VersionSequence | None:
     return path if synchronized else None
 
 
-def _before(span: Span) -> tuple[int, bytes] | None:
+def _version_before(span: Span) -> tuple[int, bytes] | None:
     found: tuple[int, bytes] | None = None
     for earlier in span.story.spans[: span.index]:
         for event in earlier.events:
@@ -132,10 +132,10 @@ def _compare(ring: RingId, one: _VersionSequence, two: _VersionSequence) -> Iter
 
 
 def answers_hold(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that clients were told the truth about their changes to corosync.conf.
+    """Check that clients were told the true outcome of their changes to corosync.conf.
 
-    A refused change must never take effect. An accepted one must, and every quorate node must end the run with it or
-    with a later version.
+    A refused change must never take effect, and an accepted change must take effect. At the end of the run, every
+    quorate node must have the accepted version or a later one.
     """
     in_force: dict[bytes, float] = {}
     for event in chronicle.history:
@@ -151,10 +151,10 @@ def answers_hold(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
         elif event.word == "accepted" and event.ident not in in_force:
             yield f"{name} was accepted, but never took effect on any node", latest
         elif event.word == "accepted" and not limits.quorum_gives_up:
-            yield from _kept(chronicle, event)
+            yield from _check_change_kept(chronicle, event)
 
 
-def _kept(chronicle: IndexedHistory, answer: ChangeAnswered) -> Iterator[Finding]:
+def _check_change_kept(chronicle: IndexedHistory, answer: ChangeAnswered) -> Iterator[Finding]:
     calm = chronicle.calm
     for nodeid in calm.nodes if calm is not None else ():
         story = chronicle.by_node[nodeid][-1] if nodeid in chronicle.by_node else None

@@ -135,7 +135,7 @@ class LongRunGenerator(Generator):
     def _episodes(self, at_s: float) -> float:
         faults, random = self.faults, self.random
         kinds: list[tuple[int, Callable[[float], float]]] = [
-            *((weight, self._then_repaired(fault)) for weight, fault in self._fault_kinds()),
+            *((weight, self._with_repair(fault)) for weight, fault in self._fault_kinds()),
             *((weight, self._for_a_while(impair)) for weight, impair in self._impairments()),
             (faults.restarts, self._restart_on_other_side),
             (faults.announcements, self._announced_pause),
@@ -157,10 +157,10 @@ class LongRunGenerator(Generator):
         timeouts = self.random.choice((self.random.uniform(0.1, 0.9), self.random.uniform(1.0, 6.0), 30.0))
         return min(60.0, timeouts * self._failure_s)
 
-    def _then_repaired(self, fault: Callable[[float], None]) -> Callable[[float], float]:
-        """Wrap `fault`, a function that adds a fault to the simulation's schedule, so that a later repair is added too.
+    def _with_repair(self, fault: Callable[[float], None]) -> Callable[[float], float]:
+        """Return a function that schedules a simulated fault, by calling `fault`, and also a later repair.
 
-        The returned function takes the time at which the fault starts, and returns the time of the repair.
+        Both functions take the fault's start time. The new function returns the time of the repair.
         """
         # Without a repair, the fault could leave the cluster without a healthy majority for minutes.
 

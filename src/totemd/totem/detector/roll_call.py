@@ -1,7 +1,8 @@
 """Finds pairs of members that cannot reach each other in a working ring (protocol/, "Partial connectivity").
 
-The members take turns to multicast a report of whose packets they receive. The token only tests the paths between ring
-neighbors, so a fault on another path can go unnoticed. After a membership change, the token may need that path.
+The token tests only the paths between ring neighbors. A fault on another path could go unnoticed until a membership
+change routes the token over that path. To find such faults early, each member in turn multicasts the list of nodes that
+it can hear.
 """
 
 from math import inf
@@ -41,10 +42,9 @@ class RollCall:
         self.deadline = now + first_s
 
     def speak(self, now: float) -> tuple[NodeId, ...] | None:
-        """Return the members from which this node receives packets, for its periodic report, and schedule the next
-        report.
+        """Return this node's periodic report of the members that it can hear, and schedule the next report.
 
-        Return None if the ring was formed too recently to know.
+        Return None if the ring is too new for a reliable report.
         """
         self.deadline = now + self._interval_s
         return self._heard(now) if self._knows(now) else None

@@ -2,7 +2,7 @@
 
 The failure detector can reach four verdicts, in any state of the ring:
 
-    isolated  Too few members have answered for this node to keep quorum. It continues with those that still respond.
+    isolated  This node hears from too few members to keep quorum, and continues with those that still respond.
     down      No member has heard from a node for so long that its vote has expired (see `Timing.lease_s`).
     sick      Network measurements show that a node has stalled the ring several times.
     disputed  GATHER cannot reach consensus, because a node from another ring lists some participants as failed.
@@ -63,14 +63,17 @@ def loses_quorum_by(core: Core, time: float) -> bool:
 
 
 def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
-    """Evict any peers that are down, are unreachable or keep stalling the ring. Return the time of the next check."""
+    """Evict peers that are down, are unreachable or keep stalling the ring. Return the time of the next check.
+
+    `late` says whether the token is overdue. If it is not, only check whether this node is isolated.
+    """
     detector, now = core.detector, core.now
     answering = evidence.responsive(core, peers)
     lost = [nodeid for nodeid in peers if nodeid not in answering]
     if lost and loses_quorum_by(core, now):
         core.log(
             "warning",
-            f"this node is isolated: the quorum lease has lapsed because node {_listed(lost)} did not answer in time",
+            f"this node is isolated: it has lost quorum because node {_listed(lost)} did not answer in time",
         )
         gather.give_up(core, Cause(CauseKind.ISOLATED, tuple(lost)), unilateral=True)
         return inf
@@ -88,7 +91,9 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
         )
         give_up(core, Cause(CauseKind.SILENT, tuple(down)))
         return now
-    if detector.voting.holds_witness() and _evict_deaf(core, [nodeid for nodeid in lost if nodeid not in silent]):
+    if detector.voting.holds_witness() and _evict_unresponsive(
+        core, [nodeid for nodeid in lost if nodeid not in silent]
+    ):
         return now
     if core.membership.state is State.GATHER and _settle_dispute(core, peers, answering):
         return now
@@ -113,8 +118,11 @@ def give_up(core: Core, cause: Cause) -> None:
     gather.give_up(core, cause, unilateral=core.detector.enabled and not backed)
 
 
-def _evict_deaf(core: Core, nodes: list[NodeId]) -> bool:
-    """Form a new ring without those of `nodes` that have stopped answering this node. Return True if any have."""
+def _evict_unresponsive(core: Core, nodes: list[NodeId]) -> bool:
+    """Form a new ring without those of `nodes` that have stopped answering this node.
+
+    Return whether any node was evicted.
+    """
     # A node qualifies once it has answered nothing for the length of a quorum lease.
     # The holder of a witness's vote never finds itself isolated, and no third member can confirm a one-way link.
     contacts = _contact_deadlines(core)
@@ -128,7 +136,8 @@ def _evict_deaf(core: Core, nodes: list[NodeId]) -> bool:
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
     """Return the earliest time at which the unresponsive node `nodeid` may be declared failed.
 
-    Return inf until all the peers in `witnesses` have confirmed that they cannot hear the node either.
+    `witnesses` are the peers that still respond. The result is inf until they all report that they cannot hear `nodeid`
+    either.
     """
     detector, timing = core.detector, core.detector.timing
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
@@ -146,10 +155,10 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 
 
 def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
-    """Handle a join message in which a node from another ring lists some of this node's peers as failed.
+    """Handle a join message in which a node from another ring lists some of this node's `peers` as failed.
 
-    Such a join blocks consensus in GATHER, so either its sender or the listed nodes are left out of the next ring.
-    Return True if any node was left out.
+    Such a join blocks consensus in GATHER, so either the sender or the listed nodes are left out of the next ring.
+    `answering` are the peers that still respond to this node. Return whether any node was left out.
     """
     # Members of this node's ring are never dropped. Plain Totem ignores such claims by non-members, and would wait for
     # the consensus timeout.
@@ -176,10 +185,9 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
 
 
 def _prefers_accused(core: Core, accused: NodeId, accuser: NodeId, peers: list[NodeId]) -> bool:
-    """Choose which node to keep in the next ring when node `accuser`'s join message lists node `accused` as failed.
+    """Return whether to keep node `accused` rather than node `accuser`, whose join message lists it as failed.
 
-    Return True to keep `accused` and drop `accuser`. That is the choice if `accused` is already in this node's ring, or
-    has the better network connectivity.
+    `accused` is kept if it is already in this node's ring, or has the better network connectivity.
     """
     if accused in core.membership.memb:
         return True
@@ -197,11 +205,15 @@ def _stalled_daemon_s(core: Core) -> float:
 
 
 def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
-    """Work out which nodes are stalling the ring, and form a new ring without any that have done so repeatedly."""
+    """Find the nodes that are stalling the ring, and evict those that have stalled it repeatedly.
+
+    The `silent` peers, which no member can hear, are blamed if there are any. Otherwise the network measurements
+    decide.
+    """
     detector, now, timing = core.detector, core.now, core.detector.timing
     measured = {} if silent else evidence.paths(core, peers)
     culprits = silent or blame.culprits(_votes(core, peers), measured)
-    if not culprits and _recover_loan(core, peers):
+    if not culprits and _recover_lent_token(core, peers):
         return
     rest = [nodeid for nodeid in gather.candidates(core) if nodeid not in culprits]
     # A sick node whose vote is needed stays, unless no ring can work with it at all. If most nodes appear sick, they
@@ -225,10 +237,10 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
         give_up(core, Cause(CauseKind.SICK, tuple(sick)))
 
 
-def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
-    """Start forming a new ring if a lent token was lost, and return whether it was.
+def _recover_lent_token(core: Core, peers: list[NodeId]) -> bool:
+    """Return whether a lent token has been lost, and if so, start forming a new ring.
 
-    An idle ring lends its token by sending it directly to a member that wants to send.
+    In an idle ring, the token is lent: it goes directly to a member that has something to send.
     """
     # The token counts as lost if that member does not respond and the ring has stalled for the failure timeout. In any
     # case, unresponsive members get no more loans.
@@ -259,7 +271,7 @@ def _count_stall(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
 
 
 def postpones(core: Core) -> bool:
-    """Return whether to hold off the token and consensus timeouts while the cause of a ring stall is being sought."""
+    """Return whether to postpone the token and consensus timeouts, so the failure detector can diagnose a stall."""
     detector = core.detector
     if not detector.enabled:
         return False

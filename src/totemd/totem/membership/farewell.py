@@ -24,8 +24,9 @@ class Farewell:
     """This node's clean departure from the ring, which tracks the peers that have acknowledged its leave message."""
 
     def __init__(self, core: Core, others: set[NodeId], gone: Callable[[], None]) -> None:
-        """Send this node's leave message to the members `others`. Call `gone` when it is acknowledged or the wait
-        times out.
+        """Send this node's leave message to the members `others`.
+
+        The callback `gone` is called when the message has been acknowledged, or after a timeout.
         """
         self._core = core
         self._unacknowledged = others
@@ -58,7 +59,10 @@ class Farewell:
             self._end()
 
     def handle_timer(self) -> None:
-        """Resend the leave message or stop waiting, when the timeout for its acknowledgement expires."""
+        """Handle a timeout while waiting for peers to acknowledge this node's leave message.
+
+        Stop waiting if any peer has acknowledged or no attempts remain. Otherwise resend the message.
+        """
         if self._acknowledged:
             # The nodes that acknowledged will tell the rest. Another leave would make a corosync node abandon its new
             # ring.

@@ -1,6 +1,6 @@
-"""Handling of the regular token in OPERATIONAL and RECOVERY (protocol/, chapter "Ordering").
+"""Handling of the regular token in the OPERATIONAL and RECOVERY states (protocol/, chapter "Ordering").
 
-The order of the steps is part of the protocol: peers infer from the token what this node did with it.
+Do not reorder the steps of token handling: peers use the forwarded token's fields to infer what this node has done.
 """
 
 from typing import Final
@@ -153,7 +153,10 @@ def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
 
 
 def note_idleness(core: Core, seq: int) -> None:
-    """Count token rotations without a new message. After enough of them, the representative holds the token."""
+    """Count the token rotations in which no new message was sent.
+
+    After seqno_unchanged_const such rotations, the ring is idle and the representative starts to hold the token.
+    """
     membership, ordering, lending = core.membership, core.ordering, core.lending
     if seq == ordering.last_seq:
         membership.ring_is_idle(core.now + core.parameters.merge_timeout_s)
