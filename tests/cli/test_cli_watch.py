@@ -57,7 +57,7 @@ def test_text_output(run, capsys):
         "members   ring 1.d: n1 (1); left: n2 (2); reason: crashed: n2 (2), n3 (3)",
         "quorum    LOST: 1 of 3 votes, 2 needed",
         "expected  4 votes are expected now",
-        "ready     ring 1.d: all members agree, messages flow",
+        "ready     ring 1.d: all members are synchronized and can send messages",
         "daemon    lost: the daemon \\x1bends; reconnecting",
     ]
     lines = [line[9:] for line in capsys.readouterr().out.splitlines()]

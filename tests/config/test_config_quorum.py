@@ -32,7 +32,7 @@ def test_votes_from_the_nodelist() -> None:
 
 def test_expected_votes_win_over_the_sum() -> None:
     assert _settings("expected_votes: 2", (1, 1, 1))[0].expected_votes == 2
-    assert "nodelist has 3" in _settings("expected_votes: 8", (1, 1, 1))[1]["quorum.expected_votes"]
+    assert "add up to 3" in _settings("expected_votes: 8", (1, 1, 1))[1]["quorum.expected_votes"]
 
 
 def test_votes_of_section_quorum_do_not_count() -> None:

@@ -485,7 +485,7 @@ def test_a_lone_node_cannot_remove_itself() -> None:
     cluster.settle()
     ident = cluster.propose(1, cluster.change(1, remove_node(cluster.service(1).current().text, 1, 2)))
     cluster.settle()
-    assert "none of the present nodes" in cluster.outcomes[ident].reasons[1]
+    assert "none of the current ring members" in cluster.outcomes[ident].reasons[1]
     assert cluster.versions()[0] == 1
 
 

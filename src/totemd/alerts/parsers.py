@@ -12,7 +12,7 @@ SOCKET: Final = "/run/totemd-alerts.sock"
 
 
 def add_alerts(alerts: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
-    """Add the subcommands of `totemctl alerts`, which lists the handlers if none is given."""
+    """Add the subcommands of `totemctl alerts`. Without a subcommand, it lists the alert handlers."""
     alerts.set_defaults(target="alerts.command:alerts")
     _add_directory(alerts, default=DIRECTORY)
     actions = Commands(alerts, common, "actions", required=False)

@@ -76,13 +76,13 @@ examples:
 LOCK_EPILOG: Final = """\
 The command receives a fencing token in TOTEMD_LOCK_TOKEN: a number larger than that of any previous holder.
 
-With any --lease, the lock survives failures and pauses of other nodes if:
+Whatever the value of --lease, the lock survives failures and pauses of other nodes if:
   - all nodes run totemd 0.2.0 or later,
   - the ring has a quorum lease (`totemctl status` says if it has none),
   - this node reaches a majority of the votes, not counting a quorum device, and
   - this node reaches half of the replicas of the shared files.
 
-Otherwise, set --lease to more than twice the failover time shown by `totemctl status`. Such a lease also protects the
+Otherwise, set --lease to more than twice the failover time shown by `totemctl status`. That setting also protects the
 lock if a message is lost just before a failure. With two nodes and no witness, the lock is lost if the other node is
 gone.
 
@@ -108,7 +108,10 @@ Each handler receives one JSON object on standard input:
   quorate    whether the reporting partition has quorum
   others     other current problems
   text       the whole alert as readable text
-  since, time, cluster, teller
+  since      when the problem began
+  time       when the alert was sent
+  cluster    the cluster's name
+  teller     the node that sent the alert: {nodeid, name}
 
 A handler gets no arguments and may run for 30 seconds. A non-zero exit status counts as a failure.
 
@@ -149,7 +152,7 @@ class _GroupedHelp(Help):
 def build_parser(words: Collection[str] | None = None) -> Parser:
     """Build the argument parser of `totemctl`.
 
-    If the command-line arguments are passed as `words`, subcommands that they do not use may be left out.
+    Pass the command-line arguments as `words` to skip building large subcommands that are not needed.
     """
     # The parsers of `cluster`, `files`, `web` and `alerts` are large, so skipping them speeds up startup.
     parser = Parser(
@@ -187,8 +190,8 @@ def _add_ring_commands(commands: Commands) -> None:
         """\
 "Nodes" and the table list the current members of the ring; `cluster nodes --all` includes nodes that are down.
 "Ring ID" changes with every membership change.
-Warnings, such as a quarantined node, are printed on standard error. So are the failure timeout, the failover time and
-the verdict of the health checks, unless the output goes to /dev/null.
+Warnings, such as a quarantined node, are printed on standard error. The failure timeout, the failover time and the
+verdict of the health checks are also printed there, unless the output goes to /dev/null.
 
 Exit status: 0 quorate, 2 not quorate, 1 error (daemon not running, permission denied ...), 64 usage error,
 130 interrupted.
@@ -206,7 +209,7 @@ example:
         "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.",
         """\
 --all (implied by --json) includes non-members and shows each node's state: member, leaving or absent.
-JSON calls an absent node dead, or never if it has not been seen since this daemon started.""",
+In JSON, an absent node has the state "dead", or "never" if it has not been seen since this daemon started.""",
     )
     nodes.add_argument("--all", action="store_true", help="include nodes that are down, and show each node's state")
     commands.add(
@@ -249,13 +252,13 @@ one object per line unless --once is given, or {time, error} while the daemon do
         "expected",
         "cli.commands_ring:expected",
         "set expected votes without confirmation or time limit",
-        "Alias of `totemctl cluster expected` that needs no confirmation and has no time limit: set the expected\n"
-        "votes on all members.",
+        "Alias of `totemctl cluster expected`: set the expected votes on all members. This form does not ask for\n"
+        "confirmation, and the new value does not expire.",
         """\
 Quorum is more than half of the expected votes. Lowering them lets a partition continue alone: make sure that the other
 nodes are really down, or both sides may have quorum (split brain).
 A value below the configured one has no time limit: the command warns, and `status` shows quorum as forced.
-It lasts until all nodes are back, the daemons restart, or a command or reconfiguration sets the expected votes again.
+The value applies until all nodes are back, the daemons restart, or a command or reconfiguration replaces it.
 `totemctl cluster expected N` explains the consequences first, and expires automatically.
 
 example:
@@ -287,12 +290,12 @@ Event kinds:
   stalled                     a daemon stalled
   pause                       a daemon announced a pause
   disk_failed, disk_works     a node cannot write to disk, or can again
-  file_rescued                a file was saved locally, as its commit failed
+  file_rescued                a failed shared file write was saved locally
   token_action, token_write   an API token changed the cluster, a file or a lock
   service_started             a highly available service started on a node;
                               also service_stopped and service_failed
   service_blocked             a service could not be stopped
-  warning, warning_over       what `totemctl status` warns of
+  warning, warning_over       a `totemctl status` warning began or ended
 
 examples:
   totemctl history --since 2h
@@ -415,7 +418,10 @@ example (on two nodes):
 
 def _add_cmap_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     cmap = commands.add(
-        "cmap", None, "configuration map: get, set, delete, list, track", "The configuration map of this node's daemon."
+        "cmap",
+        None,
+        "configuration map: get, set, delete, list, track",
+        "Read and change the configuration map (cmap) of this node's daemon.",
     )
     actions = Commands(cmap, common, "actions")
     get = actions.add("get", "cli.commands_data:cmap_get", "print one key")
@@ -472,7 +478,8 @@ example:
         "kill",
         "cli.commands_ring:kill",
         "stop a member's daemon immediately",
-        "Tell a member's daemon, through the ring, to exit, and wait until it has left. Does not ask for confirmation.",
+        "Send a request over the ring that makes a member's daemon exit, and wait until the member has left.\n"
+        "Does not ask for confirmation.",
     )
     kill.add_argument("node", metavar="NODE", help="node id or name")
     kill.add_argument(
@@ -494,10 +501,10 @@ example:
         "cli.commands_ring:pause",
         "announce a pause for a snapshot or live migration",
         "Tell the other members that this host is about to pause, for example for a snapshot or a live migration.\n"
-        "Returns when all members know. No messages are delivered while the host is paused.",
+        "Returns when all members know. The ring delivers no messages while the host is paused.",
         """\
 A pause shorter than the failure timeout (see `totemctl status`) needs no announcement. A node that is silent for longer
-than announced is evicted. The command is refused if a member does not support announced pauses, as corosync does not.
+than announced is evicted. All members must support announced pauses, so the command fails if any runs corosync.
 
 example:
   totemctl pause 15    in the hook that freezes this host for a backup""",
@@ -528,8 +535,8 @@ pcs and crmsh manage it. Debian's corosync package can be installed, upgraded an
 
 The daemon then runs as root, because pacemaker requires that. totemd.service, which runs unprivileged, is masked.
 By default nothing is started or stopped, and a running node must be stopped first. Use --now in a running cluster, one
-node at a time: if the other nodes keep quorum and pacemaker will leave its resources alone, the command stops the
-services, replaces corosync, starts them again and waits for the node to rejoin.""",
+node at a time. The command then checks that the other nodes will keep quorum, and that pacemaker will leave its
+resources alone. It stops the services, replaces corosync, starts them again and waits for the node to rejoin.""",
         """\
 examples:
   totemctl replace-corosync --now          on a node of a running cluster
@@ -579,8 +586,8 @@ def _add_files_commands(commands: Commands, *, fill: bool) -> None:
         "run a command while holding a cluster-wide lock",
         "Acquire an exclusive cluster-wide lock, run a command, and release the lock.\n"
         "If the lock is lost because this node is without quorum for too long, the command is stopped before another\n"
-        "node can acquire it: with SIGTERM when a quarter of the lease is left, and finally with SIGKILL. Processes\n"
-        "that the command started are stopped too.",
+        "node can acquire the lock. The command gets SIGTERM when a quarter of the --lease time is left, and\n"
+        "finally SIGKILL. Processes that the command started are stopped too.",
         LOCK_EPILOG,
         common=own,
     )
@@ -788,8 +795,8 @@ examples:
     simulate.add_argument(
         "--save",
         metavar="FILE",
-        help="save the fault schedule of a failed simulation to FILE (default: ./simulate-SEED.txt). If only one "
-        "simulation is run, this option saves its schedule even if it passes",
+        help="save the fault schedule of a failed simulation to FILE (default: ./simulate-SEED.txt). For a single "
+        "simulation, this option saves the schedule even if the simulation passes",
     )
 
 

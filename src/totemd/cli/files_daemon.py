@@ -26,8 +26,8 @@ examples:
   totemd-files serve            run the replica; needs totemd on this host
   totemd-files mount            mount the shared files (as root)
 
-Clients access the store with `totemctl files` or the Python client. `serve` needs no privileges except access to
-totemd's socket as root or as the daemon's own user.
+Clients access the shared files with `totemctl files` or the Python client. `serve` needs no privileges except access
+to totemd's socket as root or as the daemon's own user.
 
 Exit status: 0 clean shutdown, 1 error, 64 usage error"""
 

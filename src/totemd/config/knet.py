@@ -25,7 +25,7 @@ def read_knet(document: Document, local: NodeEntry, times: Mapping[str, int]) ->
     if "nozzle" in document.tables:
         text = "totemd does not create a nozzle interface; remove this section"
         raise document.tables["nozzle"].error("", text)
-    cipher, hash_name = _protection(document, totem)
+    cipher, hash_name = _cipher_and_hash(document, totem)
     keyfile, key = _key(document, cipher, hash_name)
     links = tuple(_link(document, number, times["token"], ipv6=":" in address) for number, address in local.links)
     _check_distinct_sockets(document, local, links)
@@ -102,7 +102,7 @@ def _ping_time(document: Document, section: Table, key: str, derived_ms: int, le
     return max(found, least_ms) / 1000
 
 
-def _protection(document: Document, totem: Table) -> tuple[str, str]:
+def _cipher_and_hash(document: Document, totem: Table) -> tuple[str, str]:
     """Return the names of the cipher and the hash that protect knet's packets. Raise ConfigError if
     they are unusable."""
     secure = totem.text("secauth") == "on"
@@ -112,12 +112,13 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
         allowed = ", ".join(_CIPHERS[:-1])
         raise totem.error("crypto_cipher", f'knet does not support the cipher "{cipher}"; use {allowed} or aes256')
     if cipher != "none" and hash_name == "none":
-        text = f"{cipher} needs a hash with transport knet; write crypto_hash: sha256"
+        text = f"with transport knet, the cipher {cipher} needs a hash algorithm; write crypto_hash: sha256"
         raise totem.error("crypto_hash" if "crypto_hash" in totem.values else "crypto_cipher", text)
     if totem.values.keys().isdisjoint(("secauth", "crypto_cipher", "crypto_hash")):
         text = (
-            "missing, so this ring is NOT encrypted. Versions of corosync after 3.1.10 encrypt by default and cannot "
-            "join it. To encrypt, run corosync-keygen and write secauth: on. To stay unencrypted, write secauth: off"
+            "this option is not set, so the ring is NOT encrypted. Versions of corosync after 3.1.10 encrypt by "
+            "default and cannot join such a ring. To encrypt, run corosync-keygen and write secauth: on. "
+            "To stay unencrypted, write secauth: off"
         )
         document.warn(totem.warning("secauth", text))
     if cipher == "none" and hash_name != "none":

@@ -241,8 +241,10 @@ class TransportSettings:
 
 
 class TieBreaker(Enum):
-    """The rule for which partition keeps quorum in an even split (`quorum.auto_tie_breaker_node`),
-    or NONE if it is off."""
+    """Which partition keeps quorum in an even split (`quorum.auto_tie_breaker_node`).
+
+    NONE means that auto_tie_breaker is off.
+    """
 
     NONE = 0
     LOWEST = 1
@@ -438,9 +440,10 @@ class Configuration:
 
     @property
     def uses_several_networks(self) -> bool:
-        """Whether the transport supports failover between links.
+        """Whether the ring uses a transport that can fail over between several networks.
 
-        Always true for knet, even with one link. udp and udpu need encryption and at least two links.
+        knet always counts, even with one link. udp and udpu count only if they are encrypted and have at least two
+        links.
         """
         return self.transport.knet is not None or (self.seal is not None and len(self.transport.links) > 1)
 

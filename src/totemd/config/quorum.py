@@ -131,13 +131,16 @@ def _warn_unlisted(document: Document, chosen: tuple[NodeId, ...], known: set[No
     unlisted = {nodeid for nodeid in chosen if nodeid not in known}
     if not unlisted:
         return
-    effect = (
-        "only the remaining tie breaker nodes are used" if known.intersection(chosen) else "no partition can win a tie"
-    )
-    text = (
-        f"the tie breaker node {_ids(unlisted)} is not in the nodelist ({_ids(known)}), so {effect}; use only ids "
-        "from the nodelist"
-    )
+    if known.intersection(chosen):
+        text = (
+            f"the tie breaker node {_ids(unlisted)} is not in the nodelist ({_ids(known)}), "
+            "so only the remaining tie breaker nodes are used; use only ids from the nodelist"
+        )
+    else:
+        text = (
+            f"the tie breaker node {_ids(unlisted)} is not in the nodelist ({_ids(known)}), "
+            "so no partition can win a tie; use only ids from the nodelist"
+        )
     document.warn(document.table("quorum").warning("auto_tie_breaker_node", text))
 
 
@@ -172,7 +175,7 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
     if not quorum.flag("last_man_standing"):
         return False
     if any(node.quorum_votes > 1 for node in nodes):
-        text = "ignored: last_man_standing needs one vote per node, but the nodelist has nodes with more"
+        text = "ignored: last_man_standing needs one vote per node, but some nodes have quorum_votes above 1"
         document.warn(quorum.warning("last_man_standing", text))
         return False
     return True
@@ -223,7 +226,7 @@ def _check_expected(document: Document, quorum: Table, expected: int, listed: in
     if expected > 2**32 - 1:
         raise document.table("nodelist").error("", f"the votes add up to {expected}; at most {2**32 - 1} are allowed")
     if expected > listed + device_votes:
-        text = f"{expected} expected votes, but the nodelist has {listed} in total; remove this key to use that sum"
+        text = f"{expected} votes are expected, but the nodes' votes add up to {listed}; remove this key to use the sum"
         document.warn(quorum.warning("expected_votes", text))
     if expected > PEER_EXPECTED_VOTES_MAX:
         text = (

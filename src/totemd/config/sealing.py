@@ -24,8 +24,10 @@ def read_seal(document: Document) -> SealSettings | None:
             "crypto_cipher", 'found "none", but secauth is on, which needs a cipher; remove one of the two settings'
         )
     if suite is None and managed and secauth in ("off", "no"):
-        text = f'found "{secauth}", but a cluster with a cluster_id is encrypted by default'
-        text += "; remove secauth, or disable encryption with crypto_cipher: none"
+        text = (
+            f'found "{secauth}", but a cluster with a cluster_id is encrypted by default; '
+            "remove secauth, or disable encryption with crypto_cipher: none"
+        )
         raise totem.error("secauth", text)
     if suite is None and (managed or secauth == "on"):
         suite = DEFAULT_SUITE
@@ -43,7 +45,7 @@ def _check_unencrypted(document: Document) -> None:
     totem = document.table("totem")
     crypto_hash = totem.text("crypto_hash")
     if crypto_hash not in (None, "none"):
-        text = f'found "{crypto_hash}", but no cipher is set; write crypto_cipher: aes256, or remove it'
+        text = f'found "{crypto_hash}", but no cipher is set; write crypto_cipher: aes256, or remove crypto_hash'
         raise totem.error("crypto_hash", text)
     if "keyfile" in totem.values:
         text = "no key is used: the ring is unencrypted; write secauth: on to encrypt it, or remove this setting"

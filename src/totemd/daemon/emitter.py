@@ -23,10 +23,10 @@ class Emitter:
         perform: Callable[[NodeEffect], None],
         give_up: Callable[[str], None],
     ) -> None:
-        """Send the node's packets through `transport`, and pass its other IO requests to `perform`.
+        """Create an emitter that sends packets through `transport`, and passes other IO requests to `perform`.
 
-        Requests that must follow a disk write wait in `held`. If that queue overflows, `give_up` is called with the
-        reason.
+        `held` is the queue for requests that must wait until a disk write has finished. If the queue overflows,
+        `give_up` is called with an error message.
         """
         self._transport = transport
         self._held = held
@@ -36,9 +36,9 @@ class Emitter:
         """The node whose IO requests (effects) this object executes. It must be assigned before the node starts."""
 
     def emit(self, effect: NodeEffect) -> bool:
-        """Perform one of the node's IO requests, or queue it if it must follow an unfinished disk write.
+        """Perform the IO request `effect`, or queue it if a disk write has to finish first.
 
-        Return whether such a write is in progress.
+        Return whether such a disk write is in progress.
         """
         held, transport = self._held, self._transport
         if held.holding:

@@ -18,7 +18,7 @@ STATES: Final = {
     "starting": "the node that owns the service is starting or restarting it",
     "stopping": "the node that owns the service is stopping it",
     "stopped": "an administrator stopped it",
-    "waiting": "the service awaits a takeover, the end of maintenance, or reports on which nodes can run it",
+    "waiting": "the service waits for a takeover, for maintenance to end, or for nodes to report if they can run it",
     "failed": "no node can run the service, or it failed during maintenance",
     "blocked": "the service failed to stop, so no other node may start it",
     "lost": "the node that owns the service is gone, and only an administrator can allow a takeover",
@@ -45,7 +45,10 @@ class NodeFitness:
 
 @record
 class ServiceStatus:
-    """The state of one service, which is a key of STATES, and the reason for it. All texts are safe to print."""
+    """The status of one highly available service.
+
+    `state` is a key of STATES, and `reason` explains the state. All texts are safe to print.
+    """
 
     name: str
     state: str
@@ -63,7 +66,11 @@ class ServiceStatus:
 
 @record
 class Overview:
-    """The state of all highly available services. `invalid` maps the path of each unusable file to its error."""
+    """The state of all highly available services.
+
+    Services are configured through shared files. `invalid` holds an error message for each such file that is unusable,
+    by path.
+    """
 
     services: tuple[ServiceStatus, ...]
     maintenance: bool
@@ -72,7 +79,7 @@ class Overview:
 
 
 class View:
-    """Derives the status of each highly available service from a snapshot of its files, membership and quorum."""
+    """Derives the status of each highly available service from the shared files, ring membership and quorum."""
 
     def __init__(
         self, snapshot: Snapshot, ring: Status, nodes: Sequence[Node], present: Mapping[str, NodeId], read_only: str
@@ -93,7 +100,7 @@ class View:
         """The names of all services, including those with an invalid definition."""
 
     def label(self, *nodeids: NodeId) -> str:
-        """Return the nodes' names, separated by commas."""
+        """Return the names of the given nodes as a comma-separated list."""
         names = {node.nodeid: printable(node.name) for node in self.nodes}
         return ", ".join(names.get(nodeid) or f"node {nodeid}" for nodeid in nodeids)
 
@@ -107,7 +114,7 @@ class View:
         return [name for name in self.names if (found := self.held(name)) and found.owner.nodeid == nodeid]
 
     def placement(self, name: str) -> Placement:
-        """Return the nodes that can run a service, which must have a valid definition."""
+        """Work out which nodes can run service `name`. The service must have a valid definition."""
         return Placement(self.snapshot, self.present, name, self.snapshot.definitions[name])
 
     def overview(self) -> Overview:
@@ -123,8 +130,9 @@ class View:
         nodes = self._fitness(self.placement(name)) if definition else ()
         if definition is None:
             error = self.snapshot.invalid[f"{DEFINITIONS}/{name}"]
-            remedy = "" if error == EXPOSED else f"; correct it with `totemctl service add {name} --replace`"
-            state, reason = "invalid", error + remedy
+            state, reason = "invalid", error
+            if error != EXPOSED:
+                reason = f"{error}; correct the definition with `totemctl service add {name} --replace`"
         elif self._read_only or not self.ring.quorate:
             state, reason, nodes = "unknown", self._why_unknown(found), ()
         elif found is None:
@@ -136,7 +144,7 @@ class View:
         nodeid = found.owner.nodeid if found else None
         no_takeover = "maintenance is on" if self.snapshot.policy.maintenance else self.ring.quorum_overlap
         if nodes and all(node.problem for node in nodes if node.nodeid != nodeid):
-            no_takeover = no_takeover or "no other node can run it"
+            no_takeover = no_takeover or "no other node can run the service"
         token = (found.token or self.snapshot.versions[f"{OWNERS}/{name}"]) if found else None
         node = self.label(nodeid) if nodeid else None
         return ServiceStatus(name, state, printable(reason), nodeid, node, token, no_takeover, definition, nodes)
@@ -150,7 +158,7 @@ class View:
             elif problem == NO_RUNNER and nodeid in self.present.values():
                 problem = NOT_EXAMINED
             elif problem == NO_RUNNER:
-                problem = "totemd-services is not running there, or its release is too old"
+                problem = "totemd-services is not running on the node, or its release is too old"
             warning, failure = printable(report.warning), printable(report.last_failure)
             rows.append(NodeFitness(nodeid, self.label(nodeid), printable(problem), warning, report.failures, failure))
         return tuple(rows)
@@ -159,11 +167,11 @@ class View:
         if found:
             last = f"the service was last {found.state} on {self.label(found.owner.nodeid)}"
         else:
-            last = "the service was not assigned to a node when last seen"
+            last = "the service was last known to be unassigned"
         if self.ring.quorate:
-            return f"{last}, and cannot start or move while the shared files are read-only: {self._read_only}"
+            return f"{last}; the service cannot start or move while the shared files are read-only: {self._read_only}"
         if found is not None and found.terms.mode == FROZEN:
-            return f"this node has no quorum; {last}, and stays there because maintenance is on"
+            return f"this node has no quorum; {last}; services do not move while maintenance is on"
         return f"this node has no quorum, and services run only where there is quorum; {last}"
 
     def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
@@ -186,7 +194,7 @@ class View:
             owner = self.label(found.owner.nodeid)
             return "blocked", (
                 f"the service did not stop on {owner}: {reason}; "
-                "stop its remaining parts there and run `systemctl reset-failed`, "
+                "clean up its remaining units and addresses on that node and run `systemctl reset-failed`, "
                 f"or power {owner} off and run `totemctl service takeover {name}`"
             )
         if found.state == "starting" and (strays := self.placement(name).strays):
@@ -197,20 +205,23 @@ class View:
 
     def _with_absent_owner(self, name: str, found: OwnerRecord, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
         owner, in_ring = self.label(found.owner.nodeid), found.owner.nodeid in self.members
-        gone = f"the service runner on {owner} has disconnected" if in_ring else f"{owner} is down or unreachable"
+        gone = f"totemd-services on {owner} has disconnected" if in_ring else f"{owner} is down or unreachable"
         if self.snapshot.policy.maintenance:
-            return "waiting", f"{gone}; the service may still run there, and nothing moves during maintenance"
+            return "waiting", f"{gone}; the service may still run on {owner}, and nothing moves during maintenance"
         if self.ring.quorum_overlap or found.terms.takeover_s == inf:
-            cause = self.ring.quorum_overlap or "split brain was possible when that node was last seen"
-            cause = "that happened during maintenance" if found.terms.mode == FROZEN else cause
-            cause = "its stop had failed" if found.state == "blocked" else cause
+            cause = self.ring.quorum_overlap or f"split brain was possible when {owner} was last seen"
+            cause = f"contact with {owner} was lost during maintenance" if found.terms.mode == FROZEN else cause
+            cause = "the service had failed to stop" if found.state == "blocked" else cause
             return "lost", (
                 f"{gone}, and there is no automatic takeover because {cause}; "
                 f"if {owner} is powered off, run `totemctl service takeover {name}`"
             )
         if self.snapshot.definitions[name].started and all(node.problem for node in nodes):
-            return "failed", f"{gone}, and no other node can run it ({problems(nodes)})"
-        return "waiting", f"{gone}; the other nodes wait {found.terms.takeover_s:.1f} s for the service to stop there"
+            return "failed", f"{gone}, and no other node can run the service ({problems(nodes)})"
+        return (
+            "waiting",
+            f"{gone}; the other nodes wait {found.terms.takeover_s:.1f} s for the service to stop on {owner}",
+        )
 
 
 def problems(nodes: Iterable[NodeFitness]) -> str:

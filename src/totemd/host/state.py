@@ -33,8 +33,8 @@ class StateDirectory:
     def load_ring_seq(self) -> int:
         """Return the ring sequence number that the daemon's previous run left in the ringid file; 0 if there is none.
 
-        This also writes a higher number (`stored_at_start`) back, which reserves a range of ring ids for this run. An
-        unwritable disk is therefore detected at startup.
+        Also write a higher number to the file, to reserve a range of ring ids for this run. The write detects an
+        unwritable disk at startup.
         """
         # Imported here, so that processes without a ring do not load its code, which takes 2 MiB.
         from totemd.totem.core import RING_SEQ_MAX
@@ -71,7 +71,7 @@ class StateDirectory:
             ) from error
 
     def _overwrite_ring_seq(self, data: bytes) -> bool:
-        """Overwrite the ring sequence number in the existing ringid file, and return whether that worked."""
+        """Overwrite the ringid file in place with `data`, the encoded ring sequence number. Return True on success."""
         # The fallback for a disk that is too full for a temporary file. It is safe because the 8 bytes lie in one
         # sector, which a disk writes atomically.
         try:

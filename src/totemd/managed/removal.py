@@ -25,9 +25,10 @@ class Removal:
     is_member: bool
 
     def edit(self, text: str, version: int) -> str:
-        """Return the corosync.conf `text` without the node. Raise OperatorError if it is not in the nodelist.
+        """Remove the node from the corosync.conf `text`, and return the new text.
 
-        `version` is the config_version of the resulting file. It is recorded with the node in the section `removed`.
+        The removal is recorded in the section `removed`, together with `version`, the new config_version. Raise
+        OperatorError if the node is not in the nodelist.
         """
         return remove_node(text, self.nodeid, version)
 
@@ -62,8 +63,8 @@ def plan_removal(
     runs = node.nodeid in members
     if runs and not force:
         raise NodeRuns(
-            f"{name} is currently a member. Stop its daemon first, or run `totemctl cluster leave` there, or use "
-            "--force to stop and remove it"
+            f"{name} is currently a member. Stop its daemon first, or run `totemctl cluster leave` on that node. "
+            "To stop and remove the node from here, use --force"
         )
     return Removal(node.nodeid, name, runs)
 
@@ -92,9 +93,9 @@ def removal_advice(configuration: Configuration, nodeid: NodeId) -> str:
     ):
         return ""
     return (
-        "Two nodes are left: if one fails, the other loses quorum. Add a third node, or a witness (totemctl cluster "
-        "invite --witness) or, if failed nodes are fenced, set two_node: 1 in the quorum section (totemctl cluster "
-        "config edit) so that one node is enough"
+        "Two nodes are left: if one fails, the other loses quorum. Add a third node or a witness (totemctl cluster "
+        "invite --witness). If failed nodes are fenced, you can instead let one node keep quorum: set two_node: 1 "
+        "in the quorum section (totemctl cluster config edit)"
     )
 
 

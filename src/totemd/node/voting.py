@@ -84,9 +84,9 @@ class NodeVoting:
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """After a restart, delay this node's quorum vote for as long as its former ring may still be counting it.
+        """After a restart, withhold this node's quorum vote until its former ring can no longer be counting the vote.
 
-        This keeps the vote from counting in two partitions at once.
+        Otherwise the vote could count in two partitions at once.
         """
         # The maximum duration of such promises (quorum leases) is also stored for the next restart.
         context = self._context
@@ -137,7 +137,10 @@ class NodeVoting:
             self.witness.review()
 
     def count_witness(self, holder: NodeId) -> None:
-        """Count the witness's vote together with that of member `holder`. With 0, stop counting it."""
+        """Count the witness's vote towards quorum. `holder` is the id of the member to which the witness gave it.
+
+        If `holder` is 0, stop counting the vote.
+        """
         self._presence.witness_changed(holder, self._granted)
         if self._votequorum is not None:
             self._votequorum.set_witness_holder(holder)
@@ -175,9 +178,10 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._shorten_restart_wait)
 
     def _shorten_restart_wait(self) -> None:
-        """Shorten the time for which this node would have to wait before voting after a restart, if that is now safe.
+        """Lower the restart delay that is saved on disk, if a shorter delay is now safe.
 
-        The time is saved on disk. It must cover the period in which other members may still count this node's vote.
+        After a restart, this node waits for that long before its vote counts towards quorum. The delay must last until
+        its former ring has stopped counting the vote.
         """
         # A restarted node waits for the stored duration before its vote counts, so a lower value shortens that wait.
         needed_s = self._ring.needed_bound_s(self._context.now)

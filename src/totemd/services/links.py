@@ -95,8 +95,7 @@ class Ring(Protocol):
 
 
 class OneLink:
-    """Link status for the single-link transports udp and udpu, where a node counts as reachable exactly if it is a ring
-    member."""
+    """Link status for the single-link transports udp and udpu. Only ring members count as reachable."""
 
     def __init__(self, ring: Ring) -> None:
         self._ring = ring

@@ -79,7 +79,7 @@ class Quorum:
     def membership(self) -> MembershipChanged:
         """The ring id and members last reported to quorum clients, as an event with empty `joined` and `left`.
 
-        They are updated when a ring completes service synchronization. Before the first ring does, the ring id is the
+        The value is updated whenever a ring completes service synchronization. Initially, the ring id is the
         placeholder NO_RING.
         """
         return MembershipChanged(self._membership.ring, self._membership.members, (), ())

@@ -37,9 +37,9 @@ CONFIGURATION_EFFECTS: Final = (CheckConfiguration, StoreChange, WriteConfigurat
 
 
 def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
-    """Return {name: content} of the state files in which a simulated host stores the cluster's corosync.conf.
+    """Return a simulated host's saved copies of the cluster's corosync.conf, as {file name: content}.
 
-    If the host has no committed corosync.conf yet, store `first_text` as the initial version.
+    If the host has no committed corosync.conf yet, first save `first_text` as the initial version.
     """
     if COMMITTED_FILE not in host.changes:
         first = Change(digest(first_text), "create", FIRST_VERSION, FIRST_VERSION, first_text)
@@ -76,7 +76,7 @@ class Replicated:
             life.note(VersionInForce(life.sim.now, life.nodeid, life.number, active.version, active.ident, *committed))
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Simulate validating or storing a corosync.conf. The node gets the result after a random delay."""
+        """Simulate the node's request (`effect`) to validate or store a corosync.conf, with a random delay."""
         sim, host = self.life.sim, self.life.host
         if isinstance(effect, CheckConfiguration):
             sim.at(sim.now + CHECK_S * (1 + host.random.random()), self._checked, effect)
@@ -189,7 +189,7 @@ class Replicated:
 
 
 def try_change(sim: Simulation, replicas: Sequence[Replicated], settled: Callable[[], bool]) -> None:
-    """Check that a cluster that has recovered from all faults accepts a new configuration change.
+    """Check that the cluster accepts a new configuration change after recovering from all faults.
 
     Also check that every change proposed earlier has received a reply.
     """
@@ -235,8 +235,8 @@ def taken_out(lives: Sequence[Daemon]) -> list[Daemon]:
 def has_settled(life: Daemon, others: Sequence[Daemon]) -> bool:
     """Return whether the simulated daemon `life` has finished replicating corosync.conf.
 
-    It must have committed the same version as the daemons in `others`. If it has quorum, it must also have no change to
-    the file in progress.
+    The daemon must have committed the same version as the daemons in `others`. A quorate daemon must also have no
+    configuration change in progress.
     """
     changes = life.node.changes
     if changes is None:

@@ -76,9 +76,9 @@ class Simulation(ABC):
         """Run the simulator's periodic checks, such as of queue sizes. Return whether the simulation may continue."""
 
     def is_too_late(self, sent: float) -> bool:
-        """Return whether the simulator must discard a delayed datagram that was sent at the time `sent`.
+        """Return whether a datagram sent at time `sent` is so late that the simulator must discard it.
 
-        A datagram sent during fault injection must arrive within CLEAR_S seconds after the faults end.
+        Datagrams sent during fault injection expire CLEAR_S seconds after the faults end.
         """
         # Such a packet from an old ring would trigger a membership change while the cluster is expected to be stable.
         return self.is_calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S

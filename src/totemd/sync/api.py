@@ -7,7 +7,10 @@ from totemd.ids import NodeId, RingId
 
 @runtime_checkable
 class Synchronizable(Protocol):
-    """A service that exchanges its state with the other members after each ring change, in order of `service_id`."""
+    """A service that exchanges its state with the other members after each membership change.
+
+    Services synchronize one after another, in order of `service_id`.
+    """
 
     @property
     def service_id(self) -> int: ...
@@ -29,7 +32,7 @@ class Synchronizable(Protocol):
         """
 
     def sync_activate(self) -> None:
-        """Apply the states of all members, which have now been delivered, and notify clients."""
+        """Finish synchronization: apply the state received from all members, and notify clients."""
 
     def sync_abort(self) -> None:
         """Abort this service's synchronization, because the membership changed again before it ended."""

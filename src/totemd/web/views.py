@@ -1,4 +1,7 @@
-"""The web UI's views, each returning a template name and its context. `totemctl` can show all of this too."""
+"""The pages of the web UI. Each view function returns a template name and the template's context.
+
+All information on these pages is also available from `totemctl`.
+"""
 
 import time
 from argparse import Namespace

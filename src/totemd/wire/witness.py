@@ -46,7 +46,7 @@ class Action(IntEnum):
 
 
 class Result(IntEnum):
-    """The witness's answers to a request."""
+    """The result codes in the witness server's replies."""
 
     OK = 0
     CONFLICT = 1
@@ -89,7 +89,7 @@ class WitnessRecord:
     """Whether the node that has the witness's vote may have accepted file writes without the other node."""
 
     def encode(self) -> bytes:
-        """Serialize the cluster's voting state, for a reply to a node or for the witness server's disk."""
+        """Serialize this record, to be sent to a node or saved on the witness server's disk."""
         versions = self.config_version, self.store, self.floor
         return _pack(self.nodes, self.number, self.holder, *versions, self.files_alone)
 
@@ -105,9 +105,10 @@ class WitnessRecord:
 
 @record
 class Request:
-    """A node's request to the witness server, for example for its vote.
+    """A node's request to the witness server, for example to obtain the witness's vote.
 
-    `nodes` and the fields after it are values that the node asks the server to store for the cluster.
+    `nodes`, `config_version`, `store`, `floor` and `files_alone` are values for the server to save in the cluster's
+    `WitnessRecord`.
     """
 
     witness: bytes
@@ -162,9 +163,9 @@ class Reply:
 
 @record
 class PeerState:
-    """The message in which a node tells the ring whether it counts the witness server's vote.
+    """A message that reports a node's stored config_version, and whether the node counts the witness's vote.
 
-    It also has the node's stored config_version. Each voting node multicasts it whenever a field changes.
+    Each voting node multicasts this message whenever a field changes.
     """
 
     ring_seq: int
@@ -227,7 +228,7 @@ class StoreReport:
 
 @record
 class StoreView:
-    """A message in which the daemon tells totemd-files whether the witness lets it write without the other node."""
+    """The daemon's message to totemd-files that says whether the witness permits writes without the other node."""
 
     witness: bytes = b""
     """The witness's id; empty if the cluster has no witness."""

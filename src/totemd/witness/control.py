@@ -22,7 +22,10 @@ TIMEOUT_S: Final = 30.0
 
 
 def ask_server(state_dir: Path, name: str, *arguments: object) -> Any:
-    """Send a request to the local witness server and return its result. Raises OperatorError or MachineError."""
+    """Send the command `name` to the witness server on this host, and return the result.
+
+    Raise OperatorError or MachineError on failure.
+    """
     path = state_dir / SOCKET_NAME
     try:
         with socket.socket(socket.AF_UNIX) as connection:
@@ -31,7 +34,9 @@ def ask_server(state_dir: Path, name: str, *arguments: object) -> Any:
             connection.sendall(framed(msgpack.packb([name, arguments])))
             result, failure = msgpack.unpackb(receive_frame(connection, SIZE_MAX))
     except PermissionError:
-        raise OperatorError(f"cannot connect to the witness at {path}: permission denied; run it as root") from None
+        raise OperatorError(
+            f"cannot connect to the witness at {path}: permission denied; run this command as root"
+        ) from None
     except (FileNotFoundError, ConnectionRefusedError):
         raise OperatorError(
             f"no witness is running on this host (no server at {path}); start it with systemctl start totemd-witness, "
@@ -45,7 +50,7 @@ def ask_server(state_dir: Path, name: str, *arguments: object) -> Any:
 
 
 def answer_command(connection: socket.socket, handlers: Mapping[str, Callable[..., object]]) -> None:
-    """Answer the one request on an accepted connection, and close it."""
+    """Read one request from an accepted connection, send the reply, and close the connection."""
     with connection, suppress(OSError, BadPacket):
         connection.settimeout(TIMEOUT_S)
         request = receive_frame(connection, SIZE_MAX)

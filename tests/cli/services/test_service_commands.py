@@ -79,7 +79,7 @@ def test_add_and_status_name_each_nodes_problem(site):
     assert "to hake: the unit is not installed" in site.ctl("service move web hake", 1).err
     site.tope.halt()
     site.wait_for("totemd-services is not running")
-    assert "no automatic takeover because no other node can run it" in site.ctl(ADD).err
+    assert "no automatic takeover because no other node can run the service" in site.ctl(ADD).err
     for line in ("cluster drain ling", "service move web", "cluster leave"):
         assert "no other node can run web (hake: the unit" in site.ctl(line, 1, on=site.ling).err
     shown = site.ctl("service status web").out
@@ -173,7 +173,7 @@ def test_a_blocked_service_moves_only_after_its_owner_is_gone_and_that_is_confir
     for line in ("move web ling", "remove web", "add web --unit a --replace", "takeover web --yes"):
         assert "did not stop on hake" in site.ctl(f"service {line}", 1).err
     site.hake.halt()
-    site.wait_for("its stop had failed")
+    site.wait_for("the service had failed to stop")
     assert "add --yes" in site.ctl("service takeover web", 1).err
     assert not site.active()
     assert [site.changes("service takeover web --yes") for _ in range(2)] == [True, False]
@@ -196,7 +196,7 @@ def test_maintenance_refuses_changes_and_leaves_a_lost_owner_to_the_administrato
 def test_a_service_whose_owner_is_lost_can_be_removed(site):
     site.changes("service add web --unit a --allow hake --grace 2 --stop-timeout 0.5")
     site.hake.halt()
-    site.wait_for("no other node can run it (")
+    site.wait_for("no other node can run the service (")
     assert "a.service may still be active on hake" in site.ctl("service add web --unit b --replace", 1).err
     assert site.changes("service remove web")
 

@@ -85,8 +85,8 @@ def _state_dir(arguments: Namespace) -> Path:
 def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     """Move this node from its hand-configured ring to the new cluster, whose corosync.conf totemd manages.
 
-    This installs the new corosync.conf and keys, restarts the daemon, and waits for quorum. After an interruption,
-    running `totemctl cluster adopt` again resumes it.
+    Install the new corosync.conf and keys, restart the daemon, and wait for quorum. An interrupted switch can be
+    resumed by running `totemctl cluster adopt` again.
     """
     document = Document(files.new, arguments.config)
     cluster_id, count = document.table("totem").text("cluster_id"), len(document.nodes)
@@ -99,7 +99,7 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
         progress(arguments, "restarting the daemon")
         _restart(arguments)
     progress(arguments, "waiting for quorum")
-    found = _await(arguments, cluster_id, lambda status: status.quorate)
+    found = _wait_for_status(arguments, cluster_id, lambda status: status.quorate)
     without_quorum_for_s = time.monotonic() - begun
     if found is None or not found.quorate:
         raise NoQuorumError(
@@ -108,7 +108,7 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
             "managed cluster, run totemctl cluster adopt --finish. To go back instead, run totemctl cluster adopt "
             "--undo on each node that has switched"
         )
-    found = _await(arguments, cluster_id, lambda status: len(status.members) == count) or found
+    found = _wait_for_status(arguments, cluster_id, lambda status: len(status.members) == count) or found
     files.finish()
     here = {member.nodeid for member in found.members}
     absent = [name for nodeid, name in _names(document).items() if nodeid not in here]
@@ -131,7 +131,7 @@ def _names(document: Document) -> dict[int, str]:
     return {table.number("nodeid") or 0: table.text("name") or "" for table in document.nodes}
 
 
-def _await(arguments: Namespace, cluster_id: str | None, enough: Callable[[Status], bool]) -> Status | None:
+def _wait_for_status(arguments: Namespace, cluster_id: str | None, enough: Callable[[Status], bool]) -> Status | None:
     """Poll the local daemon until its status shows the cluster `cluster_id` and satisfies the predicate `enough`.
 
     Return that status. If the command's --timeout expires first, return the last status that showed this cluster, or
@@ -193,7 +193,7 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
         raise CommandError("--undo was not confirmed, so nothing was changed; without a terminal, use --yes")
     files.restore()
     _restart(arguments)
-    found = _await(arguments, None, lambda status: True)
+    found = _wait_for_status(arguments, None, lambda status: True)
     if found is None:
         raise CommandError(f"the daemon is not responding after {arguments.timeout:g} s: see its log")
     files.forget()

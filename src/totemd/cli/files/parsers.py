@@ -73,8 +73,9 @@ example:
         epilog=f"""\
 With --json, the content is in `data` if it is text, else in `base64`; FILE is written too.
 
-With -r, FILE is a directory, which receives the contents of PATH, or PATH itself if that is a file or a link. Local
-links in it are replaced, not followed. Directories that you may not read are named, and the exit status is then 1.
+With -r, the contents of PATH are copied into the local directory FILE. If PATH is a file or a link, PATH itself is
+copied. Existing symbolic links below FILE are replaced, not followed. Directories that you may not read are skipped
+with a warning, and the exit status is then 1.
 
 {EXIT}
 
@@ -103,9 +104,10 @@ Each line has the change's version, its kind (put, directory, link, removed, ren
 means that the details are lost: read everything again. The watch continues across restarts of totemd-files.
 
 With --exec, /bin/sh runs COMMAND after each burst of changes, one run at a time. Changes during a run cause another
-run, and so does a restart of totemd-files during a run. The changed paths are in "$@" (just PATH if they are unknown or
-too many), the version in $TOTEMD_FILES_VERSION. If COMMAND fails the watch continues; with --count it exits with 1 if
-the last run failed.
+run, and so does a restart of totemd-files during a run. COMMAND gets the version in $TOTEMD_FILES_VERSION, and the
+changed paths in "$@". If the paths are unknown or too many, "$@" is just PATH.
+
+The watch continues even if COMMAND fails. With --count, the exit status is 1 if the last run failed.
 
 {EXIT}
 
@@ -175,11 +177,11 @@ def _add_changes(commands: Commands) -> None:
         "cli.files.changing:put",
         "write a shared file on all nodes",
         "Write a shared file from a local file or standard input. The write is atomic. When the command succeeds,\n"
-        "all nodes have it, except those that are offline, cut off, stalled or catching up.",
+        "all nodes have the new content, except those that are offline, cut off, stalled or catching up.",
         f"""\
 With -r, the contents of FILE are copied into the directory PATH, with modes, times and (for root) owners. A new
-directory appears atomically. An existing one is updated in parts and keeps its other entries. --mode then applies
-to every file, but not to directories.
+directory appears atomically. An existing directory is updated in several steps, and keeps its other entries.
+With -r, --mode applies to every file, but not to directories.
 
 {EXIT}
 
@@ -194,7 +196,7 @@ examples:
         "--mode",
         metavar="MODE",
         type=_mode,
-        help="octal permissions, such as 640 (default for a new file: as the local file, or 644 from standard input)",
+        help="octal permissions, such as 640 (default for a new file: the local file's, or 644 for standard input)",
     )
     add_path(put)
     put.add_argument("file", metavar="FILE", nargs="?", help="the local file (default: standard input)")
@@ -239,7 +241,8 @@ def _add_administration(commands: Commands) -> None:
         "Make every online replica check its data in memory and on disk. Corrupt data in memory is repaired from\n"
         "the disk, and vice versa. Requires root.",
         """\
-Exit status: 0 equal, 1 not equal or error, 2 no quorum, 64 usage error, 130 interrupted.""",
+Exit status: 0 all replicas are equal, 1 they differ or an error occurred, 2 no quorum, 64 usage error,
+130 interrupted.""",
     )
     log = commands.add(
         "log",
@@ -259,7 +262,7 @@ Exit status: 0 equal, 1 not equal or error, 2 no quorum, 64 usage error, 130 int
     log.add_argument(
         "text", metavar="TEXT", nargs="?", help="message to add to the cluster log (default: print the log)"
     )
-    commands.add("locks", "cli.files.reading:locks", "list the held locks and their nodes", epilog=EXIT)
+    commands.add("locks", "cli.files.reading:locks", "list the locks and the nodes that hold them", epilog=EXIT)
     limits = commands.add(
         "limits",
         "cli.files.changing:limits",
@@ -298,12 +301,12 @@ example:
         "stop counting an absent replica towards the majority",
         "Stop counting an absent node's replica of the shared files towards the majority that writes need.\n"
         "Like any change, this requires a majority of the replicas.\n"
-        "With a majority, the replica of a node that was removed from the cluster is forgotten automatically; use\n"
-        "this command for a node that stays in the cluster without totemd-files. Requires root.",
+        "Use this command for a node that stays in the cluster without totemd-files. A removed node's replica is\n"
+        "forgotten automatically, as long as a majority is online. Requires root.",
         f"""\
-With half of the replicas or fewer, as when one of two disks is lost, the files are read-only. If the others will never
-return, --lost continues with the replicas that are present. Writes that only the others had are lost, so recover those
-replicas instead if you can.
+The files are read-only unless more than half of the replicas are online. Losing one of two disks has this effect.
+If the offline replicas will never return, use --lost to continue without them. Writes that only those replicas had
+are lost, so recover the replicas instead if you can.
 
 {EXIT}
 

@@ -112,9 +112,9 @@ def _item_of(path: Path, names: tuple[str, ...]) -> Item:
 
 
 def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
-    """Return why the replicated file system cannot store this mode, mtime or ownership, or "" if it can.
+    """Return why the shared files cannot store a file's mode, mtime or ownership; "" if all are supported.
 
-    `owners` are (uid, user name) and (gid, group name).
+    `owners` holds two pairs: (uid, user name) and (gid, group name).
     """
     if stat.S_IMODE(mode) > MODE_MAX:
         return "the setuid, setgid and sticky bits are not supported"

@@ -111,7 +111,7 @@ def describe(event: TrackedEvent, names: Mapping[int, str], was_quorate: bool | 
         return _describe_quorum(event, was_quorate)
     if isinstance(event, ExpectedVotes):
         return "expected", f"{event.expected_votes} votes are expected now", Colour.PLAIN
-    return "ready", f"ring {event.ring}: all members agree, messages flow", Colour.PLAIN
+    return "ready", f"ring {event.ring}: all members are synchronized and can send messages", Colour.PLAIN
 
 
 def _describe_membership(event: Membership, names: Mapping[int, str]) -> tuple[str, str, Colour]:

@@ -1,4 +1,4 @@
-"""Following the leader of an election without being a candidate."""
+"""Lets a process watch who leads an election, without running as a candidate."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -30,7 +30,10 @@ class Leader:
 
 
 class Observer:
-    """An async iterator over an election's leaders. It keeps only the latest, so a slow reader skips some."""
+    """An async iterator that yields an election's leader whenever the leader changes.
+
+    Changes are not queued: a slow reader gets only the latest leader.
+    """
 
     def __init__(self, state: ElectionState, found: OwnerRecord | None, version: int) -> None:
         self._state = state

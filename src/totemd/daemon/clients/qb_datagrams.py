@@ -113,7 +113,7 @@ class Datagrams:
         return None
 
     def close(self) -> None:
-        """Close the sockets and remove the files."""
+        """Close the client's datagram sockets, and remove the files that were created for the connection."""
         self._opened.close()
 
 

@@ -1,8 +1,10 @@
 """The TLS server that a new node contacts to be added to the cluster.
 
-It runs only while a join ticket (a one-time credential) is valid. To limit what hosts without a ticket can consume, it
-caps the number and duration of connections and the size of the opening message. When it is full, it drops such a host
-to make room. This module only does IO; the join protocol is in `managed.join`.
+The server runs only while a join ticket (a one-time credential) is valid. To resist denial of service, it limits the
+number and duration of connections, and the size of the first message. At the connection limit, an unauthenticated
+connection is dropped to make room.
+
+This module only does IO; the join protocol is in `managed.join`.
 """
 
 import ssl
@@ -164,10 +166,10 @@ class JoinServer:
     async def _perform(
         self, sponsor: Sponsor, stream: "trio.SSLStream[trio.SocketStream] | None", actions: list[SponsorAction]
     ) -> bool:
-        """Carry out the next steps in the dialogue with a host that is joining the cluster.
+        """Perform `actions` for a host that is joining the cluster. Return False if its connection is to be closed.
 
-        The state machine for that dialogue (`sponsor`) does no I/O and returns `actions` instead: send a message,
-        propose a corosync.conf change, or close the connection. Return False if the connection is to be closed.
+        The actions come from `sponsor`, this member's state machine for the join protocol. Each sends a message,
+        proposes a corosync.conf change, or closes the connection.
         """
         while actions:
             action = actions.pop(0)

@@ -36,8 +36,9 @@ def log_files(configuration: Configuration) -> list[str]:
 
 
 class PathAllowlist:
-    """The paths to which the replicated configuration may make this host write. Raises MachineError if the state
-    directory cannot be read or written.
+    """Restricts the log file paths and the state directory that the cluster's corosync.conf may set on this host.
+
+    Raises MachineError if the state directory cannot be read or written.
     """
 
     def __init__(self, state_dir: Path) -> None:
@@ -49,10 +50,10 @@ class PathAllowlist:
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
-        """At startup, set the paths that later cluster-wide changes of corosync.conf may make this host write to.
+        """Initialize the allowed paths from `configuration`, when the daemon starts.
 
-        The state directory must stay the one in `configuration`. Log files outside /var/log must be on a list saved on
-        this host. If that list does not exist yet, create it from the log files configured now.
+        Later changes of corosync.conf must keep the same state directory. On the first start, this also saves the
+        configured log file paths that are outside /var/log, so that they stay allowed.
         """
         self._state_dir = configuration.system.state_dir
         if self._allowed is None:
@@ -60,9 +61,7 @@ class PathAllowlist:
             replace_file(self._file, "\n".join(self._allowed).encode())
 
     def objections(self, configuration: Configuration) -> list[str]:
-        """Return an error message for each log file or state directory in a proposed configuration that this host
-        forbids.
-        """
+        """Check the log files and state directory of a proposed configuration. Return one error per forbidden path."""
         found = [
             f"logging.logfile: {path} is not below {LOG_DIRECTORY}, the only place where a cluster may set log files"
             for path in log_files(configuration)
@@ -73,9 +72,9 @@ class PathAllowlist:
         return found
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
-        """Return a copy of the logging settings, with logging turned off for files at paths that this host forbids.
+        """Return a copy of the logging settings in which forbidden log files are turned off.
 
-        Other nodes can change corosync.conf, so a log file must be below /var/log or on a list kept on this host.
+        A log file must be below /var/log or on this host's allowlist, because other nodes can change corosync.conf.
         """
         places = tuple(
             (name, replace(place, to_logfile=place.to_logfile and self._may_log_to(place.logfile or "")))

@@ -28,7 +28,10 @@ NFT_TIMEOUT_S: Final = 5.0
 
 
 def bridge_of(interface: str, sys: Path = Path("/sys/class/net")) -> str | None:
-    """Return the name of the Linux bridge that `interface` belongs to, its own name if it is a bridge, or else None."""
+    """Return the name of the Linux bridge that `interface` belongs to, or None.
+
+    If `interface` is itself a bridge, return `interface`.
+    """
     if (sys / interface / "bridge").is_dir():
         return interface
     master = sys / interface / "master"

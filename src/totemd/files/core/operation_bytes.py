@@ -117,8 +117,8 @@ def _step(fields: object) -> Step:
             raise BadPacket("files operation", text="a file transaction contains an operation of unknown type")
 
 
-def _types(record_type: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
-    """Return each field's name, its allowed msgpack types, and its maximum length if it is a string."""
+def _field_types(record_type: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
+    """Return (name, allowed msgpack types, maximum string length) for each field of the class `record_type`."""
     found = []
     for name, hint in get_type_hints(record_type).items():
         kinds = frozenset(list if one is Rights else one for one in get_args(hint) or (hint,))
@@ -126,7 +126,7 @@ def _types(record_type: type[Any]) -> tuple[tuple[str, frozenset[type], int], ..
     return tuple(found)
 
 
-_FIELDS: Final = {made: _types(made) for made in (*_STEPS, *_OPERATIONS[1:])}
+_FIELDS: Final = {made: _field_types(made) for made in (*_STEPS, *_OPERATIONS[1:])}
 
 
 def _build_record(record_type: Any, values: list[Any]) -> Any:

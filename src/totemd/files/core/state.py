@@ -104,9 +104,7 @@ class Event:
 
 @record
 class Stored:
-    """The state changes that one operation made, to be written to disk and reported to clients that watch for
-    changes.
-    """
+    """The changes that one operation made to a replica. They are written to disk and sent to watching clients."""
 
     version: int
     entries: Mapping[int, Entry | None]
@@ -181,10 +179,10 @@ class State:
     # Operations
 
     def apply(self, life: bytes, number: int, time_ns: int, operation: Operation) -> tuple[Outcome, Stored]:
-        """Apply or reject an operation. Return its outcome and the changes to write to disk.
+        """Apply or reject a file or lock operation. Return its outcome and the changes to write to disk.
 
-        `life` identifies the totemd-files process that sent it, and `number` is that process's sequence number. If the
-        same pair was seen recently, return the saved outcome and change nothing.
+        An operation is identified by `life`, the id of the sending totemd-files process, and by its sequence `number`.
+        A duplicate of a recent operation changes nothing, and gets the original outcome.
         """
         known = self._outcomes.get((life, number))
         if known is not None:
@@ -252,7 +250,7 @@ class State:
     def _apply_control_operation(self, operation: Operation, incarnation: bytes) -> int:
         """Apply an operation that changes a lock, the list of replicas or the size limits.
 
-        If it leaves the requesting client holding a lock, return the lock's fencing token. Otherwise return 0.
+        If the requesting client holds the lock afterwards, return the fencing token. Otherwise return 0.
         """
         locks, version = self.locks, self.version
         match operation:
@@ -330,7 +328,7 @@ class State:
         return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
 
     def found(self, copies: Mapping[bytes, VotingReplica]) -> Stored:
-        """Initialize ("found") a new file system. `copies` are the replicas that count towards its write majority."""
+        """Initialize a new file system, with `copies` as the replicas that count towards a write majority."""
         self.copies, self.copies_since = dict(copies), 0
         return self._collect_changes(b"", 0, None, common=True)
 

@@ -10,8 +10,8 @@ from totemd.record import record
 class Put:
     """Create or replace a file.
 
-    If `if_version` is set, the step fails unless it equals the file's current version number. Use 0 to require that the
-    file does not exist.
+    If `if_version` is set, the write succeeds only if the file currently has that version. Version 0 means that the
+    file must not exist.
     """
 
     target: str | int

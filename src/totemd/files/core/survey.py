@@ -79,7 +79,7 @@ class Survey:
     def set_members(self, members: Collection[Member]) -> None:
         """Handle a membership change of the cpg group `totemd.survey`, in which replicas exchange health reports.
 
-        The collected reports are discarded, because some members may have missed the request for them.
+        Discard the reports collected so far, because some members may never have been asked to report.
         """
         self._reports = dict.fromkeys(sorted(members))
         self._owed_since.clear()

@@ -56,9 +56,9 @@ class MarksFile:
             self.saved = marks
 
     async def keep_saved(self, current: Callable[[], MarkItems]) -> None:
-        """Save each replica's highest known on-disk version periodically, and once more when this task is cancelled.
+        """Update the file of replica versions periodically, and once more when this task is cancelled.
 
-        The callback `current` returns the (replica id, file system version) pairs to save.
+        The callback `current` returns the data to save: a (replica id, file system version) pair for each replica.
         """
         try:
             while True:

@@ -88,9 +88,9 @@ class Outbox:
         self._not_empty.set()
 
     def tell(self, subscription: Subscription, data: Mapping[str, object], text_bytes: int) -> None:
-        """Queue a file change event for the client.
+        """Queue the file change event `data` for the client. `text_bytes` is the size of the event's strings.
 
-        If the queue is full, replace the subscription's events with one that tells the client to reread the watched
+        If the queue is full, the subscription's events are discarded. The client is then told to reread the watched
         files.
         """
         if subscription.is_lost:

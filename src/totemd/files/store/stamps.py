@@ -75,7 +75,8 @@ class StampReader:
         return self._words[0]
 
     def is_unchanged(self, ident: int, since: int) -> bool:
-        """Return True if the file `ident` is sure not to have changed since the global change counter was at
-        `since`.
+        """Return True if the file with the id `ident` has not changed; False if it may have.
+
+        `since` is the point to compare with: a value of the change counter that `count` returned earlier.
         """
         return self._words[1 + ident % SLOTS] <= since

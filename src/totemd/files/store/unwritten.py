@@ -92,9 +92,7 @@ class Unwritten:
         return self.promise is not None or self.version is not None
 
     def add(self, effect: Store | Promise, now_ns: int, ctimes: ChangeTimes | None = None) -> None:
-        """Add one change of the replica's persistent state to this batch, and update the ctimes of the changed
-        files.
-        """
+        """Add the change `effect` to this batch of pending disk writes, and update the changed files' ctimes."""
         if isinstance(effect, Promise):
             self.promise, self.causes = effect, None
             return

@@ -19,14 +19,14 @@ examples:
   systemctl status totemd-services   show what runs on this node
   totemd-services cleanup            before uninstalling totemd by hand
 
-systemd starts the runner as soon as a service exists. Manage services with `totemctl service`.
+systemd starts totemd-services as soon as a service is defined. Manage services with `totemctl service`.
 
 Exit status: 0 success, 1 error, 64 usage error"""
 
 _COMMANDS: Final = {
     "run": "run this node's services (for use by systemd only)",
-    "stop": "move this node's services away, and stop the runner until totemd starts again",
-    "cleanup": "stop the runner, and let the services' units be started by hand",
+    "stop": "move this node's services away, and stop totemd-services until totemd starts again",
+    "cleanup": "stop totemd-services, and allow the units that it managed to be started by hand",
 }
 
 
@@ -42,7 +42,7 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="PATH",
         type=Path,
         default=DEVICE,
-        help=f"the device for services with watchdog fencing (default: {DEVICE})",
+        help=f"the watchdog device, for services with watchdog fencing (default: {DEVICE})",
     )
     return parser
 
@@ -73,7 +73,7 @@ def main() -> int:
 def _run(device: Path) -> None:
     # The unit ends the services if the runner dies, and ensures that a host has only one runner.
     if systemctl("show", "--value", "--property=MainPID", RUNNER_UNIT).stdout.strip() != str(os.getpid()):
-        raise OperatorError(f"the runner works only under systemd's supervision: systemctl start {RUNNER_UNIT}")
+        raise OperatorError(f"this command works only under systemd's supervision; use: systemctl start {RUNNER_UNIT}")
     import trio
 
     from totemd.ha.runner.process import serve

@@ -46,7 +46,8 @@ class Client:
     ) -> None:
         """Create the state of a newly connected client.
 
-        `with_output` is the daemon's set of clients with unsent output. This client adds itself when it has some.
+        `with_output` is the daemon's set of clients with unsent output. This client adds itself to the set when it
+        queues a reply or an event.
         """
         self.credentials = credentials
         self.reads_only = reads_only
@@ -108,8 +109,10 @@ class Client:
             self._put(chunks)
 
     def answer(self, ident: int, value: object) -> None:
-        """Send `value` as the successful reply to the request with the id `ident`, or a too_big error if it does not
-        fit into a frame."""
+        """Send `value` as the successful reply to the request with the id `ident`.
+
+        If the reply exceeds the maximum frame size, send a too_big error instead.
+        """
         try:
             self._send({"id": ident, "ok": value})
         except BadFrame as error:

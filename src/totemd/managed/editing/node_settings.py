@@ -13,7 +13,7 @@ def find_changeable(configuration: Configuration, wanted: str) -> NodeEntry:
     """Return the node with the name or id `wanted`. Raise OperatorError if it is unknown, joining or leaving."""
     node = find_listed(configuration, wanted)
     if joining_votes(configuration, node) is not None:
-        raise OperatorError(f"node {wanted} is still joining the cluster; try again when it has its votes")
+        raise OperatorError(f"node {wanted} is still joining the cluster; try again when the join is complete")
     if is_leaving(configuration, node):
         raise OperatorError(f"node {wanted} is leaving the cluster, so it cannot be changed")
     return node
@@ -47,7 +47,8 @@ def check_name(configuration: Configuration, node: NodeEntry, name: str) -> None
 def check_plain_majority(configuration: Configuration) -> None:
     """Raise OperatorError unless quorum is a plain majority of the nodes' votes.
 
-    Under any other rule, partitions that count the old and the new votes could both have quorum.
+    Only then is it safe to change a node's votes. With an option such as two_node, two partitions could both have
+    quorum during the change.
     """
     quorum, keys = configuration.quorum, configuration.entries
     if quorum.witness is not None:

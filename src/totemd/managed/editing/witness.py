@@ -1,4 +1,4 @@
-"""Adds the section `quorum.witness` to the text of a corosync.conf, and removes it."""
+"""Edits the text of a corosync.conf to add or remove the section `quorum.witness`."""
 
 from typing import Final
 

@@ -46,8 +46,8 @@ def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
     for removed_node in configuration.removed:
         if removed_node.uuid == uuid:
             found.append(
-                f"this node was removed as {_label(removed_node)} and can return only as a new node: join again with "
-                "--replace, which moves its old files aside"
+                f"this host used to be {_label(removed_node)}, which was removed from the cluster. The host can "
+                "return only as a new node: join again with --replace, which moves its old files aside"
             )
         if removed_node.nodeid == candidate.nodeid:
             found.append(f"node id {removed_node.nodeid} belonged to a removed node and cannot be reused")
@@ -102,8 +102,8 @@ def _address_conflicts(configuration: Configuration, candidate: Candidate) -> li
         found.append(f"the nodes have {family} addresses; give an address of that family with --address")
     elif is_loopback(first) != is_loopback(candidate.address):
         found.append(
-            f"{candidate.address} and the nodes' {first} cannot reach each other: one of them is a loopback address; "
-            "choose another with --address"
+            f"the joining host ({candidate.address}) and the cluster ({first}) cannot reach each other: "
+            "only one of them uses a loopback address; choose another address with --address"
         )
     return found
 

@@ -1,7 +1,7 @@
 """A member's record of the join tickets that it has issued, and of their use (STATE_DIR/tickets).
 
-A ticket admits one node, or a given number. When it is used up, only those nodes may present it again, to resume their
-joins after a crash. An aborted join gives its use back.
+A ticket admits a fixed number of nodes, by default one. An aborted join does not count towards that number. A node may
+present its ticket again to resume joining after a crash, even if the ticket is used up.
 
 Older totemd versions do not know about revocation, so the file marks a revoked ticket as expired too.
 """
@@ -57,13 +57,13 @@ class TicketUse:
 
 @record
 class IssuedTicket:
-    """The issuing member's record of a join ticket, the one-time credential for a new node.
+    """The issuing member's record of a join ticket, the credential with which a new node joins the cluster.
 
-    - `digest`: the hash of its secret.
-    - `node_name`: the only node that may use it, or None for any holder.
-    - `used_by`: the uuid of the node that took its last use; None while it has uses left.
+    - `digest`: the hash of the ticket's secret.
+    - `node_name`: the only node that may use the ticket; None allows any node.
+    - `used_by`: the uuid of the node that used the ticket up; None while the ticket can admit more nodes.
     - `votes`: the maximum votes for the joining node.
-    - `aborted`: the number of joins with it that had to be undone.
+    - `aborted`: how many joins with this ticket had to be undone.
     """
 
     digest: bytes
@@ -143,15 +143,15 @@ class Tickets:
         return self._tickets.get(digest)
 
     def use(self, digest: bytes, uuid: bytes) -> None:
-        """Mark a ticket as used by the node `uuid`."""
+        """Record that node `uuid` has used the join ticket whose secret has the hash `digest`."""
         known = self._tickets.get(digest)
         if known is not None and uuid not in known.users:
             self._tickets[digest] = known.with_users((*known.users, uuid))
 
     def release(self, uuid: bytes, *, aborted: bool = False) -> None:
-        """Make the one-time ticket of node `uuid` usable again, because its attempt to join the cluster has failed.
+        """Make a join ticket usable again after node `uuid` has failed to join with it.
 
-        Pass `aborted` if the node was already in the nodelist and had to be dropped. A ticket is refused after
+        Set `aborted` if the node was already in the nodelist and had to be removed. A ticket is refused after
         ABORTED_MAX such failures.
         """
         for ticket in list(self._tickets.values()):
@@ -160,7 +160,7 @@ class Tickets:
                 self._tickets[ticket.digest] = replace(ticket.with_users(others), aborted=ticket.aborted + aborted)
 
     def note(self, digest: bytes, use: TicketUse) -> None:
-        """Record a join attempt in the usage log of its ticket."""
+        """Add the join attempt `use` to the usage log of the ticket whose secret has the hash `digest`."""
         # The attempt replaces any entry with the same peer and result. If the log is full, its oldest entry is dropped,
         # preferring rejected attempts.
         known = self._tickets.get(digest)
@@ -271,7 +271,7 @@ def _read_replaced(value: Any) -> ReplacedHost | None:
             return None
         case [int() as nodeid, uuid]:
             return ReplacedHost(nodeid, _read_uuid(uuid))
-    raise ValueError("a stored join ticket has an invalid node to replace")
+    raise ValueError("a stored join ticket has an invalid record of the node that is to be replaced")
 
 
 def _read_uuid(text: Any) -> bytes:

@@ -57,13 +57,13 @@ class Close:
 
 @record
 class Propose:
-    """An instruction to the caller to propose a change of corosync.conf for a joining node.
+    """Tells the caller to propose a change of corosync.conf on behalf of a joining node.
 
-    The caller gets the new text from `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or
-    `Sponsor.rejected`. `kind` is one of:
+    It comes from `Sponsor`, the state machine of the member that admits the node. The caller gets the new text from
+    `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or `Sponsor.rejected`. `kind` is one of:
 
-    - "join": add the node.
-    - "abort-join": drop the node again.
+    - "join": add the node to the nodelist.
+    - "abort-join": remove the node again.
     - "withhold-vote": lower the votes of a dead node that is being replaced. This repeats until one vote is left.
     - "replace": give the dead node's entry to the joining host.
     """
@@ -73,9 +73,9 @@ class Propose:
 
 @record
 class Probe:
-    """An instruction to the caller to test the network to the cluster's members, then call `Joiner.probed`.
+    """Tells the caller to test the network from the joining node to the members listed in the message `order`.
 
-    `order` is the message that lists the members to test.
+    The caller must pass the result to `Joiner.probed`.
     """
 
     order: ProbeOrder
@@ -95,7 +95,7 @@ class Store:
 class Finish:
     """Tells the caller to start the new node's daemon, which is the last step of joining the cluster.
 
-    The node has `patience_s` seconds to enter the ring. After that, the cluster removes it from the nodelist.
+    If the node does not enter the ring within `patience_s` seconds, it is removed from the nodelist.
     """
 
     nodeid: NodeId

@@ -69,10 +69,9 @@ class Envelope:
         return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.overhead_bytes)
 
     def network(self, single_link: Network) -> Network:
-        """Return the source of the link status that the cfg service reports to corosync-cfgtool.
+        """Return the object from which the cfg service reads link status for corosync-cfgtool.
 
-        A transport that monitors its links returns its own source. Any other returns the fallback `single_link`, which
-        describes one plain udp or udpu link.
+        A transport that does not monitor its links returns `single_link`, which describes one plain udp or udpu link.
         """
         return single_link
 
@@ -100,7 +99,7 @@ class Envelope:
         start_ring(now)
 
     def delays_ring_start(self) -> bool:
-        """Return whether the ring has not started yet because the transport's links are still coming up."""
+        """Return whether the transport is delaying the start of the ring while its links come up."""
         return False
 
     def next_deadline(self) -> float:
@@ -134,9 +133,9 @@ class Envelope:
         """Tell the transport that a new version of the cluster's replicated configuration is active."""
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
-        """Apply the knet encryption settings that were reread from disk because datagrams failed to decrypt.
+        """Apply the knet key in `settings`, which was reread from disk after some datagrams failed to decrypt.
 
-        Return those of the failed datagrams that can now be decrypted. Transports other than knet do nothing.
+        Retry those datagrams, and return the ones that now decrypt. Transports other than knet do nothing.
         """
         return []
 
@@ -169,8 +168,9 @@ class OneLink(Protocol):
     """Converts between ring packets and datagrams, one to one, encrypting them if configured. Used for udp and udpu."""
 
     def open(self, data: bytes, source: str, now: float, /) -> Datagram | None:
-        """Decrypt a datagram if the ring is encrypted, and return the ring packet and its sender. Return None if it
-        contains no ring packet.
+        """Return the ring packet in a received datagram, and the sender. Decrypt the packet if necessary.
+
+        Return None if the datagram contains no ring packet.
         """
 
     def wrap(self, data: bytes, nodeid: NodeId | None, /) -> bytes:

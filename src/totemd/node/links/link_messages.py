@@ -35,8 +35,11 @@ def report_link_change(
         context.log("notice", subsystem, f"{who} is up")
         return
     others = [other.number for other in links if other.up]
-    goes_on = f"link {', '.join(map(str, others))} is still up" if others else "no link to that node remains"
-    context.log("warning", subsystem, f"{who} is down: {link.reason}; {goes_on}")
+    if others:
+        text = f"{who} is down: {link.reason}; link {', '.join(map(str, others))} is still up"
+    else:
+        text = f"{who} is down: {link.reason}; no link to that node remains"
+    context.log("warning", subsystem, text)
 
 
 def link_map(number: int, address: str, link: "Link | None" = None, now: float = 0.0) -> dict[str, object]:
@@ -60,7 +63,7 @@ def link_map(number: int, address: str, link: "Link | None" = None, now: float =
 def down_warnings(me: NodeId, ways: "Iterable[Collection[Link]]") -> Iterator[RingWarning]:
     """Yield warnings about lost redundancy: a link to a node is down, but another link still reaches that node.
 
-    Each item of `ways` holds all links to one node.
+    `ways` holds this node's links, grouped by peer.
     """
     # Failures with the same link number and reason share one warning, because one cable may cause them all.
     down: dict[tuple[int, str], list[Link]] = {}

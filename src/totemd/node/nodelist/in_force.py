@@ -183,7 +183,7 @@ class Nodelists:
         """
         if self._managed:
             return
-        if self._raw.get(sender) == data and sender in self._announced and not self._differ():
+        if self._raw.get(sender) == data and sender in self._announced and not self._has_conflict():
             # Fast path for an unchanged list: 32 nodes that start together announce theirs thousands of times.
             self._announced[sender] = self._announced[sender][0], self._context.now
             return
@@ -208,7 +208,7 @@ class Nodelists:
             self._excluded_by = _ids(nodelist.nodes)
             self._context.log("warning", "CONFIG", kept_out_warning(self._context.nodeid, self._excluded_by).text)
             self._update_agreement()
-        if self._differ():
+        if self._has_conflict():
             # Members of an installed ring are still heard until that ring ends.
             self._choose(at_once=self._ring.state is State.GATHER)
 
@@ -259,7 +259,7 @@ class Nodelists:
         if self._managed:
             self._put_in_force(configuration)
         else:
-            if self._own.digest != before.digest or self._own.nodes != before.nodes or self._differ():
+            if self._own.digest != before.digest or self._own.nodes != before.nodes or self._has_conflict():
                 self._announce()
             self._choose()
         quorum = configuration.quorum
@@ -278,7 +278,7 @@ class Nodelists:
     def synchronized(self, members: tuple[NodeId, ...]) -> None:
         """Compare the members' nodelists once a new ring has synchronized and its quorum state is known.
 
-        If they differ, multicast this node's list and decide again which list applies.
+        If the nodelists differ, multicast the local one, and reconsider which nodelist this node should use.
         """
         self._members = members
         if not set(members).isdisjoint(self._excluded_by):
@@ -296,11 +296,11 @@ class Nodelists:
             )
         self._refresh_statement()
         files = [self._files[member] for member in members if member in self._files]
-        if self._differ() or any(nodelist.nodes != self._own.nodes for nodelist in files):
+        if self._has_conflict() or any(nodelist.nodes != self._own.nodes for nodelist in files):
             self._announce()
             # Without quorum a different list may win. Defer the choice, because the ring is delivering.
             self._context.timers.set(_AGREED, self._context.now, self._choose)
-        if self._differ() or self._reported:
+        if self._has_conflict() or self._reported:
             self._report_soon()
         self._update_agreement()
 
@@ -334,9 +334,9 @@ class Nodelists:
         return not (self._unsent or self._unsent_ring_list)
 
     def refused(self, nodeid: NodeId) -> None:
-        """Tell node `nodeid`, whose packet was just dropped, that the ring's nodelist does not include it.
+        """Send the ring's nodelist to the unlisted node `nodeid`, whose packet was just dropped.
 
-        This sends it the nodelist, so that it stops trying to join.
+        The node then sees that it is not listed, and stops trying to join.
         """
         now = self._context.now
         stated = self._announced.get(nodeid)
@@ -393,10 +393,10 @@ class Nodelists:
 
     @property
     def waits_for(self) -> tuple[NodeId, ...]:
-        """The configured nodes that have yet to confirm that their nodelist and quorum options equal this node's.
+        """The configured nodes that have not yet confirmed having the same nodelist and quorum options as this node.
 
-        Confirmation is needed only when the nodes' corosync.conf files may differ. Until all have confirmed, two_node
-        and auto_tie_breaker are suspended.
+        Confirmation is needed only when the nodes' corosync.conf files may differ. two_node and auto_tie_breaker are
+        suspended until every node has confirmed.
         """
         return tuple(node.nodeid for node in self._configuration.nodes if self._must_confirm and not self._agrees(node))
 
@@ -410,8 +410,8 @@ class Nodelists:
 
     # --- internals
 
-    def _differ(self) -> bool:
-        """Return whether this node knows of a nodelist or transport that conflicts with its own corosync.conf."""
+    def _has_conflict(self) -> bool:
+        """Return whether another node is known to use a nodelist or transport that conflicts with the local one."""
         return self.in_force is not self._configuration or bool(self._differing)
 
     def _differs_from_own(self, nodelist: Nodelist) -> bool:
@@ -439,7 +439,7 @@ class Nodelists:
         if nodeid in self._files or len(self._files) < PROCESSOR_COUNT_MAX:
             self._files[nodeid] = nodelist
 
-    def _answer(self) -> None:
+    def _announce_in_reply(self) -> None:
         """Multicast this node's nodelist in reply to another member's, at most once per ring."""
         # The members need each other's nodelists to decide which nodes may join.
         if not self._own_list_sent:
@@ -461,7 +461,7 @@ class Nodelists:
         self._follow_members()
         self._report_soon()
         if member != self._context.nodeid:
-            self._answer()
+            self._announce_in_reply()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
         """Adopt `nodelist`, which a member has proposed by multicast, as the common nodelist of the whole ring.
@@ -472,7 +472,7 @@ class Nodelists:
         if not self._ring_list_adopted:
             self._ring_list_adopted = True
             self._ring_nodes = nodelist.nodes
-            self._answer()
+            self._announce_in_reply()
             self._follow_members()
             self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
@@ -480,9 +480,7 @@ class Nodelists:
         return bool(self._ring_nodes) and self._has_quorum()
 
     def _follow_members(self) -> None:
-        """Update the ring's nodelist with the additions and removals on which the members' corosync.conf files
-        agree.
-        """
+        """Add nodes to the ring's nodelist, or remove them, once the members' corosync.conf files agree on it."""
         # A node is added once all members list it. It is dropped once no other member lists it.
         ring = {node.nodeid: node for node in self._ring_nodes}
         lists = {member: self._member_lists.get(member) for member in self._members}
@@ -504,10 +502,10 @@ class Nodelists:
             self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _can_remove(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Return whether it is safe to remove a node from `ring`, the nodelist that the ring uses.
+        """Return whether node `nodeid` can safely be removed from the ring's nodelist, given as `ring`.
 
-        It is always safe if the node is not a current member. Otherwise the other members must all run totemd, and must
-        hold a majority of the remaining votes.
+        Removing a non-member is always safe. To remove a member, the other members must all run totemd, and must hold a
+        majority of the remaining votes.
         """
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
@@ -546,7 +544,10 @@ class Nodelists:
             )
 
     def _choose(self, *, at_once: bool = False) -> None:
-        """Choose the nodelist to use, based on this node's list and those of other nodes, and put it into effect."""
+        """Choose the nodelist to use, based on this node's list and those of other nodes, and put it into effect.
+
+        With `at_once`, packets from removed members are dropped immediately, instead of after the next ring forms.
+        """
         self._refresh_statement()
         now, me = self._context.now, self._context.nodeid
         kept_s = KEPT_CONSENSUS_TIMEOUTS * self._configuration.totem.consensus_timeout_s
@@ -587,7 +588,7 @@ class Nodelists:
             self.apply(configuration, before, at_once=at_once)
 
     def apply(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
-        """Put the nodelist of `configuration` into effect, replacing that of the previous configuration, `before`.
+        """Switch from the nodelist in `before` to the nodelist in `configuration`.
 
         This updates the filter for incoming packets, the transport's peers and the nodes allowed in the ring. Packets
         from removed members are accepted until the next ring forms, unless `at_once` is set.

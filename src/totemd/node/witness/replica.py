@@ -63,15 +63,19 @@ class LocalReplica:
 
     @property
     def permits_release(self) -> bool:
-        """Whether the other node is known to have all the file writes that this node accepted while it was alone."""
+        """Whether the state of the shared files allows this node to give back the witness's vote.
+
+        The other node must be known to have every write that this node accepted on its own.
+        """
         # A SETTLED report never expires, because the store has to send another one before it can write alone.
         record = self._exchange.record
         return record is not None and (not record.files_alone or self._report.state is StoreState.SETTLED)
 
     def position(self, now: float) -> tuple[bytes, int]:
-        """Return the (file system id, version) that this node reports to the witness for the shared files.
+        """Return the (file system id, version) of the shared files, to be reported to the witness.
 
-        Return (b"", 0) unless both nodes' replicas are in sync, or this node has the witness's vote for its replica.
+        A node reports them in two cases: both nodes' replicas are in sync, or it has the witness's vote for its own
+        replica. In any other case, return (b"", 0).
         """
         settled = now < self._valid_until and self._report.state is StoreState.SETTLED
         if settled or (self._exchange.holds and self.is_registered(now)):

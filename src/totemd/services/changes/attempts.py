@@ -54,16 +54,17 @@ class Attempts:
     def synchronized(self, *, spares: bool, without_witness: tuple[NodeId, ...] = ()) -> None:
         """Record which features the members of a newly synchronized ring support.
 
-        `spares` means that all members support committing a corosync.conf that some of them failed to write to disk.
-        `without_witness` lists the members whose totemd release is too old for a witness.
+        - `spares`: whether a configuration change may be committed even if some members cannot write it to disk. All
+          members must support this.
+        - `without_witness`: the members whose totemd release is too old to use a witness.
         """
         self._tolerates_disk_failure, self._without_witness = spares, without_witness
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
         """Start the two-phase commit of a change to the cluster configuration.
 
-        This node refuses the change if `objection` gives a reason, unless `firm` is set. `firm` means that an earlier
-        ring may already have committed the change, so it can no longer be refused.
+        A non-empty `objection` is a reason for this node to vote against the change. `firm` overrides the objection: it
+        means that an earlier ring may already have committed the change.
         """
         self._number += 1
         self.current = Attempt(self._number, change, firm, self._host.now + PREPARE_TIMEOUT_S, self._members)
@@ -94,7 +95,7 @@ class Attempts:
     # messages in the total order
 
     def prepared(self, sender: NodeId, message: Prepared) -> None:
-        """Record a member's PREPARED message: it agrees to the current proposal and has stored that on disk."""
+        """Record a PREPARED message, which says that `sender` has accepted and stored the proposed change."""
         if self.current is not None and self.current.number == message.number:
             self.current.prepared.add(sender)
 
@@ -177,11 +178,10 @@ class Attempts:
             self._prepare(self.current, self.current.change)
 
     def committed(self, sender: NodeId, message: Commit) -> Attempt | None:
-        """Handle a COMMIT message, which ends the two-phase commit of a change to corosync.conf.
+        """Handle a COMMIT message, which ends the vote on a change to corosync.conf. Return the vote's record.
 
-        Return the state of the finished commit. Return None if the message does not belong to the running commit, or if
-        its sender is not the coordinator (the member with the lowest id). Raise BadPacket if some participant has not
-        yet voted for the commit by sending PREPARED.
+        Return None if the message is not about the current vote, or does not come from the coordinator (the member with
+        the lowest id). Raise BadPacket if a participant has not sent PREPARED yet.
         """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
@@ -207,7 +207,7 @@ class Attempts:
         if listed:
             self._store.parse_change(change, lambda meaning: self._parsed(attempt, change, meaning))
         elif empty and not attempt.firm:
-            self._refuse(attempt, "none of the present nodes would remain in the nodelist")
+            self._refuse(attempt, "none of the current ring members would remain in the nodelist")
         else:
             self._accept(attempt)
 
@@ -276,8 +276,8 @@ class Attempts:
     def objection(self, meaning: Configuration, members: tuple[NodeId, ...]) -> str:
         """Return why this node must vote against a proposed corosync.conf, or "" if it has no objection.
 
-        `meaning` is the proposed file in parsed form. One requirement is that the ring's `members` keep quorum with it.
-        If `members` is empty, quorum votes are not checked.
+        `meaning` is the parsed file. Among other checks, the ring's `members` must still have quorum after the change.
+        The quorum check is skipped if `members` is empty.
         """
         objections = [*self._environment.objections(meaning)]
         if members and meaning.witness_objection:
@@ -295,7 +295,7 @@ class Attempts:
         """Advance the two-phase commit of a configuration change.
 
         The coordinator commits the change once all participants have agreed, and aborts it after a rejection or
-        timeout. Any member whose own disk write takes too long reports that to the ring.
+        timeout. Each member also tells the ring if its own disk write has timed out.
         """
         attempt = self.current
         if (

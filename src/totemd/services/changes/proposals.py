@@ -75,9 +75,10 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED))
 
     def ring_changed(self) -> None:
-        """After a membership change, mark the outcome of corosync.conf changes that were already sent as uncertain.
+        """Handle a membership change: mark the outcome of every proposal already sent as uncertain.
 
-        A node that has left the ring may have saved such a change, so it could still be committed later.
+        A node that has left the ring may have saved the proposed corosync.conf, which could therefore still be
+        committed.
         """
         # The new ring recovers such a change only if some node has stored it.
         for proposal in self._queue:
@@ -93,10 +94,11 @@ class Proposals:
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
         """Report the outcome of a corosync.conf change to the local client that requested it, if there is one.
 
-        A rejection is reported as "undecided" if a later ring could still commit the change. That requires both:
+        A rejected change is reported as "undecided" if a later ring could still commit it. Two flags help to determine
+        that:
 
-        - Too few nodes have saved the rejection (`forgettable`).
-        - The change may still be stored on a member (`remembered`), or on a node that has left the ring.
+        - `forgettable`: too few nodes have saved the rejection, so it could be lost.
+        - `remembered`: a member may still have the change on disk.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

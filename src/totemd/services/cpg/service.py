@@ -94,7 +94,10 @@ class Cpg:
         self._observers: dict[bytes, Callable[[set[NodeId]], None]] = {}
 
     def observe(self, group: bytes, observer: Callable[[set[NodeId]], None]) -> None:
-        """Register a callback for membership changes of `group`. It gets the ids of the nodes with a process in it."""
+        """Call `observer` whenever the membership of `group` changes.
+
+        The argument is the set of ids of the nodes that have a process in the group.
+        """
         self._observers[group] = observer
 
     # requests
@@ -143,10 +146,12 @@ class Cpg:
         self._local.add(LocalProcess(endpoint, group, pid, initial_configuration))
 
     def leave(self, endpoint: Listener, *, while_joining: bool = False) -> None:
-        """Start removing a client from its process group. The client gets a last membership event when it has left.
+        """Start removing a client from its process group. A final membership event tells the client that it has left.
 
-        If the leave message cannot be queued now, it is sent later. Leaving before the join has completed requires
-        `while_joining`. ServiceError: NOT_EXIST (not joined, or already leaving); BUSY (still joining).
+        If the send queue is full, the leave message is sent later. With `while_joining`, the client may leave even
+        before its join has completed.
+
+        ServiceError: NOT_EXIST (not joined, or already leaving); BUSY (still joining).
         """
         process = self._local.of(endpoint)
         if process is None or process.state is EndpointState.LEAVE_STARTED:
@@ -174,7 +179,9 @@ class Cpg:
         return len(self._local) > 0
 
     def multicast(self, endpoint: Listener, data: bytes, *, safe: bool = False) -> None:
-        """Send `data` to the listener's group in agreed order; with `safe`, delivery waits until every node has it.
+        """Multicast `data` to the process group of the client `endpoint`, in agreed order.
+
+        With `safe`, the message is delivered only after every node has received it.
 
         ServiceError: NOT_EXIST (not in a group, or leaving); TOO_BIG; TRY_AGAIN (queue full, or synchronizing).
         """
@@ -242,7 +249,7 @@ class Cpg:
         return EndpointState.UNJOINED if process is None else process.state
 
     def members(self, group: bytes) -> tuple[CpgMember, ...]:
-        """Return the group's current members, ascending; empty for an unknown group."""
+        """Return the group's current members in sorted order. An unknown group has no members."""
         return self._table.members(group)
 
     def groups(self, *, by_age: bool = False) -> tuple[CpgGroup, ...]:
@@ -333,7 +340,7 @@ class Cpg:
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:
         """Return the local clients that should get a message from node `sender` to `group`.
 
-        Return None if there are such clients but `sender` has no process in the group, so the message must be dropped.
+        Return None if the message must be dropped: the group has local clients, but no member on node `sender`.
         """
         hearers = self._local.hearers(group)
         if hearers and not self._table.node_in_group(group, sender):
@@ -380,8 +387,10 @@ class Cpg:
             process.endpoint.push(TotemMembershipChanged(self._ring, self._members))
 
     def _refuse_own_join(self, process: LocalProcess) -> None:
-        """Undo a local client's join, because the process table filled up while the join was in progress. The client
-        gets an event saying that it has left the group."""
+        """Undo a local client's join, because the limit on group members was reached while it was joining.
+
+        The client gets an event saying that it has left the group.
+        """
         if process.endpoint is not None:
             left = (CpgChange(self._host.nodeid, process.pid, CpgReason.PROC_DOWN),)
             process.endpoint.push(CpgMembershipChanged(process.group, self._table.members(process.group), (), left))

@@ -1,6 +1,7 @@
-"""The quorum device: a local client that registers and then periodically polls with its vote (votequorum(5)).
+"""Handles requests from the quorum device, a local client such as corosync-qdevice (votequorum(5)).
 
-This module handles its requests. The device's flags are part of this node's own flags and are sent in NODEINFO.
+The device registers, and then reports periodically whether it votes for this node. Other nodes learn the device's state
+from the flags in this node's NODEINFO messages.
 """
 
 from collections.abc import Callable

@@ -64,7 +64,10 @@ class SimulatedRunner:
         self._watch()
 
     def _later(self, seconds: float, action: Callable[[], None], *, steps: bool = True) -> None:
-        """Run `action` after `seconds`, or later if this process hangs. If `steps` is true, then call `Runner.step`."""
+        """Schedule `action` to run in `seconds`. If the simulated process hangs, `action` waits until it resumes.
+
+        If `steps` is true, the failover logic (`Runner.step`) runs after `action`.
+        """
 
         def run() -> None:
             if self.alive and self._sim.now < self.hangs_until:

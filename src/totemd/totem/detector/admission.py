@@ -25,27 +25,29 @@ _NOTHING_ARRIVES: Final = (Reason.SILENT, Reason.CUT)
 
 
 def is_strict(core: Core) -> bool:
-    """Return whether this ring has quorum and a majority of all votes, and so can afford to keep faulty nodes out.
+    """Return whether the strict rules for readmitting nodes excluded for network faults apply.
 
-    If so, a node that was removed for network faults must wait out any delay and pass a full network test to rejoin.
+    Under these rules, a node must finish its waiting period and pass a full network test. They apply when the ring has
+    quorum and a majority of all votes, and so does not need the node.
     """
     # A ring that needs the quarantined nodes' votes lets them rejoin without a waiting period.
     return core.detector.is_majority(core.membership.memb) and core.detector.voting.claims_quorum()
 
 
 def is_waiting(core: Core, case: Case) -> bool:
-    """Return whether a node that was removed for network faults must still wait before it may try to rejoin.
+    """Return whether a node that was excluded for network faults must still wait before it tries to rejoin.
 
-    `case` is the record of its removal, which says when the wait ends. The wait applies only while the ring has quorum
-    and a majority of all votes without that node.
+    The end of the wait is stored in `case`, the record of the exclusion. The wait is waived if the ring lacks quorum or
+    a majority of all votes.
     """
     return core.now < case.not_before and is_strict(core)
 
 
 def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
-    """Return whether it is time to test the network to node `nodeid`, which was excluded for network faults.
+    """Return whether the excluded node `nodeid` is on probation, which means that its links are being tested.
 
-    `case` is the record of the exclusion.
+    A node that was excluded for network faults must pass this test to rejoin the ring. `case` is the record of the
+    exclusion.
     """
     # The node must have been heard recently. Each side may make the other wait; the test starts when neither does.
     if not case.is_present(core.now) or is_waiting(core, case):
@@ -73,9 +75,9 @@ def _has_reported(core: Core, sender: NodeId, about: NodeId, now: float, flag: i
 
 
 def bars(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node vetoes the return of node `nodeid`, which was removed from the ring for network faults.
+    """Return whether the local node vetoes the return of node `nodeid`, which was excluded for network faults.
 
-    The veto holds even if the other members accept the node.
+    The veto holds even if all other members accept `nodeid`.
     """
     # The veto lasts while the node's waiting period runs, or while its link to this node is faulty.
     case = core.detector.quarantine.cases.get(nodeid)
@@ -113,9 +115,9 @@ def refuses(core: Core, nodeid: NodeId) -> bool:
 
 
 def _is_left_behind(core: Core, member: NodeId) -> bool:
-    """Return whether this node is about to merge with another ring that will not include `member`.
+    """Return whether this node is about to leave `member` behind by merging with another ring.
 
-    Such a member cannot veto the merge.
+    If so, any objection of `member` to the merge is ignored.
     """
     # Either the nodelist excludes the member, or this ring is a minority and this node can form a majority with outside
     # nodes that refuse to admit the member.
@@ -132,9 +134,9 @@ def _is_left_behind(core: Core, member: NodeId) -> bool:
 
 
 def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
-    """Return whether to ignore a packet because its sender was removed for network faults and may not rejoin yet.
+    """Return whether to ignore a packet from `sender`, because that node is still excluded for network faults.
 
-    If the packet is a join message, pass it as `join`, because a join can end the sender's exclusion.
+    If the packet is a join message, pass it as `join`. A join message can end the exclusion.
     """
     detector = core.detector
     case = detector.quarantine.cases.get(sender)
@@ -155,9 +157,9 @@ def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
 
 
 def admit(core: Core, nodeid: NodeId) -> bool:
-    """Let a node take part in forming the next ring, and return whether it may.
+    """Try to admit node `nodeid` to the next ring, and return True on success.
 
-    It may not if it was removed for network faults and this node still vetoes its return (see `bars`).
+    This fails if the node was excluded for network faults and the local node still vetoes its return (see `bars`).
     """
     if bars(core, nodeid):
         return False
@@ -167,7 +169,7 @@ def admit(core: Core, nodeid: NodeId) -> bool:
 
 
 def note_present(core: Core, nodeid: NodeId) -> None:
-    """Record a sign of life from a node that is being kept out of the ring. Another node's report of it counts too."""
+    """Record that the excluded node `nodeid` is alive, as seen by this node or reported by another."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is not None:
         case.heard_at = core.now
@@ -177,8 +179,8 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
     """Check whether the nodes excluded for network faults have recovered, and mark those that may rejoin.
 
-    A node has recovered once heartbeats have got through in both directions for long enough. For the nodes in `probed`,
-    test packets must get through too.
+    A node has recovered once heartbeats have got through in both directions for long enough. `probed` lists the nodes
+    whose links are also checked with test packets, which must arrive too.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)
@@ -230,9 +232,9 @@ def _update_evidence(core: Core, tested: list[NodeId]) -> None:
 
 
 def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Measurement]) -> None:
-    """Store the diagnosis (`reason` and the measured `faults`) in `case`, the record of a node kept out of the ring.
+    """Record why a node is excluded from the ring: store `reason` and the measured `faults` in its `case`.
 
-    Log a warning for each newly found pair of nodes in which one receives nothing from the other.
+    Log a warning for each network path that is newly found to lose all packets.
     """
     known = case.cuts
     case.reason, case.evidence = reason, faults

@@ -124,7 +124,7 @@ class Link:
         self._announced = -1
 
     def probes_announced(self, number: int) -> None:
-        """Record that the peer, according to its heartbeat, has sent link test packets up to `number`."""
+        """Record the sequence `number` of the peer's latest link test packet, as announced in its heartbeat."""
         # A missing test packet counts as lost only at the next heartbeat, because it may still be waiting in another
         # socket.
         if self._announced not in (-1, number):
@@ -144,7 +144,7 @@ class Link:
         return now - max(self.heard_at, self.asked_since) > timing.silent_s + self.slack_s
 
     def report_on(self, nodeid: NodeId, now: float, timing: Timing) -> PeerReport | None:
-        """Return how well the peer says it receives packets from node `nodeid`; None if it has not said so recently."""
+        """Return the peer's report on the quality of its link from node `nodeid`; None if there is no recent one."""
         return self.reports.get(nodeid) if now - self.heartbeat_at <= timing.silent_s + self.slack_s else None
 
     @property
@@ -154,9 +154,9 @@ class Link:
         return samples.count(False) / len(samples) if samples else 0.0
 
     def carries(self, *, full_size: bool) -> bool:
-        """Return whether full-size packets (or small ones, if not `full_size`) get through from the peer.
+        """Return whether at least one of the peer's last few test packets has arrived.
 
-        One arrival among the last few test packets of that size is enough.
+        `full_size` selects which test packets to consider: the full-size ones if true, otherwise the small ones.
         """
         return any(self.probes.samples(0 if full_size else 1)[-PROBES_JUDGED:])
 

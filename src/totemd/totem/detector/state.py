@@ -40,15 +40,16 @@ class Voting(Protocol):
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
         """Request the witness's vote if a new ring of `candidates` would need it for quorum.
 
-        Return the time until which to delay that ring for the reply, or -inf for no delay.
+        Return the deadline until which ring formation should wait for the witness's reply, or -inf if it need not wait.
         """
 
     def store_bound(self, seconds: float) -> None:
-        """Start saving to disk the longest time for which peers may count this node's vote after losing contact.
+        """Start saving `seconds` to disk: how long peers may keep counting this node's vote after losing contact.
 
-        After a restart, the daemon uses this time to avoid voting in two rings at once. `seconds` is the failure
-        timeout plus any planned pause (`totemctl pause`). The implementation must call `Ring.bound_stored` once the
-        write is durable.
+        The value is the failure timeout plus any planned pause (`totemctl pause`). A restarted daemon needs it to avoid
+        voting in two rings at once.
+
+        The implementation must call `Ring.bound_stored` once the write is durable.
         """
 
 
@@ -215,10 +216,11 @@ class Detector:
         return 2 * sum([votes.get(nodeid, 0) for nodeid in nodes]) > sum(votes.values())
 
     def note_progress(self, now: float, aru: int, seq: int, rested_s: float) -> None:
-        """Record a token visit, and whether the ring is making progress.
+        """Record that the token has arrived, and check whether the ring is making progress.
 
-        Progress means that the token's aru has advanced or equals its seq, and that rotations are not persistently
-        slow.
+        The ring makes progress if the token's `aru` has advanced or has reached `seq`. Persistently slow rotations do
+        not count as progress. `rested_s`, the time for which the idle token was held on purpose, is subtracted from the
+        rotation time.
         """
         self.visited_at = now
         self.token_seq = seq

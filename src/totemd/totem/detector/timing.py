@@ -69,9 +69,9 @@ class Timing:
 
 
 def failover_s(parameters: TotemParameters, timeout_s: float, members: int) -> float:
-    """Return the maximum time from a host failure until the other nodes start to install a ring without it.
+    """Return the maximum time from a host failure until the surviving nodes start to install a new ring.
 
-    `timeout_s` is the ring's failure timeout, or 0 if it has no failure detector.
+    `timeout_s` is the failure detector's timeout, or 0 if the ring has no failure detector.
     """
     if not timeout_s:
         return parameters.token_timeout_s + parameters.consensus_timeout_s

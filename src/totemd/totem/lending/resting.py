@@ -88,12 +88,18 @@ def in_force(core: Core) -> bool:
 
 
 def loans_per_rotation(core: Core) -> int:
-    """Return the cost of one token rotation, measured in direct handovers of the token to a sender."""
+    """Return how many token loans cost about as much as one full rotation of the token.
+
+    In a loan, the token of an idle ring goes directly to a node that wants to send.
+    """
     return max(2, len(core.membership.memb) // VISITS_PER_LOAN)
 
 
 def asks_max(core: Core) -> int:
-    """Return how many members may queue for an idle ring's token. With more, the token goes back to rotating."""
+    """Return the maximum number of members that may be waiting to get the token directly, out of ring order.
+
+    If more members want to send, the token resumes its normal rotation.
+    """
     membership = core.membership
     # The waiting list came in the same version as the quorum lease. Older members would drop it.
     if membership.without_lease and not membership.without_lease.isdisjoint(membership.memb):
@@ -104,8 +110,8 @@ def asks_max(core: Core) -> int:
 def note_visit(core: Core, target: int) -> int:
     """Record that the rotating token has arrived, and return the `target` field for the outgoing token.
 
-    Only the ring's representative changes that field. The value DIRECT_LAP tells the members that it intends to stop
-    the token after this rotation.
+    The ring's representative sets the field to DIRECT_LAP to announce that it plans to hold the token after this
+    rotation. Other members leave the field unchanged.
     """
     membership, lending = core.membership, core.lending
     if membership.state is not State.OPERATIONAL:
@@ -131,9 +137,9 @@ def note_visit(core: Core, target: int) -> int:
 
 
 def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool = True) -> None:
-    """Send the token to the next member; the representative of an idle ring keeps it instead.
+    """Send the token to the next member, or hold it if this node is the representative of an idle ring.
 
-    `data` is the encoded token. `asks_nothing` means that it carries no retransmit requests.
+    `data` is the encoded token. `asks_nothing` means that the token carries no retransmit requests.
     """
     start_token_timers(core)
     if aru != seq and in_force(core):
@@ -151,9 +157,10 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 
 
 def _must_renew_leases(core: Core) -> bool:
-    """Return whether the token must keep rotating so that the members' quorum votes do not expire.
+    """Return whether the token must keep rotating to renew the members' quorum leases.
 
-    Rotations renew the votes, so a slow rotation puts them at risk. Call this exactly once per rotation.
+    A quorum lease is the limited time for which a member's vote counts. After a slow rotation, the leases may be about
+    to expire. Call this exactly once per rotation.
     """
     # Each call counts down the rotations that remain to be hurried.
     lending, detector = core.lending, core.detector
@@ -241,7 +248,7 @@ def release(core: Core) -> None:
 
 
 def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, NodeId]:
-    """Apply Totem's rule for the token's "all received up to" fields, and return the new (aru, aru_addr).
+    """Return the token's new (aru, aru_addr), taking into account which messages this node has received.
 
     `seq` is the token's highest message number. See protocol rule [ORD-13].
     """
@@ -252,9 +259,9 @@ def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[
 
 
 def _rebuild_token(core: Core) -> bytes:
-    """Encode the token that the representative sends when the token starts rotating again after an idle period.
+    """Encode the token with which the representative restarts rotation after an idle period.
 
-    Nodes can send messages even while the token is not rotating, so its seq and aru fields are updated.
+    The token's seq and aru fields are updated to cover any messages sent during that period.
     """
     lending = core.lending
     target = lending.target

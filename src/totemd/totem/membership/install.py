@@ -1,5 +1,6 @@
-"""The last step of recovery: deliver the old ring's messages and the configuration changes, and enter OPERATIONAL
-(protocol/, chapter "Recovery").
+"""Installs a new ring, as the last step of recovery (protocol/, chapter "Recovery").
+
+The node delivers the old ring's messages and the configuration changes, and then enters the OPERATIONAL state.
 """
 
 from totemd.totem.api import MembershipKind, RingMembership

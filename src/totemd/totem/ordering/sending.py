@@ -16,7 +16,8 @@ from totemd.wire.packets import (
 def send_queued(core: Core, window: Window, seq: int, allowed: int, *, operational: bool) -> tuple[int, int]:
     """Multicast up to `allowed` queued packets, with sequence numbers starting at `seq` + 1.
 
-    Return (last sequence number used, number of packets sent).
+    If `operational` is false, the ring is in recovery, and the old ring's messages are sent instead. Return (last
+    sequence number used, number of packets sent).
     """
     ordering = core.ordering
     sent = 0

@@ -72,7 +72,7 @@ async def get_file(call: Call, path: _Path, version: _Version = 0) -> Download:
     if entry.kind != "file":
         raise Refused(
             "not_a_file",
-            f"{entry.path} is a {entry.kind}: only regular files can be downloaded; list its parent to see it",
+            f"{entry.path} is a {entry.kind}: only regular files can be downloaded; for details, list its parent",
         )
     call.set_etag(entry.version)
     return Download(entry.data or b"")
@@ -88,11 +88,11 @@ async def put_file(
 ) -> Written:
     """Create or replace a file on all nodes.
 
-    With If-Match, the file must still have that version. With `If-None-Match: *`, it must not exist. `mode` applies
-    only to a new file.
+    The optional If-Match header must equal the file's current version. With `If-None-Match: *`, the file must not
+    exist. `mode` applies only to a new file.
     """
     if if_match and if_none_match:
-        raise Refused("precondition_failed", "If-Match and If-None-Match cannot both hold: send only one")
+        raise Refused("precondition_failed", "If-Match and If-None-Match cannot be combined: send only one")
     with _precondition("0" if if_none_match else if_match) as expected:
         return _written(call, await (await call.store()).put(f"/{path}", body, if_version=expected, mode=int(mode, 8)))
 
@@ -117,14 +117,17 @@ async def make_directory(call: Call, path: _Path, mode: _Mode = "", owner: _User
 
 
 async def list_file_versions(call: Call, path: _Path) -> tuple[OldVersion, ...]:
-    """List the replaced and deleted versions at or below a path that this node still keeps."""
+    """List the earlier versions of the files at or below a path, including deleted files.
+
+    Only versions that this node still keeps are listed.
+    """
     return await (await call.store()).old_versions(f"/{path}")
 
 
 async def restore_file(call: Call, path: _Path, version: _Version, if_match: ETag = "") -> Written:
-    """Restore an earlier version of a file with its owner and permissions, and any deleted directories above it.
+    """Restore an earlier version of a file, with its owner, permissions and any deleted parent directories.
 
-    With If-Match, the file must have that version now; 0 means that it must not exist.
+    The optional If-Match header must equal the file's current version. A value of 0 means that the file must not exist.
     """
     store, path = await call.store(), f"/{path}"
     rights = await _old_rights(store, path, "file", version)
@@ -154,8 +157,9 @@ async def _old_rights(store: AsyncFiles, path: str, kind: str, version: int | No
 async def watch_files(call: Call, path: _Path = "/", last_event_id: Number = -1) -> EventStream:
     """Follow the changes at or below a path.
 
-    Each event's data has `version`, `what`, `path` and `to`. With Last-Event-ID, the missed changes are sent first. If
-    they are no longer known, `what` is "all": read the path again.
+    Each event's data has `version`, `what` (the kind of change), `path` and `to` (the new path after a rename). With
+    Last-Event-ID, the missed changes are sent first. If those changes are no longer known, an event with `what` set to
+    "all" tells you to read the path again.
     """
     store = await call.store()
     since = (await store.status())["version"] if last_event_id < 0 else last_event_id
@@ -201,9 +205,9 @@ def _written(call: Call, version: int) -> Written:
 
 @contextmanager
 def _precondition(etag: str) -> Iterator[int | None]:
-    """Wrap a conditional write: yield the file version that `etag` requires, and turn a mismatch into HTTP 412.
+    """A context manager for a conditional write, which turns a version mismatch into HTTP 412.
 
-    Yield None if `etag` is empty.
+    It yields the file version that `etag` requires, or None if `etag` is empty.
     """
     try:
         yield version_in(etag) if etag else None

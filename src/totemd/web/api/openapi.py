@@ -27,7 +27,7 @@ _VERDICT: Final = {"text/plain": {"schema": {"type": "string"}}}
 
 _PROBES: Final = {
     "healthz": "Get the overall health. The HTTP status is 200 for ok or warning, and 503 for critical or unknown.",
-    "readyz": "Test whether this node serves clients: all critical health checks except `services` have passed.",
+    "readyz": "Test whether this node is ready for clients. All critical health checks except `services` must pass.",
 }
 
 
