@@ -1,4 +1,7 @@
-"""msgpack encoding of values that end with a large byte string, without the two copies that the library makes."""
+"""msgpack encoding of values that end with a large byte string, without copying that string.
+
+The msgpack library would copy the string twice.
+"""
 
 from struct import Struct
 from typing import Final
@@ -12,9 +15,10 @@ _BYTES_32: Final = Struct(">BI")
 
 
 def packed_up_to_bytes(value: object, size: int) -> bytes:
-    """Encode `value` as msgpack, so that the caller can append a byte string of `size` bytes to complete it.
+    """Return the msgpack encoding of `value`, up to the content of its final byte string.
 
-    The last item in `value` must be b"", as a placeholder for that string.
+    The last item in `value` must be the placeholder b"". The caller completes the encoding by appending `size` bytes of
+    content.
     """
     packed: bytes = msgpack.packb(value)
     return packed[: -_BYTES_8.size] + bytes_head(size)

@@ -552,10 +552,7 @@ def test_port_too_high_for_a_second_link_is_rejected(tmp_path: Path, capsys: pyt
     (tmp_path / "two").write_text(f"totem {{\n version: 2\n cluster_name: a\n}}\nnodelist {{\n{listed}}}\n")
     words = ["--socket", f"{tmp_path}/none", "cluster", "doctor", "--config", f"{tmp_path}/two", "--node", "1"]
     assert ctl.main([*words, "--seconds", "0.1", "--port", "65534"]) == 64
-    text = (
-        "--port 65534 is too high: each link is tested on a higher port than the one before, "
-        "which leaves no port for probes on link 1"
-    )
+    text = "--port 65534 is too high: the test port for link 1 would exceed 65535"
     assert f"{text}; the maximum is 65533" in capsys.readouterr().err
 
 

@@ -295,7 +295,7 @@ ERRORS = [
     (
         "ring1_addr: 10.0.0.1",
         "nodelist.node.0.ring1_addr",
-        "rename this to ring0_addr",
+        "rename ring1_addr to ring0_addr",
         {"nodes": "node {\nring1_addr: 10.0.0.1\n}\n"},
     ),
     (

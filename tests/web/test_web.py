@@ -247,7 +247,7 @@ def test_a_stalled_command_times_out(monkeypatch):
 
     async def run():
         here, _there = trio.testing.memory_stream_pair()
-        with pytest.raises(ConnectionLost, match="whether it is suspended"):
+        with pytest.raises(ConnectionLost, match="that process is suspended"):
             await agent.Agent(here, agent.Lines(here)).run("totemctl reload", None)
 
     trio.run(run)

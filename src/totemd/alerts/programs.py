@@ -43,7 +43,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 
 @record
 class Program:
-    """A file in the alert handler directory, with the reason if it cannot be run."""
+    """A file in the alert handler directory. If the file cannot be run, `problem` says why."""
 
     name: str
     path: str
@@ -87,7 +87,7 @@ def programs(directory: Path = DIRECTORY, owner: int = 0) -> tuple[Program, ...]
     for name in names:
         program = _program(directory / name, owners)
         if not program.problem and sum(not each.problem for each in found) == PROGRAMS_MAX:
-            program = Program(name, program.path, f"the limit of {PROGRAMS_MAX} handlers is reached")
+            program = Program(name, program.path, f"too many alert handlers: only the first {PROGRAMS_MAX} are run")
         found.append(program)
     return tuple(found)
 
@@ -192,13 +192,9 @@ async def _wait_for_exit(process: trio.Process, output: bytearray) -> str:
                 await process.wait()
     await stdout.aclose()
     if status is None:
-        too_much_output = len(output) > OUTPUT_MAX
-        why = (
-            f"it printed more than {OUTPUT_MAX // 1024} KiB"
-            if too_much_output
-            else f"it took longer than {TIME_MAX_S:.0f} s"
-        )
-        return f"was killed: {why}"
+        if len(output) > OUTPUT_MAX:
+            return f"was killed: it printed more than {OUTPUT_MAX // 1024} KiB"
+        return f"was killed: it took longer than {TIME_MAX_S:.0f} s"
     if status < 0:
         return f"was killed by signal {-status}"
     return f"failed with exit status {status}" if status else ""

@@ -40,7 +40,7 @@ example:
         "revoke",
         "cli.api_tokens:revoke",
         "revoke an API token",
-        "Revoke an API token on all members. Absent nodes learn of it when they return.",
+        "Revoke an API token on all members. Absent nodes learn of the revocation when they return.",
         "example:\n  totemctl token revoke deploy",
     )
     revoke.add_argument("name", metavar="NAME", help="the token's name")

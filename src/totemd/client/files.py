@@ -95,9 +95,14 @@ class Contents:
 class FileChange:
     """A change to the shared file or directory at `path`, as reported to a client that watches for changes.
 
-    `what` is "put" (file written), "directory" or "link" (created), "removed", "renamed" (`to` is the new path),
-    "rights" (mode or ownership changed) or "all". "all" means that the individual changes cannot be reported, so the
-    client must read everything again.
+    `what` is one of:
+
+    - "put": a file was written.
+    - "directory", "link": a directory or symbolic link was created.
+    - "removed": the entry was removed.
+    - "renamed": the entry was moved to the path `to`.
+    - "rights": the mode or ownership changed.
+    - "all": the individual changes cannot be reported, so the client must read everything again.
     """
 
     version: int
@@ -135,11 +140,11 @@ class OldPart:
 
 @record
 class PastEntry:
-    """A file, directory or symbolic link as it was before some change.
+    """An earlier state of a file, directory or symbolic link, from the history of the shared files.
 
-    - `ident`, `parent`: its id and its directory's id, comparable to inode numbers.
+    - `ident`, `parent`: the ids of the entry and of its directory, comparable to inode numbers.
     - `until_version`: the file system's change counter when this state was replaced.
-    - `same_as`: the file's current `version` if its content is still the same; otherwise 0.
+    - `same_as`: the file's current version number, or 0 if the file no longer has this content.
     """
 
     number: int
@@ -163,7 +168,7 @@ class HistoryGap:
     `version` is the file system's change counter at the end of the period. `reason` is one of:
 
     - "away": this node missed the changes.
-    - "unrecorded": it ran an older totemd release, which did not record them.
+    - "unrecorded": this node ran an older totemd release, which did not record changes.
     - "pruned": the records were deleted.
     - "clock": the clock was set back.
     """
@@ -179,7 +184,8 @@ class HistoryPart:
     """One page of the list of file changes since a requested time, as returned by `history`.
 
     - `after`: the cursor with which to request the next page; 0 on the last page.
-    - `version`: on the first page, the number of the last known change before the requested time.
+    - `version`: the last known value of the file system's change counter before the requested time. Read it from the
+      first page.
     """
 
     entries: tuple[PastEntry, ...]
@@ -293,15 +299,17 @@ TOTEMD_FILES: Final = ServerInfo(
     called="totemd-files",
     socket=DEFAULT_SOCKET,
     variable=SOCKET_VARIABLE,
-    for_whom="totemd-files accepts any user; check that the socket's directory is accessible to all users",
+    for_whom="check the permissions of the socket's directory; totemd-files itself lets every user connect",
     decode_event=_decode_event,
     buffer_bytes=FILES_BUFFER_BYTES,
 )
 
 
 def status() -> Request[dict[str, Any]]:
-    """Return the status of the shared files: whether they are `writable`, why not (`text`), the replicas and space
-    usage."""
+    """Return the status of the shared files, including the replicas and the space usage.
+
+    If the result's `writable` is false, its `text` gives the reason.
+    """
     return Request("files_status", {}, records.as_map)
 
 
@@ -324,7 +332,7 @@ def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
 
 
 def get(path: str | int) -> Request[FileEntry]:
-    """Return a file with its content."""
+    """Return a file's metadata and content."""
     return Request("files_get", {"path": path}, _entry)
 
 
@@ -340,9 +348,10 @@ def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> R
 def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
     """List a snapshot of the whole replicated file system, one page per call, for making a consistent copy.
 
-    `begin=True` takes a new snapshot and returns its first page; `begin=False` returns the next page. The result is
-    (items, whether more pages follow). Each item is (a file's metadata, the id of its directory). The `path` in the
-    metadata is only the base name.
+    `begin=True` takes a new snapshot and returns its first page; `begin=False` returns the next page.
+
+    The result is `(items, more)`, where `more` is true if another page follows. Each item pairs a `FileEntry` with the
+    id of its parent directory. The entry's `path` is only the base name.
     """
 
     def decode(value: object) -> tuple[tuple[tuple[FileEntry, int], ...], bool]:

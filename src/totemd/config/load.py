@@ -74,7 +74,7 @@ def load(
     transport = read_transport(document, kind, local, times)
     seal = None if kind is TransportKind.KNET else read_seal(document)
     if seal is None and len(transport.links) > 1:
-        text = "an unencrypted ring uses only its first link; to use all links, set secauth: on"
+        text = "an unencrypted ring uses only its first link; to use all links, enable encryption (secauth: on)"
         document.warn(document.table("totem").warning("crypto_cipher", text))
     quorum = read_quorum(document, nodes, local)
     if quorum.witness is not None:
@@ -116,8 +116,8 @@ def _count_nodes(document: Document) -> int:
     count = sum("ring0_addr" in table.values for table in document.nodes) + len(bare)
     if bare and count > 2:
         text = (
-            "missing, so token_coefficient counts this node twice, as in corosync. This lengthens the token "
-            "timeout; give the node a nodeid"
+            "this node has no nodeid, so token_coefficient is added twice for it, as in corosync; "
+            "give the node a nodeid to avoid the longer token timeout"
         )
         document.warn(bare[0].warning("nodeid", text))
     return count
@@ -137,7 +137,9 @@ def _read_totem(
     netmtu = raw.get("netmtu", 0) or default_netmtu
     maximum = max(NETMTU_MAX, default_netmtu)
     if not NETMTU_MIN <= netmtu <= maximum:
-        text = f"invalid MTU {netmtu}: expected {NETMTU_MIN} to {maximum} bytes, 0 for {default_netmtu}"
+        text = (
+            f"invalid MTU {netmtu}: expected {NETMTU_MIN} to {maximum} bytes, or 0 for the default of {default_netmtu}"
+        )
         raise section.error("netmtu", text)
     times = timing.derive(raw, node_count)
     for key, text in timing.problems(times, raw):
@@ -155,7 +157,7 @@ def _read_totem(
         silence_s, source = silence / 1000, TimeoutSource.SILENCE
         if 0 < silence_s < SILENCE_MIN_S:
             text = (
-                f"found {silence} ms; at least {SILENCE_MIN_S * 1000:.0f} ms are required for the failure timeout, "
+                f"a failure timeout of {silence} ms is too short: use at least {SILENCE_MIN_S * 1000:.0f} ms, "
                 "or 0 to turn heartbeat-based failure detection off"
             )
             raise section.error("silence", text)

@@ -94,7 +94,7 @@ def _read_knet_node(document: Document, position: int, ip_version: IpVersion, re
         raise table.error("nodeid", f"missing; transport knet needs a nodeid for each node, from 1 to {NODEID_MAX}")
     if nodeid > NODEID_MAX:
         raise table.error(
-            "nodeid", f"found {nodeid}; transport knet needs a nodeid for each node, from 1 to {NODEID_MAX}"
+            "nodeid", f"nodeid {nodeid} is too large: transport knet needs a nodeid from 1 to {NODEID_MAX}"
         )
     return _entry(table, position, nodeid, written, links)
 
@@ -102,8 +102,10 @@ def _read_knet_node(document: Document, position: int, ip_version: IpVersion, re
 def _addresses(
     table: Table, ip_version: IpVersion, resolve: Resolve
 ) -> tuple[tuple[str, ...], tuple[tuple[int, str], ...]]:
-    """Return two tuples for a node, both ordered by link: its ringX_addr values as written, and its resolved (link
-    number, IP address) pairs.
+    """Read and resolve a node's ringX_addr settings.
+
+    Return the values as written in the file, and the resolved (link number, IP address) pairs. Both tuples are ordered
+    by link number.
     """
     numbers = sorted(number for key in table.values if (number := link_number(key)) is not None and table.text(key))
     written = tuple(table.text(f"ring{number}_addr") or "" for number in numbers)
@@ -147,9 +149,11 @@ def _check_links(document: Document, table: Table) -> None:
             transport = document.table("totem").text("transport")
             if "ring0_addr" in table.values:
                 raise table.error(
-                    key, f"transport {transport} supports only one link, number 0; remove this and keep ring0_addr"
+                    key, f"transport {transport} supports only one link, number 0; remove {key} and keep ring0_addr"
                 )
-            raise table.error(key, f"transport {transport} supports only one link, number 0; rename this to ring0_addr")
+            raise table.error(
+                key, f"transport {transport} supports only one link, number 0; rename {key} to ring0_addr"
+            )
 
 
 def _resolved(table: Table, key: str, written: str, ip_version: IpVersion, resolve: Resolve) -> str:
@@ -159,7 +163,7 @@ def _resolved(table: Table, key: str, written: str, ip_version: IpVersion, resol
             other = "ipv6" if literal.version == 6 else "ipv4"
             raise table.error(
                 key,
-                f"found the address {written}, but totem.ip_version is {ip_version}; "
+                f"{written} is an IPv{literal.version} address, but totem.ip_version is {ip_version}; "
                 f"write ip_version: {other} in section totem or use another address",
             )
         address = str(literal)
@@ -206,7 +210,7 @@ def _check_families(document: Document, nodes: Sequence[NodeEntry]) -> None:
             raise table.error(
                 "ring0_addr",
                 f"{node.address} and {first.address} (node {describe(first)}) are of different IP versions; all nodes "
-                "need the same: set totem.ip_version to ipv4 or ipv6, or give numeric addresses",
+                "must use the same IP version: set totem.ip_version to ipv4 or ipv6, or give numeric addresses",
             )
 
 
@@ -316,7 +320,7 @@ def _by_address(
             document.warn(
                 document.nodes[candidates[0].position].warning(
                     "ring0_addr",
-                    f'this address belongs to this host, but the host name "{hostname}" matches node '
+                    f'this node entry has a local address, but the local host name "{hostname}" matches node '
                     f"{describe(named[0])}; totemd identifies the local node by the address and ignores the host name",
                 )
             )

@@ -17,12 +17,12 @@ class Status(Enum):
 
     OBEYED = "obeyed"
     BY_KNET = "totemd obeys the setting with transport knet, and ignores it with other transports"
-    IGNORED = "totemd ignores the setting, with a warning unless the value matches what totemd does anyway"
+    IGNORED = "totemd ignores the setting, and warns if the value differs from totemd's actual behaviour"
     REFUSED = "totemd rejects the setting as unsafe to ignore, unless the value matches what totemd does anyway"
 
 
 class Reload(Enum):
-    """The effect of changing a directive's value on reload."""
+    """When a changed corosync.conf directive takes effect: on reload, or only after a restart."""
 
     EFFECTIVE = "takes effect"
     RESTART = "a new value takes effect when the daemon is restarted"

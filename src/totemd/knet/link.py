@@ -183,9 +183,9 @@ class Link:
         self.reason = self.obstacle or NO_ANSWER
 
     def pinged(self, now: float, wire: Wire, *, begins: bool = False) -> None:
-        """Record a ping from the peer. If the link is down or `begins` is true, send this node's own ping early.
+        """Record a ping from the peer, and ping back early if the link is down or the peer has just started.
 
-        `begins` means that the peer has just started and has sent no data yet.
+        `begins` is true if the peer has just started and has sent no data yet.
         """
         # A peer that has just started is pinged back at once.
         if now - self.heard_at > 2 * self.settings.ping_timeout_s:

@@ -63,8 +63,8 @@ class Registration:
 class Offer:
     """The message in which the leader of `totemctl cluster adopt` proposes the new configuration and cluster keys.
 
-    `ident` is the offer's random id. `boxes` holds the keys, encrypted separately for each node. `public_key` is the
-    leader's, which is needed to decrypt them.
+    `ident` is the offer's random id. `boxes` holds the cluster keys, encrypted separately for each node. A node needs
+    the leader's `public_key` to decrypt its copy.
     """
 
     ident: bytes
@@ -110,8 +110,9 @@ def code_of(secret: bytes) -> str:
 
 
 def parse_code(text: str) -> bytes:
-    """Find the code printed by `totemctl cluster adopt` in pasted `text`, and return its secret. Raises
-    OperatorError.
+    """Decode the shared secret from the code that `totemctl cluster adopt` printed on the first node.
+
+    `text` is what the user pasted. Raise OperatorError if it contains no valid code.
     """
     for body in candidates(text, CODE_PREFIX):
         try:
@@ -240,10 +241,10 @@ def _context(ident: bytes) -> bytes:
 
 
 class Leader:
-    """The leader of `totemctl cluster adopt`, which puts a hand-edited corosync.conf under totemd's management.
+    """The coordinator of `totemctl cluster adopt`, the command that hands corosync.conf over to totemd.
 
-    It collects every node's registration, offers a new corosync.conf, and tracks which nodes accept it. `compose`
-    builds that file's text from the registrations, or raises OperatorError.
+    The leader collects a registration from every node, proposes a new corosync.conf, and tracks which nodes have
+    accepted the proposal. The callback `compose` builds the new file from the registrations, or raises OperatorError.
     """
 
     def __init__(
@@ -293,17 +294,17 @@ class Leader:
                 self.unfit[sender] = message.reason
 
     def gone(self, nodeid: NodeId) -> None:
-        """Forget node `nodeid`, because its `totemctl cluster adopt` command has exited.
+        """Drop the registration of node `nodeid`, on which `totemctl cluster adopt` has exited.
 
-        The command needs all nodes, so also discard any new corosync.conf that was already proposed to them.
+        Any proposed corosync.conf is discarded too, because adoption needs all nodes to take part.
         """
         self.cards.pop(nodeid, None)
         self._forget_offer()
 
     def next_offer(self) -> Offer | None:
-        """Build the message that proposes the new configuration and cluster keys during `totemctl cluster adopt`.
+        """Build the offer: the `totemctl cluster adopt` message that proposes the new configuration and keys.
 
-        Return None if some node has not sent its public key yet, or if the message has already been built.
+        Return None if some node has not registered yet, or if an offer has already been made.
         """
         if self.missing or self.offer is not None:
             return None

@@ -42,8 +42,9 @@ class ReadConfiguration:
 
 @record
 class LookForKey:
-    """Request to reread the knet encryption key from disk and pass it to `Node.key_found`. It is emitted when
-    another node uses a key that this node has not loaded.
+    """Request to reread the knet encryption key from disk and pass the key to `Node.key_found`.
+
+    A node makes this request when a peer uses an unknown key.
     """
 
 

@@ -24,8 +24,8 @@ class Files:
     def persist(self, name: str, data: bytes, stored: Stored | None) -> None:
         """Request an atomic write of the state file `name`.
 
-        The callback `stored` receives None on success, or the error. Success means that this content, or that of a
-        later write to the file, is on disk.
+        The callback `stored` receives None once the file is on disk, or the error text if the write fails. By then, a
+        later write may have replaced `data` in the file.
         """
         if len(data) > STATE_FILE_BYTES_MAX:
             # A larger file could not be read back.

@@ -42,9 +42,7 @@ class Diagnostics(Protocol):
 
 
 class LiveSettings:
-    """Applies settings that clients change in the cmap at run time, such as totem.token, right after the client's
-    request.
-    """
+    """Applies run-time changes of cmap settings, such as totem.token, as soon as a client has made them."""
 
     def __init__(
         self,
@@ -75,9 +73,10 @@ class LiveSettings:
             self._context.timers.set("settings", self._context.now, self._apply_changes)
 
     def forget(self) -> None:
-        """Clear the list of settings that have changed in the cmap but have not been applied to the daemon yet.
+        """Discard the list of cmap changes that are waiting to be applied to the daemon.
 
-        A reload of corosync.conf calls this, because it applies the settings that it writes to the cmap by itself.
+        Called during a reload of corosync.conf. The reload both updates the cmap and applies the new settings, so they
+        need not be applied again.
         """
         self._changed.clear()
 

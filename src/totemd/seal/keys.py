@@ -8,8 +8,8 @@ keys of a rotation:
     accepted <base64>
     retired <base64>
 
-Only the sending key encrypts. Ring packets are accepted under it and under the accepted keys. Retired keys are valid
-only for the control messages with which a node that missed a rotation catches up.
+Outgoing packets are encrypted with the sending key. Incoming ring packets may use the sending key or an accepted key.
+Retired keys are valid only for the control messages with which a node that missed a rotation catches up.
 """
 
 import base64
@@ -116,15 +116,20 @@ class KeyRing:
         return _bounded(self.sending, (key, *self.accepted), _without(self.retired, key))
 
     def sending_with(self, key: Key) -> "KeyRing":
-        """Return a key ring that sends with `key` and still accepts the previous key. This is the second step of a key
-        rotation."""
+        """Return a copy of these keys in which `key` encrypts outgoing packets.
+
+        The previous sending key is still accepted for incoming packets. This is the second step of a key rotation.
+        """
         if key.ident == self.sending.ident:
             return self
         accepted = (self.sending, *_without(self.accepted, key))
         return _bounded(key, accepted, _without(self.retired, key))
 
     def for_newcomer(self) -> "KeyRing":
-        """Return the keys to give to a joining node: only the current one, so that it cannot decrypt older traffic."""
+        """Return a key ring with only the current key, for a joining node.
+
+        Older keys are left out so that the new node cannot decrypt earlier traffic.
+        """
         return KeyRing(self.sending)
 
     def settled(self) -> "KeyRing":

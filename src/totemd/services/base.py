@@ -69,7 +69,10 @@ class Host(Protocol):
         """
 
     def multicast(self, message: bytes, *, safe: bool = False) -> bool:
-        """Queue a service message, including its 16-byte header, for ordering. Return False if the queue is full."""
+        """Queue a service message for multicast on the ring. Return False if the queue is full.
+
+        `message` includes the 16-byte header. `safe` selects SAFE instead of AGREED delivery.
+        """
 
     def set_timer(self, name: str, delay_s: float, action: Callable[[], None]) -> None:
         """Run `action` once after `delay_s`; a second call with the same name replaces the first."""
@@ -85,7 +88,7 @@ class Host(Protocol):
         """Whether this node's ring has quorum."""
 
     def load(self, name: str) -> bytes | None:
-        """Return the content of the state file `name` from before the daemon's restart; None if there is none."""
+        """Read the state file `name`, as saved by an earlier run of the daemon. Return None if it does not exist."""
 
     def persist(self, name: str, data: bytes, stored: Callable[[str | None], None] | None = None) -> None:
         """Atomically write `data`, at most STATE_FILE_BYTES_MAX bytes, to the file `name` in the state directory.
@@ -95,13 +98,16 @@ class Host(Protocol):
         """
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
-        """Stop the daemon: with a clean leave, or `at_once` without notifying the ring."""
+        """Stop the daemon with the exit status `status`.
+
+        The node first leaves the ring cleanly. If `at_once` is true, it exits without notifying the other nodes.
+        """
 
     def request_reload(self, done: Callable[[str | None], None]) -> None:
         """Reload the configuration file, then call `done` with None if it took effect, or with the error text."""
 
     def reopen_logs(self) -> None:
-        """Request that the log file be reopened, without waiting for it."""
+        """Ask the daemon to reopen its log file, and return immediately."""
 
 
 class BatchHost(Host, Protocol):
@@ -124,10 +130,16 @@ class BatchHost(Host, Protocol):
 
 
 class MessageHandler(Protocol):
-    """The calls that every service receives from the node. Messages are passed whole, with their 16-byte header."""
+    """The callbacks through which a node passes messages and membership changes to a service.
+
+    Messages include their 16-byte header.
+    """
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message in total order, even one from this node. Raise BadPacket if it is invalid."""
+        """Handle a message that the ring has delivered in total order. This node's own messages arrive here too.
+
+        Raise BadPacket if the message is invalid.
+        """
 
     def membership_changed(self, change: RingMembership) -> None:
         """Handle a change of the ring's membership (transitional or regular). Called before the services
@@ -160,7 +172,7 @@ class Service(MessageHandler, Protocol):
 
     @property
     def message_kinds(self) -> int:
-        """The number of message types (functions), which are numbered from 0."""
+        """The number of message types that this service defines. Their function ids start at 0."""
 
 
 class ServiceMaker(Protocol):

@@ -131,7 +131,7 @@ def _check_final_state(world: World) -> list[Violation]:
         text = f"the cluster recovered after {world.settled_s:.1f} s, but did not stay stable: {world.instability}"
         found.append(Violation("settles", "MEM-25", text, world.now))
     else:
-        found += _expects_other_votes(world)
+        found += _check_expected_votes(world)
     ended = world.unexpected_exit()
     if ended is not None:
         text = f"node {ended.node} (incarnation {ended.life}) exited unexpectedly: {ended.reason}"
@@ -139,7 +139,7 @@ def _check_final_state(world: World) -> list[Violation]:
     return found
 
 
-def _expects_other_votes(world: World) -> list[Violation]:
+def _check_expected_votes(world: World) -> list[Violation]:
     """Return a violation if a node's expected votes are still wrong after a temporary override has ended."""
     # Nothing is checked if options, or actions other than `force`, may have changed the votes.
     schedule = world.schedule
@@ -179,9 +179,9 @@ def constant_votes(schedule: Schedule) -> tuple[int, ...]:
 
 
 def quorum_gives_up(schedule: Schedule) -> str:
-    """Name the options and actions in `schedule` that give up quorum's protection against split brain.
+    """Return the options and actions in the simulation `schedule` that make split brain possible despite quorum.
 
-    An example is "two_node". Return "" if there are none.
+    The result is a comma-separated list such as "two_node, allow_downscale", or "" if there are none.
     """
     # - `two_node` makes one vote enough, so both halves of a partition are quorate.
     # - `last_man_standing` and `allow_downscale` lower the expected votes of the remaining nodes, which the departed

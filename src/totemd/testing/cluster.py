@@ -1,4 +1,4 @@
-"""A cluster of real daemons and file stores in a temporary directory, with fault injection."""
+"""A test cluster of real totemd and totemd-files processes in a temporary directory, with fault injection."""
 
 import json
 import subprocess
@@ -30,7 +30,10 @@ class ClusterError(TotemdError):
 
 
 class ClusterNode:
-    """One node of a test cluster. Its methods act on both of its processes, and do not wait for other nodes."""
+    """One node of a test cluster, consisting of a totemd and a totemd-files process.
+
+    The methods act on both processes, and do not wait for the other nodes to react.
+    """
 
     def __init__(self, nodeid: int, directory: Path, configuration: str, group: int) -> None:
         self.nodeid = nodeid
@@ -90,9 +93,10 @@ class ClusterNode:
 class Cluster:
     """A context manager that starts `size` nodes, and waits until they have quorum and writable files.
 
-    `failure_timeout_s` is how long a node may be silent before the others exclude it; raise it on an overloaded host.
-    `configuration` has further sections for each node's corosync.conf. All processes and files are removed at the end
-    of the block, and also if the calling process is killed.
+    `failure_timeout_s` is how long a node may be silent before the others exclude it. Use a longer timeout on an
+    overloaded host. `configuration` has extra sections for each node's corosync.conf.
+
+    All processes and files are removed at the end of the block, and also if the calling process is killed.
     """
 
     directory: Path

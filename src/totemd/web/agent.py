@@ -1,9 +1,10 @@
 """The agent, a process that runs totemctl commands on behalf of the web UI.
 
-A user starts the agent with `totemctl web login --act` and leaves it running. The web server then forwards each action
-to it. The agent runs only allowlisted commands, with that user's privileges, which the daemon checks as usual.
+A user starts the agent with `totemctl web login --act` and leaves it running. The web server then forwards the user's
+actions to the agent. The agent runs only allowlisted commands. They run with that user's privileges, which the daemon
+checks as usual.
 
-This is an alternative to giving the web login a role of its own.
+This is an alternative to logging in with `totemctl web login --role`.
 """
 
 import json
@@ -40,7 +41,7 @@ class Lines:
         self._buffer = b""
 
     async def take(self) -> bytes:
-        """Return the next line, or empty bytes at the end of the stream or if the line is too long."""
+        """Read and return the next line. Return b"" if the stream has ended or the line is too long."""
         while b"\n" not in self._buffer:
             piece = await self._stream.receive_some(4096) if len(self._buffer) < LINE_BYTES_MAX else b""
             if not piece:
@@ -51,7 +52,7 @@ class Lines:
 
 
 class Agent:
-    """The web server's connection to the agent: the `totemctl web login --act` process that runs commands for it."""
+    """The web server's connection to a `totemctl web login --act` process, which runs the web UI's commands."""
 
     def __init__(self, stream: trio.SocketStream, lines: Lines) -> None:
         self._stream = stream
@@ -89,7 +90,7 @@ class Agent:
             except trio.TooSlowError:
                 raise ConnectionLost(
                     "the `totemctl web login --act` process, which runs the web UI's commands, does not answer: "
-                    "check whether it is suspended"
+                    "check whether that process is suspended"
                 ) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError, trio.EndOfChannel):
                 raise ConnectionLost(

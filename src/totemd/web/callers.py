@@ -48,7 +48,7 @@ class Caller:
             raise Refused("access", denial)
 
     def secret(self) -> str:
-        """Return the API token's secret. Raise Refused if there is none."""
+        """Return the secret of the caller's API token. Raise Refused if the caller has no token."""
         # Without a token, a connection would have the rights of the web server's user, who may be root.
         if not self.token:
             raise Refused("access", "this session is read-only: log in with totemctl web login --role ROLE")
@@ -66,9 +66,10 @@ def bearer_token(authorization: str) -> str:
 
 
 async def identify(secret: str, logins: Logins, daemon_socket: str | None) -> Caller:
-    """Return the owner of an API token or browser session. Raise Refused if it is invalid.
+    """Return the caller to whom `secret`, an API token or a browser session's secret, belongs.
 
-    Only the daemon can verify a token, so this raises another TotemdClientError if the daemon does not answer.
+    Raise Refused if the secret is invalid. Raise TotemdClientError if an API token cannot be verified because the
+    daemon does not answer.
     """
     login = logins.find(secret, trio.current_time())
     if login is not None and not login.token:
@@ -104,7 +105,7 @@ async def daemon_as(caller: Caller, daemon_socket: str | None) -> AsyncIterator[
 
 @asynccontextmanager
 async def store_as(caller: Caller) -> AsyncIterator[AsyncFiles]:
-    """Connect to the file store with the role of the caller's API token."""
+    """Connect to totemd-files with the role of the caller's API token."""
     secret = caller.secret()
     async with connected(AsyncFiles(socket_path(None, TOTEMD_FILES), CLIENT_NAME, reconnect=False)) as store:
         await store.call(authenticate(secret))

@@ -126,7 +126,7 @@ def removed(tmp_path, *options):
 def test_a_removal_names_the_secrets_that_the_node_has_seen(store, tmp_path, capsys):
     store.on("files_list", listed([entry("/private/tls", "directory"), entry("/private/tls/key\n.pem")]))
     assert removed(tmp_path) == 0
-    assert capsys.readouterr().out.endswith("replace them.\n  /private/tls/key\\n.pem\n")
+    assert capsys.readouterr().out.endswith("may have seen them:\n  /private/tls/key\\n.pem\n")
     assert removed(tmp_path, "--json") == 0
     assert json.loads(capsys.readouterr().out)["secrets"] == ["/private/tls/key\n.pem"]
     store.on("files_list", listed([entry(f"/private/{number}") for number in range(1000)]))

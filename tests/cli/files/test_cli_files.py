@@ -364,7 +364,7 @@ def test_verify_repairs_a_damaged_replica(lonely, files, told, capsys):
     wrong.data = b"x"
     assert main(["files", "verify"]) == 1
     assert "corrupt both in memory and on disk" in (said := capsys.readouterr().out)
-    assert "move its database away" in said
+    assert "move the database away" in said
 
 
 def test_the_log_needs_no_quorum(lonely, files, told, capsys):

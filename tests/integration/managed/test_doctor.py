@@ -56,7 +56,7 @@ def test_a_healthy_network(make_lab: LabMaker) -> None:
     lab.wait_formed()
     for findings in examine(lab).values():
         assert verdicts(findings, "daemon") == verdicts(findings, "ports") == {"ok"}
-        assert "too young to tell" in findings["igmp"][0]["text"]
+        assert "too early to tell" in findings["igmp"][0]["text"]
 
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])

@@ -47,7 +47,7 @@ def test_a_node_with_a_small_mtu_stays_out(make_lab: LabMaker, kinds: str) -> No
     )
     status, text = small.control("status")
     assert status == 2
-    assert "eth0 has an MTU of 1500 bytes, but full packets have 8983" in text
+    assert "eth0 has an MTU of 1500 bytes, but the ring sends packets of up to 8983 bytes" in text
     assert "ip link set eth0 mtu 8983" in text
     assert "eth0 has an MTU of 1500 bytes" in small.log_text()
     assert lab.wait_formed(lab.nodes[:-1], WAIT_S).quorate

@@ -38,5 +38,5 @@ def test_silence_wins_then_an_explicit_token_then_the_managed_default(totem, opt
 
 
 def test_a_tiny_silence_is_refused():
-    with pytest.raises(ConfigError, match="found 1 ms; at least"):
+    with pytest.raises(ConfigError, match="1 ms is too short"):
         parameters({"silence": 1})

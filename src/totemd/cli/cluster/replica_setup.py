@@ -127,4 +127,4 @@ def about_secrets(found: list[str]) -> str:
     listed = "".join(f"\n  {printable(path)}" for path in found[:NAMED_MAX]) + (
         f"\n  and {more} more" if more > 0 else ""
     )
-    return f"\nThe node may have seen these secrets in the shared files: replace them.{listed}"
+    return f"\nReplace the secrets in these shared files, because the removed node may have seen them:{listed}"

@@ -51,7 +51,10 @@ CLOCK_PROBLEM_S = 10.0
 
 @record
 class DaemonReply:
-    """The status and node list that the doctor got from the local daemon, or the reason why it did not answer."""
+    """The local daemon's status and node list, as fetched by `totemctl cluster doctor`.
+
+    If the query failed, `reason` says why.
+    """
 
     status: Status | None = None
     nodes: tuple[Node, ...] = ()
@@ -114,8 +117,8 @@ def examine(
     if arguments.port and link_port(arguments.port, last) > PORT_MAX:
         most = PORT_MAX - link_port(0, last)
         raise WrongUsage(
-            f"--port {arguments.port} is too high: each link is tested on a higher port than the one before, which "
-            f"leaves no port for probes on link {last}; the maximum is {most}"
+            f"--port {arguments.port} is too high: the test port for link {last} would exceed {PORT_MAX}; "
+            f"the maximum is {most}"
         )
     yield from check_configuration(configuration)
     yield from check_names(configuration)
@@ -229,7 +232,7 @@ def check_network(
     for source, count in exchange.strangers.items():
         text = (
             f"received {count} probes from {source}, whose node id and address do not match the nodelist: "
-            "it is in another cluster, or has a different nodelist"
+            "the sender is in another cluster, or has a different nodelist"
         )
         yield advice(
             "network",
@@ -257,7 +260,7 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
         lost = [way for way, passes in (("from", to_all_here), ("to", to_all_there)) if not passes]
         if lost:
             usual = snooping_warning(ipv6=":" in peer.address)
-            text = f"multicast {' and '.join(lost)} {name} is lost; unicast works. Usual cause: {usual}"
+            text = f"multicast {' and '.join(lost)} {name} is lost, but unicast works. Usual cause: {usual}"
             remedy = "enable an IGMP querier or disable snooping on the switches, or use transport: udpu"
             yield problem("multicast", text, remedy)
         else:
@@ -280,7 +283,7 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
 def _check_size(found: Echo, name: str) -> Finding:
     """Report whether the path MTU to the node `name` is large enough for ring traffic.
 
-    `found` says whether that node answered ICMP pings as large as the ring's largest packet.
+    `found` is the result of pinging that node with ICMP packets as large as the ring's largest packet.
     """
     # Pings are the fallback for nodes that are not running `totemctl cluster doctor` at the same time.
     if found.full:
@@ -316,10 +319,10 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
 def _check_snooping(
     status: Status | None, members: set[int], heard: bool, lasted_s: float, *, ipv6: bool = False
 ) -> Finding:
-    """Check that multicast has worked for longer than the IGMP snooping timeout, after which a switch may block it.
+    """Check that multicast still works after the IGMP snooping timeout, when a switch may stop forwarding.
 
-    The evidence is the age of the ring, or a network test that ran for `lasted_s` seconds. `heard` says whether that
-    test received any packets.
+    The check passes if the ring has been stable for longer than that timeout, or if a network test has run for longer
+    and received packets. `lasted_s` is the test's duration, and `heard` says whether it received any packets.
     """
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s
@@ -330,8 +333,8 @@ def _check_snooping(
             )
         if lasted_s <= IGMP_TIMEOUT_S:
             text = (
-                f"the ring is {duration(age_s)} old, too young to tell whether multicast keeps working: "
-                f"{snooping_warning(ipv6=ipv6)}"
+                f"the ring formed only {duration(age_s)} ago, so it is too early to tell "
+                f"whether multicast keeps working: {snooping_warning(ipv6=ipv6)}"
             )
             return unknown("igmp", text, f"check again after {duration(IGMP_TIMEOUT_S)}")
     if heard and lasted_s > IGMP_TIMEOUT_S:

@@ -26,10 +26,10 @@ READ_ONLY: Final = 2
 _LETTERS: Final = {"file": "-", "directory": "d", "link": "l"}
 
 _WITNESS_STATES: Final = {
-    "ready": "will keep the files writable if a node fails; both replicas are up to date",
-    "alone": "votes for this replica; new writes may be on this node's disk only",
-    "pending": "waiting until both replicas are up to date and the witness has recorded that",
-    "upgrade": "not used for the shared files, because totemd-files on another node is too old: upgrade and restart it",
+    "ready": "ready; both replicas are up to date, and the files will stay writable if one node fails",
+    "alone": "in use; the witness lets this node write alone, so new writes may be on this node's disk only",
+    "pending": "not ready; the witness has not yet recorded that both replicas are up to date",
+    "upgrade": "not used for the shared files until totemd-files is upgraded and restarted on all nodes",
 }
 
 
@@ -232,7 +232,7 @@ def verify(arguments: Namespace) -> int:
         print("Corruption tends to recur: test the memory and disks of the hosts where shared files were repaired.")
     if not equal:
         print(
-            "To rebuild a bad replica, stop totemd-files on its node, move its database away, "
+            "To rebuild a bad replica, stop totemd-files on the affected node, move the database away, "
             "then start totemd-files again."
         )
     return 0 if equal else 1

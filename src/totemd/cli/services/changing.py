@@ -138,10 +138,10 @@ def _change_node(arguments: Namespace, change: Callable[[Admin, NodeId], Operati
 
 @contextmanager
 def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterator[None]:
-    """A context manager that takes care of a node's services while the block removes the node from the cluster.
+    """Move highly available services off a node before the `with` block removes the node from the cluster.
 
-    `node` is None for the local node. If `moves` is true, the services are first moved to other nodes. A failed move
-    aborts the removal of the local node, but not of another node.
+    `node` is None for the local node. Services are moved only if `moves` is true. If moving the local node's services
+    fails, raise CommandError. The removal of any other node goes ahead regardless.
 
     After the block, warn about services that did not move, or that may run only on the removed node.
     """
@@ -170,9 +170,12 @@ def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterato
     label = view.label(nodeid)
     for name, definition in () if arguments.json else view.snapshot.definitions.items():
         if definition.allow == (nodeid,):
-            warn(f"{name} is allowed only on {label}: change that with `totemctl service add {name} --replace`")
+            warn(
+                f"service {name} may run only on the removed node {label}: "
+                f"allow other nodes with `totemctl service add {name} --replace`"
+            )
         elif name in owned:
-            warn(f"service {name} was still assigned to {label}: see `totemctl service status {name}`")
+            warn(f"service {name} was not moved off {label} before the removal: see `totemctl service status {name}`")
 
 
 def _undrain(admin: Admin, nodeid: NodeId) -> None:
@@ -187,9 +190,10 @@ def _wait(arguments: Namespace, admin: Admin, operation: Operation) -> View:
 
 
 def _finish(arguments: Namespace, admin: Admin, operation: Operation, names: Sequence[str], *lines: str) -> View:
-    """Wait for a service operation to finish, then print `lines` and the state of each service in `names`.
+    """Wait for an operation on highly available services to finish, and print the result.
 
-    With --no-wait, only report that the request is stored.
+    The output consists of any extra `lines`, followed by the state of each service in `names`. With --no-wait, do not
+    wait, and only report that the request is stored.
     """
     view = admin.view() if arguments.no_wait else _wait(arguments, admin, operation)
     overview = view.overview()

@@ -73,7 +73,7 @@ def _details(view: View, service: ServiceStatus) -> str:
     if definition := service.definition:
         parts, terms = definition.resources, definition.terms
         watchdog = f"watchdog {terms.watchdog_s} s" if terms.watchdog_s else "no watchdog"
-        automatic = f"{terms.takeover_s:.1f} s after the owner's failure is detected"
+        automatic = f"automatic, {terms.takeover_s:.1f} s after the service's node is found to have failed"
         rows += [
             ("Units", ", ".join(parts.units)),
             ("Addresses", ", ".join(parts.addresses)),
@@ -83,7 +83,7 @@ def _details(view: View, service: ServiceStatus) -> str:
             ("Allowed", view.label(*definition.allow)),
             (
                 "Without quorum",
-                f"keeps running for {terms.grace_s:g} s, then stops within {terms.stop_s:g} s; {watchdog}",
+                f"the service keeps running for {terms.grace_s:g} s, then stops within {terms.stop_s:g} s; {watchdog}",
             ),
             ("Takeover", f"not automatic, because {service.no_takeover}" if service.no_takeover else automatic),
         ]

@@ -79,7 +79,11 @@ class QbDispatcher:
         self.pump()
 
     def listen(self) -> None:
-        """Resume reading from the clients that were paused briefly to let their requests accumulate."""
+        """Resume reading from paused libqb clients.
+
+        The dispatcher briefly pauses reading from a client so that several requests can accumulate and be handled
+        together.
+        """
         for connection in self._paused:
             connection.listen(at_once=True)
         self._paused.clear()

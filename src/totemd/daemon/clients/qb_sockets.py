@@ -49,8 +49,8 @@ class QbSockets:
     def make_files(self, directories: Iterable[Path]) -> Iterator[str]:
         """Listen on a Unix socket file for each corosync service (cpg, cmap and so on) in each of `directories`.
 
-        The files serve libqb clients that connect by path; the usual sockets in Linux's abstract namespace stay open.
-        Yield an error message for each directory that fails.
+        These files are for libqb clients that connect by path. The usual abstract sockets stay open too. Yield an error
+        message for each directory in which a socket cannot be created.
         """
         for directory in directories:
             try:

@@ -315,7 +315,8 @@ class ClusterFront:
     def _removal_reply(self, plan: Removal, outcome: Outcome) -> dict[str, object]:
         sealed = self.configuration.seal is not None
         unable = [
-            f"{self._name_of(nodeid)} cannot store this version and cannot vote on changes until it does: {reason}"
+            f"{self._name_of(nodeid)} cannot store this version of the configuration "
+            f"and cannot vote on changes until it does: {reason}"
             for nodeid, reason in sorted(outcome.reasons.items())
         ]
         advice = ". ".join(filter(None, (*unable, removal_advice(self.configuration, plan.nodeid))))
@@ -357,7 +358,7 @@ class ClusterFront:
         try:
             return await self._remove_from_nodelist("remove", plan, who, f"{label} is removed")
         except (OperatorError, ServiceError) as error:
-            self._log("warning", f"{label} could not be removed gracefully and is being told to stop: {error}")
+            self._log("warning", f"stopping the daemon on {label} because the graceful removal failed: {error}")
         self._node.set_time(trio.current_time())
         self._node.cfg.kill_node(plan.nodeid, "is removed from the cluster")
         self._pump()
@@ -369,8 +370,8 @@ class ClusterFront:
                     await changed.wait()
         if self.configuration.node(plan.nodeid) is not None:
             raise OperatorError(
-                f"{plan.name} is still a member, although its votes were removed and it was told to stop; "
-                "power off the host: the removal completes when the node leaves the ring"
+                f"{plan.name} did not stop when asked, and is still a member with no votes; "
+                "power off its host to complete the removal"
             )
         return self._removal_reply(plan, Outcome(True, self._changes.current().version))
 
@@ -421,9 +422,10 @@ class ClusterFront:
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
         """Prepare the network test that a new host at `address` must pass before it may join the cluster.
 
-        The host sends test packets to each online member, and each reply contains a secret value. The host passes by
-        presenting those values, which proves that the replies reached it. Return the instructions for the host, and the
-        values that it must present for link 0.
+        The host sends test packets to each online member. Each reply contains a secret value, which the host must
+        present as proof that the reply arrived.
+
+        Return the test instructions for the host, and the secret values expected for link 0.
         """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
@@ -467,9 +469,9 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _sends_probe_proof(self, nodeid: NodeId) -> bool:
-        """Return whether member `nodeid` can verify that its packets reach a joining host.
+        """Return whether member `nodeid` includes a secret value in its replies to a joining host's test packets.
 
-        To do so, the member sends a secret value, which the host must then present. Older totemd releases cannot.
+        The host presents the value as proof that it received the reply. Older totemd releases send no such value.
         """
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
@@ -481,10 +483,10 @@ class ClusterFront:
         )
 
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Propose a corosync.conf change that adds a joining host, or removes it if `kind` is "abort-join".
+        """Propose adding a joining host to corosync.conf, or removing the host if `kind` is "abort-join".
 
-        `sponsor` is the state machine that handles this host's join. Tell it the outcome, and return the actions that
-        it requests next, such as sending a reply.
+        The outcome is passed to `sponsor`, the state machine that handles this join. Return the state machine's next
+        actions, such as sending a reply to the host.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "abort-join" if kind == "abort-join" else "join"
@@ -562,9 +564,9 @@ class ClusterFront:
         return self._node.envelope.keys.secrets()
 
     def _handle_join_probe(self, data: bytes, source: str) -> bool:
-        """Handle a datagram if it is a connectivity probe from a node that wants to join. Return whether it is one.
+        """Handle a connectivity probe from a node that wants to join. Only valid probes get a reply.
 
-        Only valid probes get a reply.
+        Return True if `data` is a probe, and False for any other datagram.
         """
         if not data.startswith(MAGIC):
             return False
@@ -577,7 +579,7 @@ class ClusterFront:
     async def _check_quorum(self) -> None:
         """Raise ServiceError if this node has no quorum.
 
-        If a new ring is still synchronizing, first wait up to SYNC_TIMEOUT_S for it to finish.
+        After a membership change, first wait up to SYNC_TIMEOUT_S for service synchronization to finish.
         """
         with trio.move_on_after(SYNC_TIMEOUT_S):
             while self._node.sync_in_progress:
@@ -599,7 +601,7 @@ def _invite_reply(ticket: Ticket) -> dict[str, object]:
 
 
 def _describe_ticket(ticket: IssuedTicket, now: int) -> dict[str, object]:
-    """Describe a join ticket (a new node's one-time credential) for listings, without its secret."""
+    """Return a join ticket's id, state, restrictions and usage log, for a ticket listing. The secret is omitted."""
     uses = [{"when": use.when, "who": use.who, "what": use.what, "nodeid": use.nodeid or None} for use in ticket.uses]
     return {
         "id": ticket.ident,

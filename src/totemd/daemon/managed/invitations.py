@@ -162,7 +162,7 @@ class Invitations:
         self._changed = trio.Event()
 
     async def store(self) -> None:
-        """Save the join tickets that this node has issued to disk. Raise MachineError on failure."""
+        """Write this node's join tickets to disk. Raise MachineError on failure."""
         async with self._storing:
             data = self.tickets.to_bytes()
             await trio.to_thread.run_sync(replace_file, self._state_dir / TICKETS_FILE, data)
@@ -257,7 +257,7 @@ class Invitations:
         except OSError as error:
             raise OperatorError(
                 f"cannot listen at {address} TCP port {port} for joining nodes: {error.strerror or error}; is the port "
-                "in use? Set totem.join_port to use another"
+                "in use? Set totem.join_port to a free port"
             ) from error
         return listeners[0]
 

@@ -58,9 +58,9 @@ class SendSocket:
             targets = targets[served + 1 :]
 
     def _retry(self, run: list[bytes], target: Target) -> None:
-        """Resend the datagrams in `run` to one target, after a sendmmsg(2) call for several targets failed at that one.
+        """Resend the datagrams in `run` to `target`, after a batched sendmmsg(2) call failed to send them.
 
-        sendmmsg(2) does not report the cause of such a failure, but a separate call does.
+        sendmmsg(2) does not report why part of a batch failed. Sending separately reveals the error.
         """
         if len(run) > 1:
             try:

@@ -77,8 +77,8 @@ class _Connection:
         await stream.do_handshake()
         if not is_pinned(stream.getpeercert(binary_form=True), self.settings.fingerprint):
             raise OperatorError(
-                "its certificate does not match quorum.witness.fingerprint (if it was reinstalled, remove the witness "
-                "and add it again)"
+                "the witness's certificate does not match quorum.witness.fingerprint "
+                "(if the witness was reinstalled, remove it and add it again)"
             )
         await stream.send_all(encode(self._login))
         reader = FrameReader(stream)

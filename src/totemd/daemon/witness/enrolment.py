@@ -21,7 +21,7 @@ from totemd.node import Node
 from totemd.wire.witness import WitnessRecord
 
 _ENROLLED: Final = "became the witness"
-_NEW_TICKET: Final = "ask for a new one (totemctl cluster invite --witness)"
+_NEW_TICKET: Final = "create a new ticket with `totemctl cluster invite --witness` on a cluster node"
 
 
 class WitnessEnroller:
@@ -125,10 +125,10 @@ class WitnessEnroller:
         return Welcome()
 
     async def _record_use(self, hello: WitnessHello, ticket: IssuedTicket, reply: Message) -> None:
-        """Record the result of a witness's join attempt in the usage log of its invitation ticket.
+        """Record the result of a witness's join attempt in the usage log of the join ticket.
 
-        Nothing more is recorded after a successful attempt. The log has a limited size, so later entries could displace
-        that one.
+        Attempts after a successful join are not recorded, because they could push the record of the success out of the
+        size-limited log.
         """
         if isinstance(reply, WitnessOffer) or any(use.what == _ENROLLED for use in ticket.uses):
             return

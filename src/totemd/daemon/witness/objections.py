@@ -16,13 +16,14 @@ async def witness_objection(node: Node, client: WitnessClient, proposed: Configu
     if node.sync_in_progress:
         # A new ring must not wait for the witness.
         return f"{label} cannot be tested during a membership change; try again"
-    reply, fix = await client.probe(new, node_name_of(proposed)), "add it with totemctl cluster invite --witness"
+    reply = await client.probe(new, node_name_of(proposed))
+    fix = "add the witness with totemctl cluster invite --witness"
     if isinstance(reply, str):
         return f"cannot reach {label}: {reply}; check its address and the firewall"
     if reply.record is None:
         return f"{label} has no record of this node; {fix}"
     if reply.record.config_version and (old is None or old.ident != new.ident):
-        return f"{label} was removed earlier, so its information about this cluster is out of date; {fix}"
+        return f"{label} was removed earlier, so its stored voting state is out of date; {fix}"
     return ""
 
 
@@ -32,5 +33,8 @@ def _retirement_objection(node: Node, proposed: Configuration) -> str:
     While this node depends on the witness's vote, removing the witness would make the shared files read-only.
     """
     if len(proposed.voter_keys) > 2 and node.witness is not None and node.witness.exchange.holds:
-        return "a third node cannot replace the witness until both nodes are up to date; start totemd-files on both"
+        return (
+            "a third node cannot replace the witness until both replicas of the shared files are up to date; "
+            "start totemd-files on both existing nodes"
+        )
     return ""

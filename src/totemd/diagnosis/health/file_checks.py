@@ -39,7 +39,7 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
     if survey is not None and (waiting := _ids(each for each in survey.stores if each.silent_s is not None)):
         return Observation(Outcome.UNKNOWN, f"totemd-files on {listed(waiting)} has not reported yet")
     if survey is not None and survey.undelivered_s is not None:
-        return Observation(Outcome.UNKNOWN, "the status request to the file replicas has not been delivered yet")
+        return Observation(Outcome.UNKNOWN, "the file replicas have not received the request for their status yet")
     reporting = {each.nodeid for each in store.reports if each.disk_write_s is not None}
     if any(copy.here and copy.nodeid not in reporting for copy in store.copies):
         text = "totemd-files on some nodes is too old to report the state of its replica"

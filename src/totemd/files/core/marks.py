@@ -34,9 +34,9 @@ class Marks:
             self._versions[copy] = version
 
     def merge(self, versions: Iterable[tuple[bytes, int]]) -> None:
-        """Record which versions the replicas have had on disk, given as (replica id, version) pairs.
+        """Update the highest file system version that each replica is known to have saved to disk.
 
-        Only the highest version is kept for each replica.
+        `versions` holds (replica id, version) pairs. A recorded version is never lowered.
         """
         for copy, version in versions:
             self.raise_to(copy, version)
@@ -51,9 +51,10 @@ class Marks:
 
 
 def damaged_among(hellos: Mapping[tuple[int, int], Hello]) -> frozenset[bytes]:
-    """Return the ids of the replicas that have lost writes, judging by their `Hello` messages.
+    """Return the ids of the replicas that have lost writes.
 
-    Such a replica reports a lower file system version than some node remembers it saving.
+    Each message in `hellos` gives one replica's current file system version. A replica has lost writes if it is known
+    to have saved a higher version earlier.
     """
     marks = Marks()
     for hello in hellos.values():

@@ -181,7 +181,7 @@ class Tree:
         waiting = [entry]
         while waiting:
             if len(waiting) + len(self._children.get(waiting[-1].ident, ())) > most:
-                text = f"{self.path_of(entry)} has too many entries to move or remove at once: do it in parts"
+                text = f"{self.path_of(entry)} has too many entries to move or remove at once: use smaller batches"
                 raise FileError("too_big", text)
             most -= 1
             found = waiting.pop()
@@ -295,10 +295,9 @@ class Tree:
         self._frozen = None
 
     def frozen(self, bucket: int) -> list[Entry]:
-        """Return one part of the snapshot of the file tree that `freeze` took for outdated replicas to download.
+        """Return the files and directories in one hash bucket of the tree's snapshot, sorted by id.
 
-        Files and directories are divided into numbered buckets by a hash of their ids. The result holds those in
-        `bucket`, sorted by id.
+        `freeze` takes the snapshot, and outdated replicas download it bucket by bucket.
         """
         found: dict[int, Entry | None] = {**self.buckets[bucket], **(self._frozen or {}).get(bucket, {})}
         return [entry for _, entry in sorted(found.items()) if entry is not None]
@@ -351,10 +350,10 @@ class Tree:
             reachable |= visited
 
     def mend(self, bucket: int, stored: Mapping[int, Entry]) -> int:
-        """Repair files and directories that are corrupt in memory, using the copies `stored` that were read from disk.
+        """Repair in-memory corruption in one hash bucket of the file tree, and return the number of repaired entries.
 
-        The tree is divided into numbered hash buckets, each with a checksum, and only `bucket` is repaired. Return the
-        number of entries repaired. If the checksum would still be wrong, change nothing and return 0.
+        `stored` holds the bucket's entries as read from disk. If the repair would not restore the bucket's checksum,
+        change nothing and return 0.
         """
         existing = self.buckets[bucket]
         repaired = {

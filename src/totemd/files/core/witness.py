@@ -54,10 +54,13 @@ class WitnessVote:
 
     @property
     def status(self) -> str:
-        """Whether this replica can rely on the witness (a two-node cluster's tie-breaker), as a word for status output.
+        """The state of the witness (a two-node cluster's tie-breaker), as shown in this file replica's status.
 
-        The values are "ready", "pending" (not ready yet), "alone" (writing with the witness's vote), "upgrade" (another
-        replica's release is too old) and "" (no witness).
+        - "ready": the witness can keep the files writable if a node fails.
+        - "pending": the witness is not ready yet.
+        - "alone": this replica is writing with the witness's vote.
+        - "upgrade": another replica runs a release that is too old to use a witness.
+        - "": there is no witness.
         """
         if not self.view.ident:
             return ""
@@ -68,7 +71,10 @@ class WitnessVote:
         return "ready" if self.view.covers and self._reported is StoreState.SETTLED else "pending"
 
     def round_ended(self) -> None:
-        """Reset the timers for blocked writes and a lagging peer, because the file replicas will resynchronize."""
+        """Stop timing how long writes have been blocked and how long the other replica has been lagging.
+
+        Called when the file replicas are about to resynchronize.
+        """
         self.blocked_since = self._peer_late_at = inf
         self._goal = 0
 
@@ -88,10 +94,10 @@ class WitnessVote:
     def report(
         self, me: Member, peers: Mapping[Member, Peer], store: bytes, state: State, committed: int, now: float
     ) -> StoreReport:
-        """Build the report that tells totemd whether this file replica needs to write without the other one.
+        """Build the report that tells totemd whether this file replica needs to write without the other replica.
 
-        totemd claims or releases the tie-breaking vote of the witness accordingly. If the other replica has caught up,
-        this replica stops using the vote at once.
+        Based on the report, totemd claims or releases the witness's tie-breaking vote. If the vote is no longer needed,
+        this replica stops using it without waiting for totemd's reply.
         """
         # With one report in flight, a reply always answers `_reported`.
         assert not self._awaits_reply
@@ -105,10 +111,11 @@ class WitnessVote:
         return StoreReport(view.ident, 1, self._reported, store, committed, has_locks)
 
     def _assess(self, me: Member, peers: Mapping[Member, Peer], state: State, committed: int, now: float) -> StoreState:
-        """Classify file replication between the two nodes, by how well the other replica keeps up with writes.
+        """Return the state of file replication in a two-node cluster.
 
-        Return SETTLED if both have all committed writes on disk, ALONE if this replica needs the witness's tie-breaking
-        vote to continue, and SYNCING while neither is established.
+        - SETTLED: both replicas have all committed writes on disk.
+        - ALONE: this replica needs the witness's tie-breaking vote to continue writing.
+        - SYNCING: any other case, as when a replica is catching up.
         """
         needs_vote = self.view.has_vote or self.blocked_since <= now
         own = peers.get(me)
@@ -129,9 +136,10 @@ class WitnessVote:
         return StoreState.ALONE if needs_vote and self.view.covers else StoreState.SYNCING
 
     def replied(self, reply: StoreView, store: bytes, now: float) -> None:
-        """Record from totemd's reply whether this replica has the tie-breaking vote that lets it write alone.
+        """Handle totemd's reply to a status report from this file replica.
 
-        `store` is the id of this replica's file system.
+        The reply says whether this replica has the witness's tie-breaking vote, and so may write without the other
+        node. The vote counts only if it was granted for the file system with the id `store`.
         """
         covers = store != b"" and reply.store == store
         # After any other report, the daemon may release the vote at any time.

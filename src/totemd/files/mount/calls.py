@@ -70,7 +70,7 @@ class StoreCalls:
         """
 
     def ask(self, request: Request[T]) -> T:
-        """Send an idempotent request to the totemd-files server and return the reply, retrying while it restarts."""
+        """Send an idempotent request to totemd-files and return the reply. Retry if totemd-files is restarting."""
         return self._call_with_retries(request, READ_S)
 
     def _call_with_retries(self, request: Request[T], timeout_s: float) -> T:
@@ -90,7 +90,8 @@ class StoreCalls:
     def confirm_writable(self, within_s: float = 0.0) -> None:
         """Raise OSError (EROFS) if the cluster does not accept writes.
 
-        The check is skipped if a write has succeeded very recently, or in the last `within_s` seconds.
+        After a successful write, the check is skipped for a short period that depends on how long the write took.
+        `within_s` sets a minimum for that period.
         """
         # The check commits an empty transaction, because a status query would not yet show a network failure that has
         # only just happened.
@@ -155,9 +156,9 @@ class StoreCalls:
         self._confirmed_s = min(max(2 * (now - began), CONFIRMED_MIN_S), CONFIRMED_MAX_S)
 
     def _count_change(self) -> float:
-        """Count a write request that the FUSE mount is about to send to the cluster, and return the monotonic time.
+        """Increment the mount's count of pending writes, and return the new write's start time (monotonic).
 
-        Raise OSError (EAGAIN) if the number of unanswered write requests has reached its limit, CHANGES_MAX.
+        Raise OSError (EAGAIN) if CHANGES_MAX writes are already pending.
         """
         with self._count_lock:
             if self._changes >= CHANGES_MAX:

@@ -136,14 +136,18 @@ class Entries:
         return self.fetch(ident, name)
 
     def fetch(self, ident: int, name: str = "") -> Stat:
-        """Fetch the current metadata and path of a file or directory from the totemd-files server, bypassing the
-        cache.
+        """Fetch the current metadata and path of the entry with the id `ident`, bypassing the cache.
+
+        If `name` is given, look up that name in the directory `ident` instead.
         """
         # A cached path is stale if a parent directory has been renamed.
         return self._entry("files_stat", ident, name)[0]
 
     def content(self, ident: int, name: str = "") -> tuple[Stat, bytes]:
-        """Fetch a file's metadata and content from the totemd-files server."""
+        """Fetch the metadata and content of the file with the id `ident` from totemd-files.
+
+        If `name` is given, look up that name in the directory `ident` instead.
+        """
         entry, answer = self._entry("files_get", ident, name)
         return entry, answer["data"]
 

@@ -42,7 +42,8 @@ class Budget:
     def take(self, more_bytes: int, *, writes: bool) -> bool:
         """Reserve `more_bytes` of memory for file contents, and return whether enough was free.
 
-        A negative amount releases memory. `writes` allows using the share that is set aside for write buffers.
+        A negative amount releases memory. Part of the budget is set aside for write buffers, and is available only if
+        `writes` is true.
         """
         with self._lock:
             if more_bytes > max(0, self.free_bytes - (0 if writes else self._for_writers)):
@@ -52,7 +53,10 @@ class Budget:
 
 
 class Snapshot:
-    """One version of a file's content, shared by the handles that read it. Its reference count is not thread-safe."""
+    """A cached version of a file's content, shared by all open file handles that read this version.
+
+    Its reference count is not thread-safe.
+    """
 
     def __init__(self, budget: Budget, entry: Stat, data: bytes) -> None:
         self.entry = entry
@@ -70,7 +74,7 @@ class Snapshot:
     def retain(self) -> None:
         """Increment the reference count of this cached file content.
 
-        If the content does not fit within the mount's memory limit, only its size and hash are kept.
+        If the content would exceed the mount's memory limit, discard the content and keep only its size and hash.
         """
         self._users += 1
         data = self.data
@@ -80,7 +84,10 @@ class Snapshot:
                 self._mark, self.data = fingerprint_of(data), None
 
     def release(self) -> None:
-        """Drop a reference to this cached content. After the last, it no longer counts against the memory limit."""
+        """Decrement the reference count of this cached file content.
+
+        When the count reaches zero, the memory is returned to the mount's budget.
+        """
         self._users -= 1
         if not self._users and self._is_counted:
             self._is_counted = False

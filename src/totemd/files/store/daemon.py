@@ -98,7 +98,10 @@ class Daemon:
     def __init__(
         self, path: str | None, readiness: Readiness, hear: Callable[[Any], object], room: Callable[[], object]
     ) -> None:
-        """Connect to the daemon, or raise CannotConnect."""
+        """Connect to totemd's socket, or raise CannotConnect.
+
+        `hear` is called with each event from totemd. `room` is called when a full socket becomes writable again.
+        """
         self.failure: TotemdClientError | None = None
         """Why the connection has ended; None while it is open."""
         self._readiness = readiness
@@ -132,7 +135,7 @@ class Daemon:
         readiness.register(self._socket.fileno(), self._on_ready)
 
     async def __aenter__(self) -> Self:
-        """Perform the handshake with the daemon. Raise TotemdClientError if it does not accept the connection."""
+        """Perform the handshake with totemd. Raise TotemdClientError if totemd does not accept the connection."""
         try:
             await self._handshake()
         except BaseException:
@@ -151,9 +154,10 @@ class Daemon:
 
     @property
     def confirms_presence(self) -> bool:
-        """Whether the connected totemd can monitor this process for hangs, and confirm that it is still in the cluster.
+        """Whether the connected totemd supports the "presence" feature, which older releases lack.
 
-        totemd announces this as the feature "presence". Older releases lack it.
+        With this feature, totemd monitors totemd-files for hangs, and confirms to totemd-files that the node is still
+        in the cluster.
         """
         # Renewing locks locally is safe only with the watchdog. Without it, every renewal goes through the other nodes.
         return "presence" in self.welcome.features
@@ -186,8 +190,8 @@ class Daemon:
     async def ask(self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
         """Send a request to totemd and return the result, retrying while totemd is busy.
 
-        The optional callback `heed` gets the result before any later event is handled. The caller itself may resume
-        only after such events.
+        Events that arrive after the reply may be handled before this call returns. To see the result ahead of those
+        events, pass a callback as `heed`.
         """
         while True:
             ready = self._ready
@@ -222,7 +226,10 @@ class Daemon:
         return found[0]
 
     def tell(self, request: Request[T]) -> None:
-        """Send a request without waiting. Its result is handled like an event, and an error ends the connection."""
+        """Send a request to totemd without waiting for the reply.
+
+        The result is passed to the event callback. An error reply ends the connection.
+        """
 
         def take(reply: Reply | None) -> None:
             if reply is not None:
@@ -243,8 +250,10 @@ class Daemon:
     def post(self, data: bytes, only: int = 0, *, more: bool = False) -> bool:
         """Multicast `data` to the cpg group of the file replicas. Return False if the socket is full or closed.
 
-        A nonzero `only` sends to just that node, unreliably and unordered, if the daemon supports that. Set `more` if
-        another message follows at once, so that both can be written in one system call.
+        If `only` is a node id, send an unreliable, unordered unicast to that node instead. If the daemon does not
+        support unicast, `only` is ignored.
+
+        Set `more` if another message follows at once, so that both can be written in one system call.
         """
         if self._unsent or self.failure is not None:
             return False
@@ -261,16 +270,19 @@ class Daemon:
         return True
 
     def share(self, data: bytes) -> None:
-        """Tell the other nodes how soon cluster locks expire, by multicasting the encoded report `data`.
+        """Multicast `data`, an encoded report of the time left until each cluster lock expires.
 
-        Nothing is sent if the socket to totemd is full or closed, or if totemd is too old to monitor this process for
-        hangs (`confirms_presence`).
+        The report is dropped if the socket to totemd is full or closed. It is also dropped if totemd is an older
+        release without the "presence" feature.
         """
         if self.confirms_presence and not self._unsent and self.failure is None:
             self._post_to(LOCKS, data, safe=False)
 
     def report(self, data: bytes, safe: bool) -> None:
-        """Multicast this replica's health report to the cpg group `totemd.survey`. Queue it if the socket is full."""
+        """Multicast this replica's health report to the cpg group `totemd.survey`.
+
+        `safe` selects SAFE instead of AGREED delivery. If the socket is full, the report is queued.
+        """
         if self.failure is None:
             self._post_to(SURVEY, data, safe=safe)
 
@@ -359,9 +371,9 @@ class Daemon:
 
 
 def _request_prefix(only: int = 0) -> bytes:
-    """Encode a request to send a cpg message, up to the point where the payload follows.
+    """Encode the part of a cpg send request that precedes the payload.
 
-    `only` is the id of the single node to send to, or 0 for a multicast.
+    `only` is the destination node id for a unicast, or 0 for a multicast.
     """
     request = requests.cpg_whisper(FILES, b"", only) if only else requests.cpg_post(FILES, b"", safe=False)
     arguments = {name: value for name, value in request.arguments.items() if name != "data"}

@@ -37,16 +37,17 @@ class HistoryRequests(Handler):
     async def old(self, given: Arguments, ident: int) -> Answer:
         """List the older versions of the files at or below the requested path, newest first."""
         path = "/" + "/".join(split(given["path"]))
-        return {"versions": _old_maps(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
+        return {"versions": _versions_for_reply(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
-        """List the old versions that files at or below a path had at the requested time. Unchanged files are omitted.
+        """List the old versions that files at or below a path had at the requested time.
 
-        The reply is one page. If `more` is true, the client passes `after` to get the next page.
+        Files that have not changed since then are omitted. The reply is paginated: `more` says whether another page
+        follows, and `after` is the cursor for requesting that page.
         """
         path = "/" + "/".join(split(given["path"]))
         found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
-        versions = _old_maps(found)
+        versions = _versions_for_reply(found)
         if len(versions) < len(found):
             after = found[len(versions) - 1].path
         return {"versions": versions, "after": after, "more": after != ""}
@@ -62,7 +63,7 @@ class HistoryRequests(Handler):
     async def history(self, given: Arguments, ident: int) -> Answer:
         """Return one page of the changes since the requested time. Each record shows a file just before a change.
 
-        The client passes the reply's `after` to get the next page. It is 0 on the last page.
+        The reply's `after` is the cursor for requesting the next page, or 0 on the last page.
         """
         if not given["after"]:
             await self._wait_for_database(given["timeout_s"])
@@ -75,7 +76,10 @@ class HistoryRequests(Handler):
         }
 
     async def history_get(self, given: Arguments, ident: int) -> Answer:
-        """Return the old file contents saved in the requested history records, in order, until the reply is full."""
+        """Return the contents of the old file versions that the client requests, in the requested order.
+
+        The list is cut short if it does not fit in one reply.
+        """
         return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
 
     async def _wait_for_database(self, timeout_s: float) -> None:
@@ -104,8 +108,8 @@ def _as_map(one: object) -> dict[str, object]:
     return {name: getattr(one, name) for name in type(one).__slots__}  # type: ignore[attr-defined]
 
 
-def _old_maps(found: list[OldVersion]) -> list[Answer]:
-    """Convert older file versions to maps for a reply to a client, stopping when the reply is full."""
+def _versions_for_reply(found: list[OldVersion]) -> list[Answer]:
+    """Convert old file versions to dicts, and return as many as fit in one reply to a client."""
     maps: list[Answer] = []
     size = 0
     for one in found:

@@ -65,8 +65,9 @@ The function takes a list of unvalidated requests and the index to start at, and
 
 @record
 class QbService:
-    """The definition of one corosync service (such as cpg) for libqb clients: socket name, request rules and
-    handler.
+    """The definition of a corosync service, such as cpg, for libqb clients.
+
+    It gives the socket name, the request handler, and the flow control and access rules for each request type.
     """
 
     name: str

@@ -28,10 +28,9 @@ class ConnectionType(IntEnum):
 
 
 def decode_request(data: bytes) -> int:
-    """Decode a client's connection request and return the maximum message size that it asks for, limited to the allowed
-    range.
+    """Decode a libqb connection request, and return the maximum message size that the client asks for.
 
-    Raises BadRing if the data is not a libqb connection request.
+    The size is clamped to the allowed range. Raise BadRing if `data` is not a connection request.
     """
     ident, size, wanted = _REQUEST.unpack(data)
     if ident != AUTHENTICATE or size != REQUEST_SIZE:

@@ -100,8 +100,10 @@ class FlowState(Protocol):
 
     @property
     def queue_ready(self) -> bool:
-        """Whether the node accepts multicasts now. It does not while the ring is synchronizing or the send queue is
-        nearly full."""
+        """Whether the node accepts multicasts now.
+
+        False during service synchronization, and while the send queue is nearly full.
+        """
 
 
 class QbSession:
@@ -121,11 +123,9 @@ class QbSession:
     ) -> None:
         """Create the daemon's state for a newly accepted libqb client of `service`.
 
-        `channel` carries output to the client. `room` tells whether the ring accepts multicasts. `with_work` is the
-        daemon's set of sessions that need attention.
+        `channel` carries output to the client. `room` tells whether the ring accepts multicasts. The session adds
+        itself to the daemon's set `with_work` when it has queued output, has postponed a request, or must be closed.
         """
-        # The session adds itself to `with_work` when it needs the daemon's attention: it has queued output, has
-        # postponed a request, or must be closed.
         self.service = service
         self.counters = Counters()
         self.flow = RUN
@@ -374,7 +374,10 @@ class QbSession:
         return None
 
     def _try_later(self, ident: int, message: bytes) -> None:
-        """Handle a request that the ring cannot accept now: postpone a multicast, or reply TRY_AGAIN to any other."""
+        """Handle a client request that the ring cannot accept now.
+
+        A multicast is kept and retried later. Any other request gets the response TRY_AGAIN.
+        """
         # A multicast gets no response, so its client considers it sent and would never retry it.
         self.counters.overload += 1
         if ident in self.service.unanswered:

@@ -87,8 +87,8 @@ def is_quiet(frame: Frame) -> bool:
 def multicast_batch(services: Services, client: Client, frames: Sequence[Frame]) -> int:
     """Pass several of a client's cpg multicasts to the ring at once, and return how many were queued.
 
-    `frames` are the client's waiting requests. They are taken from the front until one cannot be batched. This function
-    reports no errors: the caller must handle that request individually.
+    `frames` are the client's waiting requests, in order. The batch ends before the first request that cannot be
+    batched. The caller must handle that request separately, including any error reply.
     """
     # A batch has only valid requests that go to the same group, use agreed order and ask for no reply. The batch also
     # ends when the send queue is full.
@@ -108,7 +108,7 @@ def multicast_batch(services: Services, client: Client, frames: Sequence[Frame])
 def _can_batch(frame: Frame, given: Frame) -> bool:
     """Return whether the request `frame`, with the arguments `given`, can be queued as part of a batch.
 
-    It must be a valid cpg_multicast in agreed order that wants no reply on success.
+    Only a valid cpg_multicast with AGREED delivery and the "quiet" flag (no reply on success) can be batched.
     """
     ident, data = frame.get("id"), given.get("data")
     return (

@@ -1,7 +1,9 @@
-"""The interfaces ("ports") through which client request handlers use the rest of the daemon, and client credentials.
+"""The interfaces ("ports") through which client request handlers use the rest of the daemon.
 
-Handlers call `NodePort` synchronously, while the node is processing the request. It returns only plain data (dict,
-list, str, int, float, bool, bytes, None) in the formats of protocol/, chapter "Native socket".
+Handlers call `NodePort` synchronously, while the node is processing the request. `NodePort` methods return only plain
+data (dict, list, str, int, float, bool, bytes, None) in the formats of protocol/, chapter "Native socket".
+
+This module also defines `Credentials`, which identifies a client process.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -48,7 +50,7 @@ class SharedBuffer(Protocol):
         """
 
     def close(self) -> None:
-        """Close the file. Safe to call twice."""
+        """Close the shared-memory file. Safe to call twice."""
 
 
 class SharedBuffers(Protocol):
@@ -176,8 +178,8 @@ class NodeChange:
 class ClusterPort(Protocol):
     """The interface through which client requests invite or remove nodes and add or remove links.
 
-    A method passes its result to the callback `done`. It rejects a request by raising ServiceError or passing one to
-    `done`. The argument `who` names the requesting user, for the configuration history.
+    Each method passes its result to the callback `done`. A rejected request results in a ServiceError, which is either
+    raised or passed to `done`. `who` names the requesting user, for the configuration history.
     """
 
     def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1) -> None:
@@ -202,8 +204,9 @@ class ClusterPort(Protocol):
         """List the join tickets that this node has issued, and who used them. The reply has the key `tickets`."""
 
     def revoke(self, ticket: str, done: Done) -> None:
-        """Revoke the join ticket with the id `ticket`, or all unused ones if it is "all". The reply has the key
-        `tickets`.
+        """Revoke the join ticket with the id `ticket`. Pass "all" to revoke every unused ticket.
+
+        The reply has the key `tickets`.
         """
 
     def remove(self, node: str, force: bool, who: str, done: Done) -> None:
@@ -212,12 +215,16 @@ class ClusterPort(Protocol):
         """
 
     def leave(self, who: str, done: Done) -> None:
-        """Remove this node from the nodelist, and stop its daemon. The reply has the same fields as that of
-        `remove`.
+        """Remove this node from the nodelist, and stop its daemon.
+
+        The reply has the node's `nodeid` and `name`, and the configuration `version`.
         """
 
     def set_node(self, change: NodeChange, who: str, done: Done) -> None:
-        """Change a node's address, name or votes. The reply has the resulting values, and whether any `changed`."""
+        """Change a node's address, name or votes.
+
+        The reply has the resulting values. Its `changed` flag is false if the node already had those values.
+        """
 
     def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
         """Add a link to all nodes. `addresses` maps each node's name or id to its address on the new link.
@@ -232,9 +239,11 @@ class ClusterPort(Protocol):
 class ConfigurationPort(Protocol):
     """The interface through which client requests show or change the cluster's replicated configuration.
 
-    Methods that make a change take `who`, the requesting user to record in the history, and `done`, a callback for the
-    outcome. If this node rejects a request without asking the other nodes, the method raises ServiceError or passes one
-    to `done`.
+    Methods that make a change pass the outcome to the callback `done`. `who` names the requesting user, for the
+    configuration history.
+
+    This node may reject a request without asking the other nodes. A ServiceError is then either raised or passed to
+    `done`.
     """
 
     def show(self, version: int | None) -> Mapping[str, object]:
@@ -252,8 +261,9 @@ class ConfigurationPort(Protocol):
     ) -> None:
         """Propose `text` as the next version of the cluster's configuration.
 
-        `base_version` is the version that was edited. `who` and `what` are the author and description for the history.
-        `rollback_after_s` is how long the nodes wait for quorum with the new version before they try to roll back.
+        `base_version` is the version on which `text` is based. `who` and `what` are the change's author and
+        description. If the nodes do not reach quorum with the new version within `rollback_after_s`, they try to roll
+        back.
         """
 
     def roll_back(self, version: int | None, who: str, done: Done) -> None:

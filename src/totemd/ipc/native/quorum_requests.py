@@ -1,4 +1,7 @@
-"""Requests that change votes: expected, force_expected, votes, cancel_wait_for_all."""
+"""Handlers for the client requests that change quorum settings at run time.
+
+The requests are `expected`, `force_expected`, `votes` and `cancel_wait_for_all`.
+"""
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, NODE_ID, U32_MAX, Argument, Arguments, integer

@@ -67,15 +67,18 @@ def check_cluster_name(name: str) -> None:
             f'the cluster name "{name[:80]}" has {len(name)} characters; at most {CLUSTER_NAME_MAX} are allowed'
         )
     if not _CLUSTER_NAME.fullmatch(name):
-        raise OperatorError(f'invalid cluster name "{name}": use letters, digits and inner hyphens, 1 to 15 characters')
+        raise OperatorError(
+            f'invalid cluster name "{name}": use 1 to {CLUSTER_NAME_MAX} letters, digits or hyphens, '
+            "and begin and end with a letter or digit"
+        )
 
 
 def check_node_name(name: str) -> None:
     """Raise OperatorError unless `name` is a valid node name."""
     if len(name) > NODE_NAME_MAX or not _NODE_NAME.fullmatch(name):
         raise OperatorError(
-            f'invalid node name "{name[:80]}": use letters, digits, inner hyphens and dots, '
-            f"1 to {NODE_NAME_MAX} characters"
+            f'invalid node name "{name[:80]}": use 1 to {NODE_NAME_MAX} letters, digits, hyphens or dots, '
+            "and begin and end with a letter or digit"
         )
 
 
@@ -144,8 +147,8 @@ def add_node(text: str, node: ListedNode) -> str:
 def remove_node(text: str, nodeid: NodeId, version: int) -> str:
     """Return the corosync.conf `text` with the node moved from the nodelist to the section `removed`.
 
-    That section keeps the node's id, name and uuid, and `version`: the config_version of the resulting file. Raise
-    OperatorError if there is no such node.
+    The new entry records the node's id, name and uuid. It also records `version`, which must be the config_version of
+    the resulting file. Raise OperatorError if there is no such node.
     """
     block = EditedText(text).node(nodeid)
     tombstone = [("nodeid", str(nodeid))]

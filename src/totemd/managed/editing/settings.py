@@ -37,7 +37,8 @@ _READ_ONLY: Final = {
 class SettingKey:
     """The section and name of a corosync.conf setting.
 
-    `instance` selects one of several repeated sections, like the 0 in totem.interface.0.ttl. Otherwise it is empty.
+    `instance` selects one of several sections with the same name, like the 0 in totem.interface.0.ttl. It is empty for
+    a section that needs no such index.
     """
 
     section: str
@@ -82,7 +83,10 @@ def read_setting(text: str, key: SettingKey) -> str | None:
 
 
 def with_setting(text: str, key: SettingKey, value: str) -> str:
-    """Return `text` with `key` set to `value`, adding missing sections. Raise OperatorError if either is invalid."""
+    """Return the corosync.conf `text` with `key` set to `value`. Missing sections are added.
+
+    Raise OperatorError if the key is read-only or the value cannot be written to the file.
+    """
     _check_writable(key)
     _check_value(key, value)
     if read_setting(text, key) == value:
@@ -102,7 +106,10 @@ def with_setting(text: str, key: SettingKey, value: str) -> str:
 
 
 def without_setting(text: str, key: SettingKey) -> str:
-    """Return `text` without `key`, and without sections that this empties. Raise OperatorError for a read-only key."""
+    """Return the corosync.conf `text` with `key` removed. Sections that become empty are removed too.
+
+    Raise OperatorError if the key is read-only.
+    """
     _check_writable(key)
     edited = EditedText(text)
     dropped = {line for block in _sections(edited, key) for name, _, line in block.settings if name == key.name}
@@ -123,9 +130,7 @@ def _check_writable(key: SettingKey) -> None:
         if f"{key}.".startswith(f"{prefix}."):
             raise OperatorError(f"this command cannot change {key}: {advice}")
     if key.name == _SELECTORS.get(key.section):
-        raise OperatorError(
-            f"this command cannot change {key}: that key is the name or number of the section that contains it"
-        )
+        raise OperatorError(f"this command cannot change {key}: {key.name} identifies the {key.section} section")
 
 
 def _check_value(key: SettingKey, value: str) -> None:

@@ -1,8 +1,10 @@
 """Takes this node out of the ring if its interface MTU is too small for the other nodes' packets.
 
-Such a node receives tokens and joins but never large messages, so the others would wait for it forever. A small MTU is
-harmless if all nodes share it, because packets then arrive fragmented. The node therefore leaves only after it has
-actually failed to receive messages (protocol/, chapter "Ordering").
+Such a node receives small packets, such as the token, but no large messages. The other nodes would wait forever for it
+to catch up.
+
+A small MTU is harmless if all nodes have the same MTU, because packets then arrive fragmented. The node therefore
+leaves only after it has actually failed to receive messages (protocol/, chapter "Ordering").
 """
 
 from dataclasses import replace
@@ -65,8 +67,9 @@ class MtuExclusion:
         return replace(parameters, fail_recv_const_rotations=rotations)
 
     def ring_formed(self) -> None:
-        """Check each new ring for whether this node ended up alone because its MTU is too small. If so, stop sending
-        and receiving ring packets until it is time to retry.
+        """After a ring has formed, check whether this node is alone because its MTU is too small.
+
+        If so, the node stops sending and receiving ring packets, and tries to rejoin after a delay.
         """
         # After a "failed to receive" error the node is alone in its new ring, and has sent no packet in it yet.
         core = self._ring.core
@@ -87,8 +90,9 @@ class MtuExclusion:
         context.timers.set("kept out", self._until, lambda: self._end(Cause(CauseKind.MTU_TRIED)))
 
     def status(self) -> dict[str, object] | None:
-        """Return why this node's MTU keeps it out of the ring, the remedy and the time until it retries; None if it
-        is not excluded.
+        """Return the status of this node's exclusion from the ring, or None if its MTU has not caused an exclusion.
+
+        The status has the reason, the remedy, and the number of seconds until the node tries to rejoin.
         """
         if self._until is None:
             return None
@@ -124,7 +128,8 @@ class MtuExclusion:
     @property
     def _problem(self) -> str:
         return (
-            f"{self._interface} has an MTU of {self._mtu_bytes} bytes, but full packets have {self._full_packet_bytes}"
+            f"{self._interface} has an MTU of {self._mtu_bytes} bytes, but the ring "
+            f"sends packets of up to {self._full_packet_bytes} bytes"
         )
 
     @property

@@ -37,8 +37,10 @@ class Rekeying:
     def __init__(
         self, context: NodeContext, ring: Ring, groups: Groups, knet: Knet, reread_key: Callable[[], None]
     ) -> None:
-        """Set up key changes for a knet node. `reread_key` is a callback that asks the daemon to reload the key from
-        disk. The result must be passed to `want`.
+        """Set up the handling of knet encryption key changes.
+
+        The callback `reread_key` asks the daemon to reload the key from disk. The daemon must then pass the loaded key
+        to the `want` method.
         """
         self._context = context
         self._ring = ring
@@ -78,8 +80,9 @@ class Rekeying:
         self._announce(ACTIVATE)
 
     def _peer_switched(self, nodeid: NodeId) -> None:
-        """Handle node `nodeid` starting to send with the new knet key. If it is a member running corosync, switch at
-        once too.
+        """React to node `nodeid` starting to encrypt with the new knet key.
+
+        If that node is a ring member and runs corosync, this node switches to the new key immediately.
         """
         # corosync stops accepting the old key soon after it switches.
         is_corosync = not self._ring.core.membership.features.get(nodeid)
@@ -113,9 +116,10 @@ class Rekeying:
             self._announce(ACTIVATE)
 
     def ordered(self, sender: NodeId, step: CryptoReconfig) -> None:
-        """Handle a key change message that the ring has delivered in total order.
+        """Handle a knet key change message that the ring has delivered in total order.
 
-        It says either that `sender` can now decrypt with the new knet key, or that it now encrypts with it.
+        `step` announces either that `sender` can now decrypt with the new key, or that `sender` now encrypts with the
+        new key.
         """
         if step.phase != ACTIVATE:
             if sender == self._context.nodeid and self._changing and self._next == self._knet.protection:

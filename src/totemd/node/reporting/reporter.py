@@ -1,7 +1,7 @@
-"""Records what happens on a node in the cluster history, the cluster's event log (protocol/, chapter "History").
+"""Records what happens on a node in the cluster history, the cluster's event log.
 
-An event that all members observe is recorded only by the member with the lowest id. After a merge, that member is
-chosen from the largest of the merged rings.
+To avoid duplicates, an event that all members observe is recorded only by the member with the lowest id. After a merge,
+the member with the lowest id in the largest of the previous rings records it. See protocol/, chapter "History".
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -114,11 +114,11 @@ class Reporter:
     ) -> None:
         """Record an event in the cluster's event log, subject to a rate limit.
 
-        `what` is a label such as "disk". Events with the same label and the same `nodes` count as repeats. If they come
-        too fast, only the latest is recorded, with the number of occurrences.
+        `what` is a label such as "disk". Events with the same label and the same `nodes` count as repeats. Rapid
+        repeats are merged into one entry, which has the latest event and the number of occurrences.
         """
         at = self.history.unix_time()
-        details = self._with_ring(details)
+        details = self._with_ring_seq(details)
 
         def note(times: int) -> None:
             found = {**details, "times": times} if times > 1 else details
@@ -126,16 +126,20 @@ class Reporter:
 
         self._repetitions.record_occurrence((what, tuple(nodes)), note)
 
-    def _with_ring(self, details: Mapping[str, object]) -> Mapping[str, object]:
-        """Return a history event's `details` plus the ring sequence number, which orders events despite clock skew."""
+    def _with_ring_seq(self, details: Mapping[str, object]) -> Mapping[str, object]:
+        """Return a history event's `details` with the current ring sequence number added.
+
+        The number allows events from different nodes to be ordered even if their clocks differ.
+        """
         installed = self._context.membership
         return {**details, "ring_seq": self._ring.ring.seq if installed is None else installed.ring.seq}
 
     # Startup and shutdown
 
     def started(self) -> None:
-        """Record the daemon's start in the cluster history. If its previous run recorded no clean stop, first record
-        a crash.
+        """Record the daemon's start in the cluster history.
+
+        If the daemon's previous run did not record a clean shutdown, record a crash first.
         """
         me, last = self._context.nodeid, self.history.last_own()
         before = self.history.last_own(EventKind.STARTED)
@@ -147,14 +151,14 @@ class Reporter:
             if machine == "restarted":
                 text = f"the host of node {me} was powered off or rebooted while the daemon was running"
             self.history.note(
-                EventKind.CRASHED, text, (me,), self._with_ring({"machine": machine, "last_event": last.time})
+                EventKind.CRASHED, text, (me,), self._with_ring_seq({"machine": machine, "last_event": last.time})
             )
         details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
         self.history.note(
             EventKind.STARTED,
             f"the daemon of node {me} started (totemd {__version__})",
             (me,),
-            self._with_ring(details),
+            self._with_ring_seq(details),
         )
         # By then most nodes know their position in the ring.
         self._context.timers.set(_WARNINGS, self._context.now + CHECK_INTERVAL_S, self._schedule_warning_check)
@@ -163,7 +167,9 @@ class Reporter:
         """Record that the daemon is stopping, and why."""
         me = self._context.nodeid
         text = f"the daemon of node {me} stopped: {reason}"
-        self.history.note(EventKind.STOPPED, text, (me,), self._with_ring({"reason": reason, "status": exit_status}))
+        self.history.note(
+            EventKind.STOPPED, text, (me,), self._with_ring_seq({"reason": reason, "status": exit_status})
+        )
         self.history.store_others()
 
     # The ring
@@ -223,7 +229,9 @@ class Reporter:
         self._quorate = self._host.has_quorum
         votequorum = self._votequorum
         if votequorum is not None and votequorum.electorate.quorate and not self._quorate:
-            text = f"node {context.nodeid} lost quorum: it reaches too few nodes, which may continue without it"
+            text = (
+                f"node {context.nodeid} lost quorum: it reaches too few nodes, and the others may continue without it"
+            )
             self._note("quorum", EventKind.QUORUM_LOST, text, (context.nodeid,), {"alone": True})
         elif self._records_for_ring():
             self._note_quorum()
@@ -275,7 +283,10 @@ class Reporter:
     # Links
 
     def link_changed(self, link: "Link", links: "Collection[Link]") -> None:
-        """Queue an event for a link that went down or up. `links` are all links to the same node."""
+        """Schedule a cluster history entry for `link`, which has gone down or come up.
+
+        `links` holds all links to the same peer, and shows whether that peer is still reachable another way.
+        """
         has_other_link = any(other.up for other in links if other is not link)
         self._links[link.nodeid, link.number] = link, has_other_link
         if len(self._links) == 1:
@@ -304,8 +315,8 @@ class Reporter:
     def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
         """Record in the cluster's event log that this node's daemon stalled for `seconds`.
 
-        `what` is a verb phrase that describes the stall, for the text "the daemon of node N <what> for <seconds> s".
-        `pressure` gives the percentage of time that the host's tasks waited for each resource (Linux PSI).
+        The entry reads "the daemon of node N <what> for <seconds> s". `pressure` is the host's pressure stall
+        information (Linux PSI), as a percentage for each resource.
         """
         me = self._context.nodeid
         text = f"the daemon of node {me} {what} for {seconds:.1f} s"
@@ -315,8 +326,8 @@ class Reporter:
     def disk(self, how: str, problem: str | None) -> None:
         """Record in the cluster history when this node's disk becomes unwritable, or writable again.
 
-        `how` names one disk check, and `problem` is its error text, or None if it passed. The disk counts as writable
-        while no check fails.
+        `how` is the name of the disk check that has just run. `problem` is the error text, or None if the check passed.
+        The disk counts as writable while no check fails.
         """
         before = bool(self._disk)
         if problem is None:
@@ -336,9 +347,9 @@ class Reporter:
     # Warnings
 
     def push(self, event: object) -> None:
-        """Keep track of the status warnings that any node has recorded in the cluster's event log.
+        """Update the set of active warnings from a new `event` in the cluster's event log.
 
-        The history service calls this for each new `event`. Only events that raise or resolve a warning matter here.
+        The event may come from any node. Events that neither raise nor resolve a warning are ignored.
         """
         # This keeps the local node from recording the same warning again.
         if isinstance(event, HistoryEvent) and event.kind in (EventKind.WARNING, EventKind.WARNING_OVER):

@@ -86,8 +86,11 @@ def _holder_count(states: dict[NodeId, State], ident: bytes) -> int:
 def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, ...], bool]:
     """Find the latest change to corosync.conf whose two-phase commit was interrupted.
 
-    `states` holds each member's report of what it has stored. Return (the change's id or None, the members that voted
-    for the change, whether an absent node may have committed it).
+    `states` holds the stored state that each member has reported. Return a tuple of:
+
+    - the change's id, or None if no commit was interrupted;
+    - the members that voted for the change;
+    - whether an absent node may have committed the change.
     """
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:

@@ -1,8 +1,11 @@
-"""The index of a cluster's recorded events that all checkers work on.
+"""An index of a cluster's recorded events, used by all checkers.
 
-It has three levels: an `IncarnationLog` for each run of a daemon, a `Span` for each ring that the daemon installed, and
-a `Piece` for each period that its client spent in the process group during that ring. A client is checked only for the
-periods in which it was in the group.
+The index has three levels:
+
+- `IncarnationLog`: one run of a daemon.
+- `Span`: the part of a run that the daemon spent in one ring.
+- `Piece`: a part of a span that the daemon's test client spent in the process group. A client is checked only for these
+  periods.
 
 A recording of real daemons may start when a daemon is already in a ring. The ring id and the earlier messages of that
 first ring are then unknown.
@@ -70,9 +73,9 @@ class Piece:
     """The processes, on any node, that left the test's CPG group at some time during this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return how many messages this test client had received when it saw another client join the CPG group.
+        """Return the position in this test client's message log at which another client joined the CPG group.
 
-        `other` is the other client's record that starts with that join. Return None if the join was not recorded.
+        `other` is the period of group membership that began with that join. Return None if the position is unknown.
         """
         # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
         # count cannot be trusted.
@@ -113,7 +116,7 @@ class Span:
 
     @property
     def last_piece(self) -> Piece | None:
-        """The messages that the daemon's test client received in this ring, since its latest join of the CPG group.
+        """The record of the test client's last period in the CPG group during this ring.
 
         None if the client was not in the group when the ring ended.
         """

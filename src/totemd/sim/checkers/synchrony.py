@@ -39,7 +39,8 @@ def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterat
             foreign = sorted(set(messages) - set(due))[:5]
             text = (
                 f"{span.story.node_label} moved from ring {ring} to {following} together with "
-                f"{model_span.story.node_label}, but delivered other messages: missing {lacking}, extra {foreign}"
+                f"{model_span.story.node_label}, but delivered a different set of messages: "
+                f"missing {lacking}, extra {foreign}"
             )
             yield text, span.following.time
 
@@ -65,16 +66,18 @@ def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
             if lacking:
                 text = (
                     f"{span.story.node_label} left ring {ring} without delivering the SAFE messages {lacking[:5]}, "
-                    f"unlike node {safe[lacking[0]].node}"
+                    f"although node {safe[lacking[0]].node} delivered {lacking[0]}"
                 )
                 yield text, span.following.time
         yield from _never_installed(chronicle, ring, spans, next(iter(safe.values())))
 
 
-def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span], sure: Delivered) -> Iterator[Finding]:
-    """Yield a violation for each member of `ring` that missed a SAFE message because it never installed that ring.
+def _never_installed(
+    chronicle: IndexedHistory, ring: RingId, spans: list[Span], delivery: Delivered
+) -> Iterator[Finding]:
+    """Yield a violation for each member of `ring` that missed a SAFE message by never installing that ring.
 
-    `sure` is the event in which another node delivered the message. Only members that kept running and installed a
+    `delivery` is the event in which another node delivered the message. Only members that kept running and installed a
     later ring are reported.
     """
     configured = spans[0].configured
@@ -87,19 +90,18 @@ def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span],
             passed = _first_later_ring(story, configured)
             if passed is not None:
                 text = (
-                    f"node {sure.node} delivered the SAFE message {sure.message} in ring {ring}, but its member "
-                    f"{story.node_label} never installed that ring"
+                    f"node {delivery.node} delivered the SAFE message {delivery.message} in ring {ring}, "
+                    f"but the member {story.node_label} never installed that ring"
                 )
                 yield text, passed.time
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Search a daemon's event log `story` for the first ring that is newer than `configured.ring`.
+    """Return the first event in the daemon's log `story` that installed a ring newer than `configured.ring`.
 
-    Return the event that installed the newer ring, or None.
+    Return None if there is no such event, or if the log begins too late to show whether the daemon skipped
+    `configured.ring`.
     """
-    # None is returned if there is no newer ring, or if the daemon's recording began too late to show whether the daemon
-    # skipped the ring in `configured`.
     before = [span.configured for span in story.spans if span.configured is not None]
     if not before or (story.started is None and before[0].ring.seq > configured.ring.seq):
         return None

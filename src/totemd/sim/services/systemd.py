@@ -27,7 +27,10 @@ class Units:
 
 
 class Systemd:
-    """One simulated host's systemd and watchdog. Timers use the host's clock; injected faults use simulation time."""
+    """One simulated host's systemd and watchdog.
+
+    Timers follow the host's own clock. Injected faults are timed by the simulation's global clock.
+    """
 
     def __init__(self, sim: Simulation, host: Host, changed: Callable[[str, int], None], reset: Callable[[], None]):
         """Create the systemd of the simulated `host`.
@@ -72,7 +75,7 @@ class Systemd:
             self._changed(name, token)
 
     def kill(self, name: str) -> None:
-        """Kill the processes of a service. If an injected fault makes them unkillable, they exit when it ends."""
+        """Kill a service's processes. If an injected fault makes them unkillable, they exit after the fault ends."""
         units = self.units[name]
 
         def reap() -> None:
@@ -86,7 +89,10 @@ class Systemd:
             self.after(JOB_S, reap)
 
     def feed_watchdog(self, timeout_s: int) -> None:
-        """Reset the host unless this is called again within `timeout_s`. 0 disarms the watchdog."""
+        """Arm or feed the watchdog, which resets the simulated host unless it is fed again within `timeout_s`.
+
+        A timeout of 0 disarms the watchdog.
+        """
         self._watchdog_s, self._reset_at = timeout_s, self.now + timeout_s if timeout_s else inf
         if timeout_s:
             self.after(timeout_s, lambda: self._reset() if self.now >= self._reset_at else None)
@@ -125,10 +131,10 @@ class SimulatedWorkload:
         later: Callable[[float, Callable[[], None]], None],
         expired: Callable[[], None],
     ) -> None:
-        """Begin managing the simulated service `name` on behalf of a totemd-services process.
+        """Begin managing the service `name` on behalf of a simulated totemd-services process.
 
-        `later(seconds, action)` schedules a call in that process. `expired()` kills the process, and is called if the
-        service is still running at its deadline.
+        `later(seconds, action)` sets a timer in totemd-services. If the service has not stopped by its deadline,
+        `expired()` is called to kill totemd-services.
         """
         self.resources = resources
         self.condition = Condition.UNKNOWN

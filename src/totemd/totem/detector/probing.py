@@ -1,7 +1,7 @@
 """Chooses the nodes to which this node sends network test packets (protocol/, chapter "Failure detection").
 
-These packets share a socket with the token. If all pairs in a large ring exchanged them, they would stall the ring
-themselves, so each node tests only a few others.
+Each node tests only a few others. Test packets use the same socket as the token, so testing every pair of nodes would
+stall a large ring.
 """
 
 from collections.abc import Collection
@@ -23,7 +23,8 @@ def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
 def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -> list[NodeId]:
     """Return the quarantined nodes to which member `me` must send test packets.
 
-    A quarantined node is kept out of the ring until its network works again. `tested` lists all such nodes.
+    `tested` lists all quarantined nodes, which are kept out of the ring until their network works again. The `members`
+    divide the testing among themselves.
     """
     # The members divide this work so that a majority of them covers all quarantined nodes.
     place = sum([nodeid < me for nodeid in members])

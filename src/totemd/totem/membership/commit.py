@@ -36,7 +36,11 @@ def propose(core: Core) -> None:
 
 
 def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
-    """Accept a proposed ring if it is newer than ours and has exactly the members that we agreed on."""
+    """Handle a commit token received in the GATHER state.
+
+    The proposed ring is accepted only if it is newer than this node's ring and has exactly the members that this node
+    expects.
+    """
     membership = core.membership
     members = {nodeid for nodeid in membership.proc if nodeid not in membership.failed}
     proposed = set(token.members)
@@ -55,9 +59,9 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
 
 
 def _refuse(core: Core, token: CommitToken) -> None:
-    """Reject the membership that a commit token proposes, by scheduling an immediate join message.
+    """Reject a commit token whose proposed membership omits a live node or includes a failed node.
 
-    Used when the proposal omits a live node or includes a failed one.
+    An immediate join message is scheduled to tell the other nodes.
     """
     # The join carries the token's ring number, because nodes that are already in COMMIT ignore joins with a lower one.
     membership = core.membership
@@ -129,8 +133,8 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
     """Return the commit token's list of per-member failure timeouts (in ms), with this node's entry filled in.
 
-    The timeouts determine how long a silent member's vote still counts. An empty result means that votes in the new
-    ring never expire.
+    The timeouts determine how long an unresponsive member's vote still counts towards quorum. An empty result means
+    that votes in the new ring never expire.
     """
     # The list is empty if any node so far has no failure timeout. This node's entry is flagged if a node outside the
     # new ring may still be counting its vote.
@@ -149,9 +153,10 @@ def timeouts_of(token: CommitToken) -> tuple[float, ...]:
 
 
 def _fill_in(core: Core, entries: tuple[CommitEntry, ...], index: int) -> tuple[CommitEntry, ...]:
-    """Return the commit token's member entries, with this node's old ring id, aru and delivery state set at `index`.
+    """Return the commit token's member entries, with this node's entry filled in at `index`.
 
-    Also clear received_flg for nodes from the same old ring that are missing messages.
+    The entry holds the node's old ring id, aru and delivery state. `received_flg` is cleared for each node from the
+    same old ring that is missing messages.
     """
     membership, ordering = core.membership, core.ordering
     membership.received_flg = ordering.old_aru == ordering.old_high

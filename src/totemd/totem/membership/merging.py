@@ -19,7 +19,10 @@ MERGE_DETECT_INTERVAL_S: Final = 2.0
 
 
 def merge_detect(core: Core, heard: bytes = b"") -> bytes:
-    """Encode a merge detect packet, which announces this node's ring and nodelist to other rings."""
+    """Encode a merge detect packet, which announces this node's ring and nodelist to other rings.
+
+    `heard` is an optional encoded report of the nodes from which this node receives packets.
+    """
     core.stats.memb_merge_detect_tx += 1
     return encode_merge_detect(MergeDetect(core.me, core.me, core.membership.ring, core.membership.nodelist, heard))
 
@@ -63,9 +66,9 @@ def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
 
 
 def handle_other_ring(core: Core, sender: NodeId, ring: RingId, what: str, *, installed: bool) -> None:
-    """React to a packet from another ring. Normally this node enters the gather state, so that the two rings merge.
+    """React to a packet from another ring, normally by entering the GATHER state so that the two rings merge.
 
-    `what` names the packet type for the log. `installed` means that the sender's ring has finished forming.
+    `what` is the name of the packet type, for the log. `installed` is true if the sender's ring has finished forming.
     """
     membership = core.membership
     if installed:

@@ -14,7 +14,7 @@ from totemd.web.api.operation import Body, Call, Name, NodeNumber, Operation
 
 
 class Invitation(Body):
-    """The lifetime of a join ticket, and the name and votes of the node that may use it."""
+    """A request for a join ticket: the ticket's lifetime, and the name and votes allowed for the new node."""
 
     ttl_s: Annotated[int, Meta(ge=1, le=TICKET_TTL_MAX_S)] = 600
     node_name: Name | None = None
@@ -59,7 +59,11 @@ class Removal:
 
 @record
 class Reloaded:
-    """The result of a reload: why nodes rejected their corosync.conf (by node id), and which nodes did not reply."""
+    """The result of a configuration reload.
+
+    `refused` has the reason for each node that rejected its corosync.conf, by node id. `silent` lists the nodes that
+    did not reply.
+    """
 
     refused: dict[str, str]
     silent: tuple[NodeId, ...]
@@ -68,7 +72,7 @@ class Reloaded:
 async def invite(call: Call, body: Invitation) -> NewTicket:
     """Create a ticket with which a new node can join.
 
-    Until it expires, anyone who has the ticket can join and obtain the cluster's key.
+    Until the ticket expires, anyone who has it can join and obtain the cluster's key.
     """
     return decode(NewTicket, await (await call.daemon()).cluster_invite(body.ttl_s, body.node_name, body.votes))
 
@@ -86,8 +90,8 @@ async def revoke_ticket(call: Call, ticket: Name) -> None:
 async def remove_node(call: Call, nodeid: NodeNumber, force: bool = False) -> Removal:
     """Remove another node permanently.
 
-    A running node is removed only with `force`, which stops its daemon. Drain it first, or its highly available
-    services are down until another node takes over.
+    A running node is removed only with `force`, which stops the node's daemon. Drain the node first. Otherwise, its
+    highly available services are down until another node takes over.
     """
     daemon = await call.daemon()
     before = await daemon.config_show()

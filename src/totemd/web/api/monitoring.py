@@ -89,7 +89,8 @@ async def list_incidents(call: Call) -> tuple[Incident, ...]:
 async def stream_events(call: Call, last_event_id: _Position = "") -> EventStream:
     """Follow the cluster's history.
 
-    Each event's data is a HistoryEvent. With Last-Event-ID, the missed events among the latest 1000 are sent first.
+    Each event's data is a HistoryEvent. A client that reconnects with the Last-Event-ID header first receives the
+    events that it missed. Only the latest 1000 events can be replayed.
     """
     daemon = await call.daemon()
     live = await call.resources.enter_async_context(daemon.history_track())

@@ -83,7 +83,8 @@ class Parameter:
 class Operation:
     """One endpoint of the HTTP API: its method, path and handler.
 
-    `role` is the lowest role that may use it. It serves only as documentation: totemd and totemd-files enforce roles.
+    `role` documents the lowest role that may use the endpoint. Roles are enforced by totemd and totemd-files, not by
+    this class.
     """
 
     def __init__(
