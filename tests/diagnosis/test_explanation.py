@@ -64,7 +64,7 @@ def test_a_lapsed_lease_is_not_given_as_a_cause(cluster, withheld_by, root_cause
 def test_too_many_expected_votes(cluster):
     status, nodes = cluster.seen(1)
     (found,) = current_problems(replace(status, quorate=False, votes=Votes(9, 9, 3, 5)), nodes, (), 0.0)
-    assert "no listed node is absent" in found.sentence
+    assert "expected_votes exceeds the votes of all nodes" in found.sentence
 
 
 def test_a_clean_leave(cluster):
@@ -159,7 +159,7 @@ def test_an_overloaded_machine(cluster):
     cluster.run(1.0)
     found, last = cluster.explained(1)
     assert found.sentence == (
-        "the host of node 2 was overloaded, processes waited for the CPU: "
+        "the host of node 2 was overloaded (processes waited for the CPU): "
         "the daemon of node 2 was not scheduled for 2.5 s"
     )
     assert last.cause == "quorum_gained"

@@ -277,10 +277,10 @@ class AlertPolicy:
         return self._open_keys() - {key for key, at in self._clears_at.items() if at <= now}
 
     def _track_clearing(self, present: Collection[Key], now: float) -> None:
-        """Start or cancel the timers that decide when a reported problem counts as over.
+        """Update the timers that decide when a reported problem counts as over.
 
-        `present` holds the problems that exist now. A problem's timer starts when the problem disappears. A recurrence
-        after the timer has expired fires a new alert, even if the old alert is not resolved yet.
+        `present` holds the problems that exist now. A timer starts when its problem disappears, and is cancelled if the
+        problem returns in time. A later return fires a new alert, even if the old alert is still open.
         """
         alerted = self._alerted_keys(now)
         open_alerts = Counter(key for trouble in self._open.values() for key in trouble.keys)
@@ -291,19 +291,19 @@ class AlertPolicy:
         }
 
     def _clearing_s(self, key: Key) -> float:
-        """Return how many seconds the problem `key` must stay away before it counts as over and can fire a new alert.
+        """Return how many seconds must pass without the problem `key` before a recurrence fires a new alert.
 
-        This time grows if the problem keeps recurring. For lost quorum and absent nodes, the time is fixed.
+        The delay grows for a problem that keeps recurring, except for lost quorum and absent nodes.
         """
         if key == QUORUM:
             return 0.0
         return self._past[key].steady_s if key in self._past and key[0] != ABSENT else HOLD_DOWN_S
 
     def _due_problems(self, found: Iterable[Problem], now: float) -> list[Problem]:
-        """Choose which of the cluster's current problems (`found`) to report now, together in one new alert.
+        """Return the problems to report now in one new alert, out of the current problems `found`.
 
-        Each problem must persist for a while before it is reported. The result is empty until an unreported problem has
-        lasted that long.
+        Each problem has a delay before it is reported. The result is empty until the delay of an unreported problem has
+        expired.
         """
         # Once one problem is due, those due within the next few seconds are included, so that related problems share an
         # alert.
@@ -330,10 +330,10 @@ class AlertPolicy:
         ]
 
     def _allocate_ident(self, base: str, keys: Iterable[Key], ring_seq: int) -> str:
-        """Return an unused alert id, because alert handlers drop duplicates.
+        """Return a unique id for a new alert. Alert handlers would drop an alert with a reused id.
 
-        The id is normally `base`. If `base` is taken or one of the alert's problems (`keys`) has occurred before, the
-        ring sequence number and a counter are appended.
+        The id is normally `base`. It gets a suffix if `base` is taken, or if any of the alert's problems (`keys`) has
+        occurred before. The suffix consists of `ring_seq` and a counter.
         """
         ident, used = base, {*self._used_idents, *self._open}
         if base in used or any(key in self._clears_at or key in self._past for key in keys):
@@ -422,10 +422,10 @@ class AlertPolicy:
         return tuple(to_resend)
 
     def _assign_sender(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
-        """Choose the node that sends `alert` to the operator. Return True if the local node is chosen.
+        """Choose which node sends `alert` to the operator, and return True if this node is chosen.
 
-        Every node computes the same alerts, but only one should send each. `teller` is the id of the preferred node. If
-        that node cannot send alerts, the choice is the lowest-numbered node that can.
+        All nodes compute the same alerts, so a single sender avoids duplicates. `teller` is the preferred sender. The
+        fallback is the lowest-numbered node that can send alerts.
         """
         if teller == _ALONE:
             return True

@@ -144,7 +144,10 @@ def kill(arguments: Namespace) -> int:
         took_s = time.monotonic() - begin_s
     if not gone:
         raise CommandError(f"node {label} was told to exit, but has not left the ring within {arguments.wait:g} s")
-    text = f"Node {label} was told to exit; it {'exited' if node.local else 'left'} after {took_s:.1f} s."
+    if node.local:
+        text = f"Node {label} was told to exit; it exited after {took_s:.1f} s."
+    else:
+        text = f"Node {label} was told to exit; it left after {took_s:.1f} s."
     print_result(arguments, text, nodeid=node.nodeid, took_s=round(took_s, 3), changed=True)
     return 0
 
@@ -168,7 +171,7 @@ def shutdown(arguments: Namespace) -> int:
         if runs_services := has_runner(arguments.socket):
             progress(arguments, "moving this node's services to other nodes")
             if not stop_runner():
-                raise CommandError("cannot move this node's services away first: run this command as root")
+                raise CommandError("cannot move services to other nodes before the shutdown: run this command as root")
         try:
             client.shutdown()
         except Refused:
@@ -206,8 +209,8 @@ def reload(arguments: Namespace) -> int:
         configuration = client.status().configuration
         names = names_of(client.nodes()) if others.refused or others.silent else {}
     waiting = list(render.pending_restart_lines(configuration))
-    here = " of this node" if others.refused or others.silent else ""
-    text = f"The configuration file{here} was reloaded{'.' if waiting else ' and is in effect.'}"
+    file = "The configuration file of this node" if others.refused or others.silent else "The configuration file"
+    text = f"{file} was reloaded." if waiting else f"{file} was reloaded and is in effect."
     if others.silent:
         unknown = ", ".join(render.node_label(nodeid, names) for nodeid in others.silent)
         waiting.append(f"No reload result from {unknown}. Check the log there.")

@@ -177,10 +177,10 @@ def protection(configuration: Configuration) -> str:
 
 
 def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """Wait until this node's ring address is assigned to an interface, then return the configuration to run with.
+    """Wait until this node's ring address is assigned to an interface.
 
-    The second value returned is the last configuration change that the cluster committed, or None if the cluster does
-    not replicate its configuration.
+    Return (the configuration to run with, the cluster's last committed configuration change). The change is None if the
+    cluster does not replicate corosync.conf.
     """
     # At boot, the network may come up after the daemon has started.
     from totemd.host.address_wait import wait_for_own_address
@@ -244,9 +244,9 @@ def read_committed(
 
 
 def missing_address(path: str, state_dir_option: Path | str | None) -> tuple[str, str] | None:
-    """Check whether this host lacks all the addresses that the cluster's replicated configuration lists for it.
+    """Return (problem, remedy) texts if none of this node's ring addresses exists on the host; else None.
 
-    If so, return (problem, remedy) as texts for the user; otherwise None. `path` is the path of corosync.conf.
+    The check applies only to clusters that replicate corosync.conf. `path` is the path of that file.
     """
     from totemd.host.addresses import may_bind
 
@@ -336,10 +336,11 @@ def _state_dir(options: argparse.Namespace, configuration: Configuration | None)
 
 
 def state_dir_of(path: str, option: Path | str | None) -> Path:
-    """Return the daemon's state directory.
+    """Return the daemon's state directory, from the first of these sources that is set.
 
-    `option`, the value of --state-dir, takes precedence. Next comes system.state_dir in the corosync.conf at `path`,
-    and then the default. That file need not be valid for this host.
+    1. `option`, the value of --state-dir.
+    2. system.state_dir in the corosync.conf at `path`, even if that file is not valid for this host.
+    3. The built-in default.
     """
     if option is None:
         with suppress(OSError, ConfigError):
@@ -468,9 +469,9 @@ def _serve(
 
 
 def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
-    """Install handlers that ignore SIGTERM and SIGHUP after shutdown, so that they cannot spoil a clean exit.
+    """Arrange for SIGTERM and SIGHUP to be ignored once the daemon has shut down. Return both signal numbers.
 
-    Return the two signal numbers.
+    A late signal would otherwise turn a clean exit into a failure.
     """
 
     def handle(number: int, frame: FrameType | None) -> None:

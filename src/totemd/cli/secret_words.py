@@ -37,8 +37,11 @@ def without_secrets(text: str) -> str:
 def read_secret(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:
     """Return a secret, such as a join ticket, from the command-line argument `given` or from standard input.
 
-    Standard input is read if `given` is "-" or None. With None on a terminal, the user is prompted, and Ctrl-D raises
-    CommandError. `parse` is an optional validator: reading stops as soon as it no longer raises OperatorError.
+    If `given` is "-" or None, read standard input. If `given` is None and the input is a terminal, prompt for `name`;
+    Ctrl-D then raises CommandError.
+
+    The optional function `parse` lets reading stop before end of file. It must raise OperatorError while the secret is
+    incomplete.
     """
     if given not in (None, "-"):
         hide_argument(given)

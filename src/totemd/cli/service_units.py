@@ -98,9 +98,9 @@ def stop_runner() -> bool:
 
 
 def release_managed_units() -> None:
-    """Return the systemd units of highly available services to local control, so that they can be started by hand.
+    """Release the systemd units of highly available services, so that they can be started by hand again.
 
-    This stops totemd-services and removes its drop-in files. May raise OSError.
+    This stops totemd-services and removes the drop-in files that control those units. May raise OSError.
     """
     from totemd.ha.host_files import remove_drop_ins
 

@@ -55,8 +55,9 @@ def token_revoke(name: str) -> Request[None]:
 
 
 def authenticate(secret: str) -> Request[ApiToken]:
-    """Log a connection to totemd or totemd-files in with an API token, whose role then decides its permissions.
+    """Log in to totemd or totemd-files with an API token. The token's role sets the connection's permissions.
 
-    Do not use this on a client that reconnects: its next connection would have its Unix user's permissions again.
+    Do not use this with a client that reconnects automatically. Each new connection reverts to the permissions of the
+    Unix user.
     """
     return Request("authenticate", {"secret": secret}, lambda value: decode(ApiToken, value))

@@ -77,7 +77,10 @@ class LeadershipLost(TotemdClientError):
 
 
 def refusal(code: str, message: str, change: object = None) -> Refused:
-    """Convert the server's error reply to the matching exception: Undecided, TryAgain or plain Refused."""
+    """Convert the server's error reply to the matching exception: Undecided, TryAgain or plain Refused.
+
+    `change` is the id of a write whose outcome is unknown, if the reply has such an id.
+    """
     if isinstance(change, str):
         return Undecided(code, message, change)
     return TryAgain(code, message) if code == "try_again" else Refused(code, message)

@@ -117,7 +117,7 @@ def explain(
     # Report past incidents newest first, unless a stall explains why the ring re-formed with the same members.
     last = _last_change(events, all_checked)
     others = [stall for stall in stalls if stall.evidence[0] not in last.evidence]
-    lost = any(_lost_token(stall.evidence[0], events) for stall in others)
+    lost = any(_coincides_with_token_loss(stall.evidence[0], events) for stall in others)
     if last.cause == "membership" and not last.nodes and lost:
         return (*others, last)
     return tuple(sorted([last, *others], key=lambda each: [-events.index(event) for event in each.evidence[-1:]]))
@@ -128,7 +128,7 @@ def current_problems(
 ) -> tuple[Explanation, ...]:
     """Return the current problems, the most important first. The result is empty for a healthy cluster."""
     found = [each for area in problems_by_area(status, nodes, events, now).values() for each in area]
-    return tuple(found if status.quorate else _without_quorum(status, found, _force_hint(status, nodes, events)))
+    return tuple(found if status.quorate else _without_quorum(status, found, _force_quorum_hint(status, nodes, events)))
 
 
 def problems_by_area(
@@ -146,7 +146,7 @@ def problems_by_area(
     absences = [*_refusals(status), *_absences(status, nodes, events)]
     return {
         "members": absences,
-        "state_disk": [*_disks(events)],
+        "state_disk": [*_disk_failures(events)],
         "configuration_file": [*_refused_files(events)],
         "links": [*suspects, *_links(status, nodes, events), *losses],
         "daemon_warnings": [*_warnings(status, events)],
@@ -155,9 +155,9 @@ def problems_by_area(
 
 
 def is_measured(found: Explanation) -> bool:
-    """Return whether a diagnosis names a fault that was detected directly, such as a broken link or a firewall.
+    """Return whether a diagnosis names a directly detected fault, such as a broken link or a firewall.
 
-    Such a fault can stall the ring, so it is reported ahead of symptoms.
+    Such faults are reported first, because they can cause other problems, such as a stalled ring.
     """
     return (found.root_cause or found.cause) in {"cut", *(rule.id for rule in RULES if not rule.refines)}
 
@@ -193,9 +193,9 @@ def _finding(rule: Rule, path: PathEvidence, who: tuple[NodeId, ...]) -> Explana
 
 
 def _with_consequence(found: Explanation, status: Status, absences: Sequence[Absence]) -> Explanation:
-    """Extend the diagnosis of a network fault (`found`) to say which node the fault keeps out of the ring.
+    """Return the network fault diagnosis `found`, extended to say which node is kept out of the ring.
 
-    `absences` describes the missing nodes. The logged departures of the affected nodes are attached as evidence.
+    `absences` supplies the evidence: the history events that show the affected nodes leaving.
     """
     finer = found.root_cause or found.cause
     if found.nodes == (status.nodeid,):
@@ -207,11 +207,11 @@ def _with_consequence(found: Explanation, status: Status, absences: Sequence[Abs
     if case is None or found.root_cause:
         return found
     sentence = f"node {case.nodeid} is quarantined: {found.sentence}; {next_attempt_text(case)}"
-    readmit = f"; after the repair, `totemctl cluster readmit {case.nodeid}` lets the node rejoin sooner" * (
-        case.state == "waiting"
-    )
+    remedy = found.remedy
+    if case.state == "waiting":
+        remedy = f"{remedy}; after the repair, `totemctl cluster readmit {case.nodeid}` lets the node rejoin sooner"
     sentence = quarantine_text(case) if case.reason == finer else sentence
-    return replace(found, cause="quarantined", root_cause=finer, sentence=sentence, remedy=found.remedy + readmit)
+    return replace(found, cause="quarantined", root_cause=finer, sentence=sentence, remedy=remedy)
 
 
 def _departure_events(absences: Collection[Absence]) -> tuple[HistoryEvent, ...]:
@@ -273,10 +273,10 @@ def ruled_out_for(status: Status, nodes: Collection[NodeId] = ()) -> tuple[str, 
 
 
 def _unprobed_absences(status: Status, absences: Sequence[Absence], node_count: int) -> Iterator[Explanation]:
-    """Explain why nodes are missing from the ring when the daemon's network tests have found no specific fault.
+    """Explain why nodes are missing from the ring when the daemon's network tests have found no fault.
 
-    This uses the reason recorded when each node left, and which nodes left together. For example, several nodes that
-    became unreachable at once suggest a network partition.
+    The explanations rely on how and when each node left. For example, if several nodes became unreachable at once, a
+    network partition is likely.
     """
     if status.excluded_by and not any(rule_for(path_to(nodeid, status)) for nodeid in status.excluded_by):
         # The others only seem absent. A broken link is the more precise reason, so it comes first.
@@ -316,10 +316,9 @@ def _partition(status: Status, absences: Sequence[Absence]) -> Explanation:
 def _excluded(status: Status) -> Explanation:
     """Explain that other nodes keep this node out of their ring because its links are bad."""
     # Those nodes have the evidence, so the remedy refers the user to one of them.
-    there = f"node {status.excluded_by[0]}"
     remedy = (
-        f"for the reason and the earliest time to rejoin, run `totemctl why` on {there}; to rejoin sooner after the "
-        f"repair, run this on a member of that ring: totemctl cluster readmit {status.nodeid}"
+        f"for the reason and the earliest time to rejoin, run `totemctl why` on node {status.excluded_by[0]}; "
+        f"to rejoin sooner after the repair, run this on the same node: totemctl cluster readmit {status.nodeid}"
     )
     return Explanation("excluded", exclusion_text(status), remedy, "", (status.nodeid,))
 
@@ -356,15 +355,15 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
     remedy = "check this host's cable, switch port and firewall"
     if all(absence.cause == "hang" for absence in absences):
         sentence = (
-            f"node {me} hears no other daemon, although the hosts of {others} answer: "
-            "most likely its own firewall drops the ring's packets"
+            f"node {me} receives nothing from the other daemons, although the hosts of {others} answer: "
+            f"most likely the firewall on node {me} drops the ring's packets"
         )
         remedy = "allow the ring's UDP port and multicast on this host: nft list ruleset"
-    undecided = "whether the other nodes continue without it; check on one of them"
+    undecided = f"whether the other nodes are still running without node {me}; check on one of them"
     return Explanation("isolated", sentence, remedy, undecided, (me,), evidence)
 
 
-def _force_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> str:
+def _force_quorum_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> str:
     """Return advice to regain quorum by lowering the expected votes, or "" if that could cause a split brain.
 
     The advice is safe only if every absent daemon reported its own shutdown or crash, and its host still answers. Any
@@ -380,11 +379,11 @@ def _force_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryE
         has_ended = path.departure in ("left", "crashed") and path.host and not rule_for(path)
         if not has_ended or absence_of(node, status, events).cause not in ("left", "crash"):
             return ""
+    if not absent:
+        return ""
     return (
-        "; if those daemons are still stopped and will stay stopped, lower the expected votes: totemctl cluster "
-        "expected N"
-        if absent
-        else ""
+        "if the absent daemons are still stopped and will stay stopped, "
+        "lower the expected votes: totemctl cluster expected N"
     )
 
 
@@ -415,25 +414,26 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
         and status.ring_state == "operational"
         and 0 < votes.total == sum(each.votes for each in status.members)
     ):
-        sentence = f"there is no quorum: {count}; no listed node is absent, so expected_votes counts unlisted nodes"
-        return [Explanation("no_quorum", sentence, "start those nodes, or correct quorum.expected_votes if none exist")]
+        sentence = f"there is no quorum: {count}; expected_votes exceeds the votes of all nodes in the nodelist"
+        remedy = "if the cluster has nodes outside the nodelist, start them; otherwise correct quorum.expected_votes"
+        return [Explanation("no_quorum", sentence, remedy)]
     if not found:
         why = (
-            "wait_for_all requires all nodes to be present once"
+            "wait_for_all blocks quorum until all nodes have been present at the same time"
             if "WaitForAll" in status.flags
             else "the ring is forming, or votes are missing"
         )
         return [Explanation("no_quorum", f"there is no quorum: {count}; {why}", "see totemctl cluster status")]
     first, *others = found
     sentence = f"there is no quorum ({count}): {first.sentence}"
-    return [replace(first, sentence=sentence, remedy=first.remedy + hint), *others]
+    return [replace(first, sentence=sentence, remedy=f"{first.remedy}; {hint}" if hint else first.remedy), *others]
 
 
 def _without_witness(sentence: str, remedy: str, found: list[Explanation]) -> list[Explanation]:
-    """Explain that a two-node cluster has no quorum because the witness (its tie-breaker) does not vote for this node.
+    """Explain that a two-node cluster has no quorum because this node lacks the witness's tie-breaking vote.
 
-    `sentence` and `remedy` describe the witness problem. They are merged into the first diagnosis in `found`, which
-    says why the other node is absent. Return the updated list.
+    `sentence` and `remedy` describe the witness problem. Return the diagnoses `found`, with both texts added to the
+    first diagnosis (the reason why the other node is absent).
     """
     if not found:
         return [Explanation("witness", sentence, remedy)]
@@ -463,7 +463,7 @@ def _unexplained(symptom: Explanation, status: Status) -> Explanation:
     return replace(symptom, sentence=sentence, root_cause="unknown", ruled_out=ruled_out_for(status))
 
 
-def _disks(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
+def _disk_failures(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
     for event in _latest_of_each(events, ("disk_failed", "disk_works"), ("disk_failed",)):
         remedy = f"free disk space on node {event.node}: df -h; df -i"
         yield Explanation("disk", event.text, remedy, "", (event.node,), (event,))
@@ -508,10 +508,10 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
 
 
 def _down_links_in_history(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryEvent, set[NodeId]]]:
-    """Search the cluster's event history for network links that went down and have not come back up.
+    """Yield the network links that are still down according to the cluster's event history.
 
-    Yield (link number, the "link_down" event, node ids) for each. The ids are those of the nodes that the reporting
-    node still cannot reach over that link.
+    Each item is (link number, "link_down" event, peers). `peers` are the nodes that the event's reporter still cannot
+    reach over the link.
     """
     down: dict[tuple[NodeId, int, NodeId], HistoryEvent] = {}
     for event in events:
@@ -561,12 +561,12 @@ def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanat
     latest = {event.node: event for event in events if event.kind == "stalled" and _is_recent(event, now)}
     for event in latest.values():
         seconds = event.details.get("seconds", 0)
-        counts = seconds >= STALL_S or (seconds >= SHORT_STALL_S and _lost_token(event, events))
+        counts = seconds >= STALL_S or (seconds >= SHORT_STALL_S and _coincides_with_token_loss(event, events))
         if counts and event.node not in paused(events, event.time):
             yield stalled(event)
 
 
-def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
+def _coincides_with_token_loss(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
     """Return whether the ring lost its token at about the time (within LOST_TOKEN_S) that a daemon froze.
 
     `stall` is the history event that reports the freeze. In the history (`events`), a token loss appears as a new ring
@@ -595,16 +595,16 @@ def stalled(event: HistoryEvent) -> Explanation:
     # The host counts as overloaded if the event shows long waits for CPU, memory or disk.
     resource = overloaded_resource(event)
     if resource:
-        sentence = f"the host of node {event.node} was overloaded, processes waited for {resource}: {event.text}"
+        sentence = f"the host of node {event.node} was overloaded (processes waited for {resource}): {event.text}"
         remedy = (
-            f"use `top` on that node to see what uses {resource}; check with `systemctl cat totemd` that the daemon "
-            "has real-time priority"
+            f"run `top` on node {event.node} to see what uses {resource}; check with `systemctl cat totemd` that the "
+            "daemon has real-time priority"
         )
         return Explanation("overload", sentence, remedy, "", (event.node,), (event,))
     sentence = f"node {event.node} was frozen, with no sign of overload: {event.text}"
     remedy = (
-        "if the hypervisor paused, migrated or snapshotted that node, announce the next pause beforehand with: "
-        "totemctl pause SECONDS"
+        f"if the hypervisor paused, migrated or snapshotted node {event.node}, announce the next pause beforehand "
+        "with: totemctl pause SECONDS"
     )
     return Explanation("frozen", sentence, remedy, "", (event.node,), (event,))
 
@@ -615,7 +615,7 @@ def _crash_loops(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
     for nodeid, count in Counter(event.node for event in crashes).items():
         if count >= CRASH_LOOP_MIN:
             sentence = f"the daemon or host of node {nodeid} has crashed {count} times in ten minutes"
-            remedy = "on that node, read `journalctl -u totemd`, and check `dmesg` for the out-of-memory killer"
+            remedy = f"on node {nodeid}, read `journalctl -u totemd`, and check `dmesg` for the out-of-memory killer"
             own = tuple(event for event in crashes if event.node == nodeid)
             yield Explanation("crash_loop", sentence, remedy, "", (nodeid,), own)
 
@@ -665,9 +665,11 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
 def _last_change(events: Sequence[HistoryEvent], all_checked: bool) -> Explanation:
     """Describe the most recent event, such as a membership or configuration change, in a cluster without problems."""
     changes = [event for event in reversed(events) if event.kind in _CHANGE_KINDS]
-    caveat = "" if all_checked else "no problem was found, but some checks could not be evaluated;"
+    caveat = "no problem was found, but some checks could not be evaluated"
     if not changes:
-        return Explanation("nothing", f"{caveat or 'nothing is wrong, and'} the history shows no changes", "")
+        if all_checked:
+            return Explanation("nothing", "nothing is wrong, and the history shows no changes", "")
+        return Explanation("nothing", f"{caveat}; the history shows no changes", "")
     last = changes[0]
     # Quorum may have been regained because a node rejoined; if so, report the rejoin.
     came = changes[1] if last.kind == "quorum_gained" and len(changes) > 1 else last
@@ -675,16 +677,16 @@ def _last_change(events: Sequence[HistoryEvent], all_checked: bool) -> Explanati
     for nodeid in joined if isinstance(joined, list) else ():
         found = returned(nodeid, came, events)
         if found is not None:
-            return replace(found, sentence=f"{caveat or 'all is well again:'} {found.sentence}")
-    return Explanation(
-        last.kind, f"{caveat or 'all is well;'} the last change: {last.text}", "", "", last.nodes, (last,)
-    )
+            sentence = f"all is well again: {found.sentence}" if all_checked else f"{caveat}; {found.sentence}"
+            return replace(found, sentence=sentence)
+    verdict = "all is well" if all_checked else caveat
+    return Explanation(last.kind, f"{verdict}; the last change: {last.text}", "", "", last.nodes, (last,))
 
 
 def returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]) -> Explanation | None:
-    """Explain why a node that is back in the ring was absent. `joined` is the history event of its return.
+    """Explain why node `nodeid`, which has rejoined the ring, was absent.
 
-    Return None if `events` do not show it leaving.
+    `joined` is the history event for the rejoin. Return None if `events` has no record of the node leaving.
     """
     found = return_of(nodeid, joined, events)
     if found is None:

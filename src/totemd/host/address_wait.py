@@ -45,10 +45,11 @@ def wait_for_own_address(
 ) -> Found:
     """Block, without a timeout, until this host has the node's IP address.
 
-    - `find` is called repeatedly. It returns a pair: the address to wait for, and the value for this function to return
-      once that address can be bound.
-    - `tell` receives progress messages.
-    - `start_search` is called once if the address is missing, to ask the other nodes whether it has changed.
+    - `find` is called repeatedly, and returns (address, result). Once the address can be bound, this function returns
+      the result.
+    - `tell` is called with progress messages.
+    - `start_search` is called once if the address is missing. It asks the other nodes whether this node has been given
+      a new address.
     """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S

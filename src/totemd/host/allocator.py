@@ -1,8 +1,8 @@
 """Tuning of the C allocator, so that it reuses freed memory.
 
-A 1 MiB message passes through several buffers of that size. By default the C library returns each one to the kernel as
-soon as it is freed, so every page of the next must be faulted in and zeroed again. That is half the cost of a large
-message, so some free memory is kept in the process.
+A 1 MiB message passes through several 1 MiB buffers. By default, the C library returns such a buffer to the kernel as
+soon as it is freed. The next buffer's pages must then be faulted in and zeroed, which accounts for half the cost of a
+large message. Keeping some free memory in the process avoids that cost.
 """
 
 import ctypes

@@ -90,7 +90,7 @@ class Wakeup:
         return self.descriptor == self._writing
 
     def set(self) -> None:
-        """Make the descriptor readable. Any thread may call this."""
+        """Wake the event loop by making the file descriptor readable. Any thread may call this."""
         try:
             os.write(self._writing, _ONE)
         except BlockingIOError:
@@ -98,11 +98,10 @@ class Wakeup:
             return
 
     def clear(self) -> None:
-        """Make the descriptor unreadable again. Raises BlockingIOError if `set` has not been called since the last
-        `clear`."""
+        """Consume pending wake-ups. Raise BlockingIOError if there are none."""
         os.read(self.descriptor, 8 if self.is_eventfd else 1 << 20)
 
     def close(self) -> None:
-        """Release the descriptors."""
+        """Close the eventfd, or both ends of the pipe."""
         for descriptor in {self.descriptor, self._writing}:
             os.close(descriptor)

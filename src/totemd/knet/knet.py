@@ -124,8 +124,10 @@ class Knet:
     def configure(
         self, settings: KnetSettings, nodes: Mapping[NodeId, Mapping[int, str]], now: float, *, checks_sources: bool
     ) -> None:
-        """Apply knet settings and a nodelist, given as {node id: {link number: address}}. Raise ImportError if the
-        compression library is not installed.
+        """Apply knet settings and a nodelist, given as {node id: {link number: address}}.
+
+        With `checks_sources`, a datagram is dropped unless it comes from its sender's listed address. Raise ImportError
+        if the compression library is not installed.
         """
         model = settings.compression
         self._compression = None if model == "none" else load(model)
@@ -171,16 +173,20 @@ class Knet:
         )
 
     def send_with(self, protection: Protection) -> None:
-        """Start sending with the cipher and key in `protection`. The ones they replace remain valid for receiving."""
+        """Start sending with the cipher and key in `protection`.
+
+        Incoming datagrams that use the previous cipher and key are still accepted.
+        """
         self.protection = protection
         former, self._cipher = self._cipher, make_cipher(protection, self._random_bytes)
         self._set_receive_ciphers(former)
         self._update_fragment_size()
 
     def _set_receive_ciphers(self, other: Cipher | None, *, is_next: bool = False) -> None:
-        """Set the ciphers that are tried on received datagrams: the sending cipher and, during a key change, `other`.
+        """Set the ciphers with which to try decrypting received datagrams.
 
-        `other` has the upcoming key if `is_next` is true, and otherwise the previous key.
+        The sending cipher is always included. `other` is a second cipher to accept during a key change. Set `is_next`
+        if `other` uses the upcoming key rather than the previous key.
         """
         ways = [self._cipher.open] if other is None else [self._cipher.open, other.open]
         self._open_next = ways[-1] if is_next and other is not None else None
@@ -236,7 +242,8 @@ class Knet:
     def peek(self, data: bytes, source: str) -> tuple[bytes, NodeId] | None:
         """Decode a knet datagram without updating any link state, and return (Totem packet, sender's node id).
 
-        Return None unless it is unfragmented, uncompressed data from an address in the nodelist.
+        Only unfragmented, uncompressed data packets from an address in the nodelist are decoded. Return None for
+        anything else.
         """
         plain = self._open(data)
         if plain is None or len(plain) <= DATA_HEAD_SIZE:
@@ -320,8 +327,9 @@ class Knet:
     # Sending
 
     def wrap(self, packet: bytes, nodeid: NodeId | None, now: float) -> list[bytes]:
-        """Encode a ring packet as one or more knet datagrams, for node `nodeid` or for all nodes if it is None. The
-        caller sends them over the links selected for each receiver.
+        """Encode a Totem packet as one or more knet datagrams for node `nodeid` (None means all nodes).
+
+        The caller must send the datagrams over the links selected for each receiver.
         """
         kind = packet[_TYPE]
         self._watch.sends(packet, nodeid, now)
@@ -456,7 +464,7 @@ class Knet:
 
     @property
     def is_protected(self) -> bool:
-        """Whether datagrams are at least authenticated with an HMAC."""
+        """Whether datagrams are authenticated with an HMAC, with or without encryption."""
         return not isinstance(self._cipher, Clear)
 
 
@@ -470,4 +478,4 @@ def _time_of(clock: bytes) -> float:
 
 
 def _ignore(*_: object) -> None:
-    """Do nothing. This is the default callback."""
+    """Do nothing. Used in place of a `Knet` callback that the caller has not set."""

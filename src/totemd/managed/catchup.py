@@ -92,9 +92,9 @@ class Environment(Protocol):
         """Return a node's public key from this node's configuration."""
 
     def handover(self) -> Handover | None:
-        """Return the corosync.conf and encryption keys to send to a node that has missed configuration changes.
+        """Return the latest committed corosync.conf and encryption keys, for sending to an outdated node.
 
-        They are the latest that the cluster has agreed on (committed). Return None if there are none yet.
+        Return None if the cluster has not committed a configuration yet.
         """
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
@@ -252,9 +252,10 @@ class CatchUp:
     # Server side
 
     def parcel(self, nodeid: NodeId, nonce: bytes, version: int) -> bytes | None:
-        """Return the download for the outdated node `nodeid`: corosync.conf and the cluster keys, packed together.
+        """Pack corosync.conf and the cluster keys for download by the outdated node `nodeid`.
 
-        `version` is the config_version that the node has now. Return None if there is nothing to send it.
+        `nonce` identifies that node's request, and `version` is that node's config_version. Return None if the request
+        cannot be served.
         """
         handed = self._environment.handover()
         # A node that asks with the current version was still told that it is stale, so it lacks the keys.
@@ -312,7 +313,7 @@ class _Fetch:
         return offset
 
     def window_done(self) -> bool:
-        """Return True, and move on to the next batch, if all requested chunks of corosync.conf have arrived.
+        """Return whether the current batch of corosync.conf chunks has arrived. If so, advance to the next batch.
 
         The file is downloaded from another node in batches of WINDOW_PIECES chunks.
         """
@@ -369,9 +370,9 @@ class _Server:
 
 
 def _charge_rate_limit(upload: _Upload, now: float) -> bool:
-    """Return whether the rate limit allows sending one more chunk of corosync.conf to an outdated node now.
+    """Count one chunk against the rate limit of `upload`, a transfer of corosync.conf to another node.
 
-    `upload` is the transfer to that node. If the result is True, the chunk is counted against its limit.
+    Return False, and count nothing, if sending the chunk now would exceed the limit.
     """
     earned = (now - upload.credit_at) * PIECES_PER_S
     upload.credit = min(float(BURST_PIECES), upload.credit + earned)

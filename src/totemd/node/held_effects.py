@@ -20,12 +20,12 @@ class HeldEffects:
     """A queue that holds back IO requests, such as outgoing packets, until the ring sequence number is on disk."""
 
     def __init__(self, perform: Callable[[NodeEffect], None], write: Callable[[int], None], stored: int) -> None:
-        """Create an empty queue. `stored` is the ring sequence number that is already on disk.
+        """Create an empty queue for IO requests that must wait until the ring sequence number is on disk.
 
-        The callback `perform` executes an IO request. It must pass `PersistRingSeq` requests to `persist`.
-
-        The callback `write` starts writing a ring sequence number to disk. Report success with `written` or failure
-        with `refuse`, and then call `resume`.
+        - `perform` is a callback that executes an IO request. For a `PersistRingSeq`, it must call `self.persist`.
+        - `write` is a callback that starts writing a ring sequence number to disk. Afterwards, the caller must call
+          `self.written` on success or `self.refuse` on failure, and then `self.resume`.
+        - `stored` is the ring sequence number that is already on disk.
         """
         self.holding = False
         """Whether IO requests must wait until the ring sequence number is on disk. While true, pass them to `add`
@@ -44,8 +44,9 @@ class HeldEffects:
         return len(self._held)
 
     def persist(self, effect: PersistRingSeq) -> None:
-        """Start writing a new ring sequence number to disk. If a write is already running, the newest number is
-        written after it.
+        """Start writing a new ring sequence number to disk, after any write in progress has finished.
+
+        If several numbers are waiting, only the newest is written.
         """
         self._wanted = effect.seq
         if not self.writing and self._wanted != self._stored:
@@ -69,7 +70,8 @@ class HeldEffects:
     def refuse(self) -> None:
         """Record that the ring sequence number could not be written to disk.
 
-        Queued packets and writes that may carry the number are dropped. Other requests, such as to exit, are kept.
+        Drop the queued packets and disk writes, which may contain the unsaved number. Keep all other queued requests,
+        such as a request to exit.
         """
         self._wanted = self._stored
         if self.holding:

@@ -55,8 +55,10 @@ class Reloads:
             self._context.emit(ReadConfiguration())
 
     def read(self, configuration: Configuration | str) -> None:
-        """Apply a reread configuration file and report the result to the waiting callbacks. If reading failed,
-        `configuration` is the error text and nothing changes."""
+        """Finish a reload once corosync.conf has been read: apply `configuration`, and notify the requesters.
+
+        If the file could not be read, `configuration` is the error text, and the running configuration is kept.
+        """
         done, self._reading = self._reading or [], None
         error = self._refused(configuration) if isinstance(configuration, str) else self.apply(configuration)
         for callback in done:

@@ -49,7 +49,10 @@ class Environment(Protocol):
     """The callbacks through which the handshake sends messages and updates the encryption layer (`Seal`)."""
 
     def send_message(self, target: NodeId | None, message: Message, key_ident: bytes) -> None:
-        """Encrypt a control message under the given key, and queue it for `target`, or for all nodes if None."""
+        """Encrypt a control message with the key whose id is `key_ident`, and queue the message for sending.
+
+        `target` is the receiving node, or None for all nodes.
+        """
 
     def sending_key(self) -> bytes:
         """Return the id of the key that encrypts the ring's packets."""
@@ -130,14 +133,15 @@ class Handshake:
     def hear(
         self, header: Header, message: Message, session: Session | None, retired: bool, now: float
     ) -> tuple[bytes, Credentials] | None:
-        """Handle a decrypted control message: either a step of the handshake, or part of a corosync.conf transfer.
+        """Handle a decrypted control message from another daemon.
 
-        Return None for a handshake step. For a transfer, return (data, sender's credentials) for the caller to process.
+        Handshake messages are processed here, and the result is None. For part of a corosync.conf transfer, return
+        (data, sender's credentials) to the caller.
 
         - `session` is the sender's authentication state, or None if the sender is not authenticated.
-        - `retired` is true if the message was encrypted with a key from before a key rotation.
+        - `retired` is true if the message was encrypted with a key that has since been replaced.
 
-        For an authenticated sender, the caller must first check that the message is not a replay.
+        If the sender is authenticated, the caller must first check that the message is not a replay.
         """
         if isinstance(message, Response):
             self._handle_response(header, message, session, retired, now)
@@ -236,7 +240,7 @@ class Handshake:
     def _admit_or_probe(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
         """Admit a peer daemon whose credentials are acceptable.
 
-        If another daemon is already admitted under that node id, first check whether that one is still alive.
+        If its node id is already in use, first probe whether the previously admitted daemon is still alive.
         """
         if peer.full is None:
             self._accept(peer, session, nonce, now)

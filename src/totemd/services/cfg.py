@@ -105,10 +105,10 @@ class Cfg:
         network: Network | None = None,
         tells: Callable[[NodeId], bool] = lambda nodeid: True,
     ) -> None:
-        """Create the cfg service. Link status comes from `network`; without it, no links are reported.
+        """Create the cfg service.
 
-        The callback `tells(nodeid)` returns whether that member supports reporting the result of a configuration
-        reload.
+        `network` supplies the link status; pass None to report no links. The callback `tells(nodeid)` returns whether a
+        member is able to report the result of a configuration reload.
         """
         self._host = host
         self._cmap = cmap
@@ -150,9 +150,9 @@ class Cfg:
         return self._network.links()
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
-        """Return the IP addresses of node `nodeid`, one per link.
+        """Return the IP addresses of node `nodeid`, one per link. Node id 0 means this node.
 
-        Node id 0 means this node. ServiceError: NOT_EXIST (the node is not in the nodelist).
+        Raise ServiceError (NOT_EXIST) if the node is not in the nodelist.
         """
         addresses = self._network.addresses(nodeid or self._host.nodeid)
         if not addresses:
@@ -176,8 +176,11 @@ class Cfg:
     def kill_node(self, nodeid: NodeId, reason: str) -> None:
         """Make a member's daemon exit immediately, without leaving the ring cleanly.
 
-        ServiceError: NOT_EXIST (not a member), NAME_TOO_LONG (`reason` is too long), TRY_AGAIN (the send queue is full,
-        or the ring is synchronizing).
+        On failure, raise ServiceError with one of these codes:
+
+        - NOT_EXIST: the node is not a member.
+        - NAME_TOO_LONG: `reason` is too long.
+        - TRY_AGAIN: the send queue is full, or the ring is synchronizing.
         """
         if not self._cmap.is_joined(nodeid):
             raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not in the ring")
@@ -188,11 +191,13 @@ class Cfg:
         self._multicast(wire.encode_kill_node(wire.KillNode(nodeid, reason)))
 
     def try_shutdown(self, kind: ShutdownKind, caller: Listener, done: ShutdownDone) -> None:
-        """Request a clean shutdown of this node, which local clients may veto, depending on `kind`.
+        """Request a clean shutdown of this node. `kind` determines whether local clients may veto the shutdown.
 
-        `done` gets the decision, possibly before this returns. ServiceError: EXIST (another shutdown request is
-        pending), TRY_AGAIN (an IMMEDIATE request cannot be sent, because the queue is full or the ring is
-        synchronizing).
+        `done` is called with the decision, possibly before this method returns. On failure, raise ServiceError with one
+        of these codes:
+
+        - EXIST: another shutdown request is pending.
+        - TRY_AGAIN (IMMEDIATE requests only): the send queue is full, or the ring is synchronizing.
         """
         if kind is ShutdownKind.IMMEDIATE:
             self._multicast(wire.encode_shutdown())
@@ -216,14 +221,18 @@ class Cfg:
             self._vote.ask(listener)
 
     def track_stop(self, listener: Listener) -> None:
-        """Stop asking a client to approve shutdowns. If it has not answered a pending request, it counts as
-        agreeing.
+        """Stop asking a client to approve shutdowns.
+
+        If a shutdown is still waiting for this client's answer, the client counts as agreeing.
         """
         if self._trackers.pop(id(listener), None) is not None:
             self._answer(listener, agreed=True)
 
     def reply_to_shutdown(self, listener: Listener, *, agreed: bool) -> None:
-        """Record a client's first answer to a shutdown request. ServiceError: ACCESS (the client was not asked)."""
+        """Record whether a client agrees to the pending shutdown. Only the client's first answer counts.
+
+        Raise ServiceError (ACCESS) if the client was not asked.
+        """
         if self._vote is None or id(listener) not in self._vote.answers:
             raise ServiceError(
                 Code.ACCESS, "unexpected reply: this client has no pending request to approve a shutdown"
@@ -243,9 +252,9 @@ class Cfg:
         self.track_stop(listener)
 
     def reload(self, done: ReloadDone) -> None:
-        """Reload the configuration file on every node. `done` gets this node's result.
+        """Reload the configuration file on every node, and call `done` with this node's result.
 
-        ServiceError: TRY_AGAIN (queue full, or synchronizing).
+        Raise ServiceError (TRY_AGAIN) if the send queue is full or the ring is synchronizing.
         """
         self._reload_callers[self._ask_for_reload()] = done
 
@@ -265,7 +274,7 @@ class Cfg:
         self._begin_reload([done])
 
     def retry_pending(self) -> bool:
-        """Retry the shutdown and reload result messages that could not be queued. Return True if all are now queued."""
+        """Try again to queue any unsent shutdown notice or reload result. Return True if none is left."""
         if self._shutdown_unsent and not self._host.sync_in_progress:
             self._shutdown_unsent = not self._host.multicast(wire.encode_shutdown(), safe=True)
         return self.rounds.retry_pending() and not self._shutdown_unsent

@@ -52,11 +52,14 @@ class Attacker:
         self._heard.append(Heard(source, target, life, data))
 
     def life_is_over(self, life: int) -> None:
-        """Save the datagrams captured from a daemon process that has exited, for replay attacks. `life` is its id."""
+        """Keep the datagrams captured from the exited daemon process with the id `life`, for replay attacks."""
         self._old.extend(heard for heard in self._heard if heard.life == life)
 
     def forge(self, kind: str, target: NodeId, nodes: int) -> tuple[bytes, NodeId] | None:
-        """Return a forged datagram for `target` and its spoofed source, or None if no suitable packet was captured."""
+        """Forge a datagram for an attack on node `target`, and return (datagram, spoofed source node).
+
+        Return None if no captured packet suits this `kind` of attack.
+        """
         random = self._random
         known = self._old if kind == "old" else self._heard
         mine = {

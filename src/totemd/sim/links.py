@@ -62,8 +62,8 @@ class Links:
     ) -> None:
         """Create a simulated network for each knet link. Link 0 reuses the cluster's existing network, `first`.
 
-        `arrivals` is a function that computes when a packet arrives. `strict` enables extra checks, such as that knet
-        delivers no packet twice. They are valid only if the simulation injects nothing but link faults and crashes.
+        `arrivals` is a function that computes when a packet arrives. `strict` enables extra checks, for example for
+        duplicate deliveries. Set `strict` only if the injected faults are limited to link faults and crashes.
         """
         schedule = sim.schedule
         self._sim = sim
@@ -91,9 +91,9 @@ class Links:
         """How many times knet has delivered each packet to Totem, by (receiving daemon, sending node, packet hash)."""
 
     def maker(self, life: int, configuration: Callable[[NodeId], Configuration]) -> KnetMaker:
-        """Return a function that creates the `Knet` object of a simulated daemon.
+        """Return a factory for the `Knet` object of a simulated daemon.
 
-        `life` is a number that differs for each daemon start. It seeds the object's random number generator.
+        `life` identifies this run of the daemon, and is used to seed knet's random number generator.
         """
 
         def make(nodeid: NodeId, changed: Callable[[Link], None]) -> Knet:
@@ -108,7 +108,7 @@ class Links:
     # Datagrams
 
     def place_of(self, address: str) -> tuple[NodeId, int]:
-        """Return the node and the link number of an address."""
+        """Return (node id, link number) for the simulated interface that has `address`."""
         return self._endpoints[address]
 
     def transmit(self, life: Daemon, number: int, address: str, data: bytes) -> str | None:
@@ -204,8 +204,10 @@ class Links:
         self._sent[sender, target, _digest(packet)] += 1
 
     def given(self, life: Daemon, packet: bytes, sender: NodeId) -> None:
-        """Report a violation if knet passes a packet to the ring that was never sent, or more often
-        than it was sent."""
+        """Check a packet that knet has delivered to Totem.
+
+        Report a violation if `sender` never sent the packet, or if knet has duplicated it.
+        """
         digest = _digest(packet)
         sent = self._sent[sender, 0, digest] + self._sent[sender, life.nodeid, digest]
         if self._delivered[life.number, sender, digest] < sent:
@@ -222,10 +224,10 @@ class Links:
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether knet must consider two simulated nodes connected by now.
+        """Return whether two simulated nodes have been connected for so long that knet must have noticed.
 
-        It must if both daemons, and a link between them, have been up for more than USED_S seconds. The result is
-        always False if the simulation injects anything besides link faults and crashes.
+        Both daemons, and a link between them, must have been up for more than USED_S seconds. Always return False if
+        the simulation injects faults other than link faults and crashes.
         """
         # Only then must knet filter out duplicate packets. After an outage or a stall, knet may assume that the peer
         # has restarted, and accept old sequence numbers again.
@@ -239,10 +241,10 @@ class Links:
         return self._sim.now - max(begins) > USED_S
 
     def check_used(self, *, lossless: bool = False) -> None:
-        """Report a violation for each working link that knet should be using but is not.
+        """Report a violation for each working link that knet wrongly leaves unused.
 
         A repaired link must be marked up within USED_S seconds. In passive mode, the working link of highest priority
-        must carry the traffic. Set `lossless` if the simulated network drops no packets.
+        must carry the traffic. Unless `lossless` is set, knet is allowed to avoid a link that has just lost a ping.
         """
         # On a lossy network, a node may avoid a working link on which it has just lost a ping.
         for life in running(self._lives):
@@ -254,16 +256,16 @@ class Links:
                 ]
                 for link in known:
                     if not link.up:
-                        self._report_unused_link(life, link, "is still marked down")
+                        self._report_unused_link(life, link, "still marked down")
                 sure = [link for link in known if lossless or not link.doubted]
                 best = min(sure, key=_rank, default=None)
                 if best is not None and settings.mode is LinkMode.PASSIVE and min(map(_rank, peer.ways)) > _rank(best):
-                    self._report_unused_link(life, best, "is not used")
+                    self._report_unused_link(life, best, "not used")
 
-    def _report_unused_link(self, life: Daemon, link: Link, what: str) -> None:
+    def _report_unused_link(self, life: Daemon, link: Link, state: str) -> None:
         text = (
             f"link {link.number} from node {life.nodeid} to node {link.nodeid} has worked for {USED_S:.0f} s, "
-            f"but {what}"
+            f"but is {state}"
         )
         self._sim.violated("links are used again", "KNET-20", text)
 

@@ -123,7 +123,7 @@ def effect_line(effect: NodeEffect) -> str:
     if isinstance(effect, Unicast):
         return f"to {effect.nodeid}: {datagram_line(effect.data)}"
     if isinstance(effect, SendNow):
-        return f"now to {effect.address or 'all'}: control datagram of {len(effect.data)} bytes"
+        return f"send a control datagram of {len(effect.data)} bytes to {effect.address or 'all nodes'} immediately"
     if isinstance(effect, PersistRingSeq):
         return f"persist ring number {effect.seq}"
     if isinstance(effect, ProbeHosts):

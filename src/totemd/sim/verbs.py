@@ -1,4 +1,4 @@
-"""The implementation of the actions in a simulation's schedule, which affect the network, a host or its daemon."""
+"""The actions that a simulation can schedule, such as crashing a daemon or unplugging a network interface."""
 
 from collections.abc import Callable
 from functools import partial
@@ -57,7 +57,7 @@ def leave(world: Cluster, life: Incarnation) -> None:
 
 
 def reload(world: Cluster, life: Incarnation, token_ms: float) -> None:
-    """Change the token timeout in the node's configuration file, and reload it."""
+    """Set the token timeout in a simulated node's corosync.conf, and reload the file."""
     world.set_totem(life.nodeid, "token", str(int(token_ms)))
     life.call(lambda: life.node.request_reload(lambda error: None))
 
@@ -77,7 +77,10 @@ def _direct(world: Cluster, host: Host, yes: float) -> None:
 
 
 def write_nodelist(world: Cluster, host: Host, listed: str, version: str) -> None:
-    """Change the nodelist in the node's configuration file, and reload it."""
+    """Set the nodelist and config_version in a simulated host's corosync.conf, and reload the file.
+
+    `listed` is a comma-separated list of node ids.
+    """
     world.set_nodelist(host.nodeid, tuple(map(int, listed.split(","))), int(version))
     _reload_file(world, host)
 
@@ -89,7 +92,10 @@ def renumber(world: Cluster, host: Host, nodeid: str, other: str) -> None:
 
 
 def write_device(world: Cluster, host: Host, votes: str) -> None:
-    """Change the quorum device's votes in the node's configuration file (0 removes it), and reload it."""
+    """Set the quorum device's votes in a simulated host's corosync.conf, and reload the file.
+
+    Zero votes removes the device.
+    """
     world.files.set_device_votes(host.nodeid, int(float(votes)))
     _reload_file(world, host)
 

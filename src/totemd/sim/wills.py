@@ -1,7 +1,7 @@
-"""The simulation and checking of last wills, the prepared datagrams that tell the other nodes of a daemon's crash.
+"""Simulates and checks last wills: prepared datagrams that tell the other nodes that a daemon has crashed.
 
-In production, a will is never sent after the daemon has restarted. The simulator also delivers it then, as if the
-network had delayed it.
+In production, a will is never sent after the daemon has restarted. The simulator does deliver wills after a restart, to
+model network delay.
 """
 
 from typing import Final
@@ -46,7 +46,7 @@ def _send_will(world: Cluster, life: Incarnation, data: bytes) -> None:
 
 
 def kill_each(world: Cluster) -> None:
-    """Kill and restart each daemon in turn. Check that the crash notice sent on its behalf (its last will) works."""
+    """Kill and restart each daemon in turn, and check that the other nodes detect each crash without a timeout."""
     # There are no other faults. The will must let the other nodes form a new ring without waiting for a timeout. The
     # node must then rejoin as fast as usual, although stale copies of its will keep arriving.
     living = world.living

@@ -67,7 +67,7 @@ _CLUSTER_ACTIONS: Final = (
     Offer(
         "Download a report",
         "Collect this node's state and history for a support request.",
-        "None. The report contains names and addresses, but no keys.",
+        "The report contains names and addresses, but no keys. The cluster is not affected.",
         "totemctl report",
         "GET /report",
         "viewer",
@@ -125,7 +125,7 @@ _KILL: Final = Offer(
 _READMIT: Final = Offer(
     "Readmit",
     "Let a node that was quarantined for unreliable links try to rejoin now. Repair its network first.",
-    "If its network is still faulty, it is quarantined again.",
+    "The node is quarantined again if its network is still faulty.",
     "totemctl cluster readmit NODE",
     "POST /nodes/NODE/readmit",
     "operator",
@@ -171,9 +171,10 @@ _TERMINAL_ONLY: Final = ("totemctl cluster config edit", "totemctl cluster expec
 
 
 def arguments_for(entry: object, nodeid: object) -> list[str] | None:
-    """Return the totemctl arguments for the command `entry` chosen in the web UI, with `nodeid` filled in.
+    """Convert a command chosen in the web UI into an argument list for totemctl.
 
-    Return None if the web UI may not run the command, or if a required node id is missing.
+    `entry` is the command line, in which the placeholder NODE stands for `nodeid`. Return None if the web UI may not
+    run the command, or if a required node id is missing.
     """
     offers = (*_CLUSTER_ACTIONS, _KILL, _READMIT, _REMOVE, *_LOCAL_ACTIONS)
     allowed = [offer.command for offer in offers if offer.command not in _TERMINAL_ONLY]
@@ -207,8 +208,9 @@ def _quorum_effect(node: Node, status: Status) -> str:
     if status.provider is None or not status.quorate or node.state != "member":
         return ""
     left, needed = status.votes.total - node.votes, status.votes.quorum
-    kept = "quorum is kept" if left >= needed else "QUORUM IS LOST"
-    return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so {kept}."
+    if left < needed:
+        return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so QUORUM IS LOST."
+    return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so quorum is kept."
 
 
 def _description(parser: argparse.ArgumentParser, command: str) -> str:

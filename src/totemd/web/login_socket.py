@@ -70,7 +70,7 @@ class LoginSocket:
 
 
 def _read(line: bytes) -> Mapping[str, Any]:
-    """Parse a request. Return an empty mapping if it is malformed."""
+    """Parse one line of JSON from the login socket. Return {} if the line is not a JSON object."""
     try:
         request = json.loads(line)
     except (ValueError, RecursionError):

@@ -1,6 +1,7 @@
-"""Encoding of reachability data: which members a node receives packets from (protocol/, "Partial connectivity").
+"""Encodes the list of members from which a node receives packets (protocol/, "Partial connectivity").
 
-The list is appended to merge detect packets. Older totemd versions also append a table to joins, which is skipped.
+The list is appended to merge detect packets. Older totemd versions also append a reachability table to join messages.
+This version ignores that table.
 """
 
 from collections.abc import Collection

@@ -104,10 +104,10 @@ class PeerReport(NamedTuple):
 
 @record
 class Heartbeat:
-    """A packet that shows that its sender is alive, and reports how well it receives each peer.
+    """A packet that shows that the sender is alive, and reports the quality of its link from each peer.
 
-    Nodes send heartbeats while the token is stalled, and while testing whether a node that was excluded for network
-    faults can rejoin. A heartbeat also renews the sender's quorum vote, which is valid only for a limited time.
+    Nodes send heartbeats while the token is stalled. They also send them to test the network of an excluded node before
+    it rejoins. Each heartbeat renews the sender's quorum vote, which would otherwise expire.
     """
 
     sender: NodeId
@@ -120,8 +120,9 @@ class Heartbeat:
 
 @record
 class Probe:
-    """A unicast packet that tests the network path to a peer. Every second one is padded to full size, to test the
-    MTU.
+    """A unicast packet that tests the network path to a peer.
+
+    Probes alternate between small and full size, so that MTU problems are detected.
     """
 
     sender: NodeId

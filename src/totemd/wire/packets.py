@@ -1,9 +1,12 @@
 """Encoding and decoding of the ring's packets (protocol/, chapters "Packets" and "The direct token").
 
-All fields are little-endian and packed. A big-endian peer is recognized by its magic and rejected. Nothing is lost by
-that: corosync nodes of different byte order form rings but never finish synchronization. Trailing bytes are accepted,
-as in corosync. In corosync's packets the header field `target_nodeid` holds uninitialized stack data, so it is ignored
-on receipt and sent as zero, except that a token forwards it unchanged.
+All fields are little-endian and packed. Trailing bytes are accepted, as in corosync.
+
+Packets from a big-endian peer are recognized by their magic number and rejected. Mixed byte orders do not work in
+corosync either: the nodes form a ring, but never finish synchronization.
+
+corosync leaves uninitialized stack data in the header field `target_nodeid`. The field is therefore ignored on receipt
+and sent as zero. Only in a token is it forwarded unchanged.
 """
 
 from collections.abc import Callable
@@ -303,8 +306,8 @@ LOAN_WAITING_MAX: Final = 32
 class TokenLoan:
     """A packet that passes the token directly to a member, instead of to the next node in the ring.
 
-    On an idle ring, the representative holds the token. It lends the token to a member that wants to send, which gives
-    it back in the same kind of packet.
+    The representative holds the token of an idle ring, and lends it to any member that wants to send. This packet is
+    used both to lend and to return the token.
 
     `base` is the sequence number up to which all members have every message. `age_us` is the time in microseconds since
     the token last went around the ring.
@@ -563,10 +566,10 @@ def _decode_join(data: bytes) -> Join:
 
 
 def _decode_tail(data: bytes, offset: int, nodes: int | None) -> tuple[int, bytes, bytes]:
-    """Return (feature bits, encoded nodelist, encoded reachable nodes) from the end of a join or merge detect packet.
+    """Split the extension data that totemd appends to a join or merge detect packet, starting at `offset`.
 
-    totemd appends these to corosync's packet format, at `offset`. `nodes` is the length of a join's proc list, or None
-    for a merge detect. Unrecognized trailing bytes are ignored.
+    Return (feature bits, encoded nodelist, encoded reachable nodes). Unrecognized trailing bytes are ignored. For a
+    join, `nodes` is the length of the proc list. For a merge detect, pass None.
     """
     if len(data) < offset + _FEATURES.size:
         return 0, b"", b""
@@ -590,7 +593,7 @@ def _encode_tail(features: int, nodelist: bytes, hearing: bytes) -> bytes:
 def decode_announcement(data: bytes) -> int:
     """Decode the feature bits that totemd appends to a join message.
 
-    Return 0 if `data` does not start with a feature announcement. Raise BadPacket if it is too short.
+    Return 0 if `data` has the wrong magic number or version. Raise BadPacket if `data` is too short.
     """
     if len(data) < _FEATURES.size:
         raise BadPacket(
@@ -607,7 +610,7 @@ def encode_announcement(features: int) -> bytes:
 
 
 def encode_join(join: Join) -> bytes:
-    """Encode a join or leave."""
+    """Encode a Totem join message. A leave message uses the same format."""
     head = _JOIN.pack(
         MAGIC, VERSION, 3, join.flags, join.sender, 0, join.system_from,
         len(join.proc_list), len(join.failed_list), join.ring_seq,
@@ -690,7 +693,7 @@ def _decode_loan(data: bytes) -> TokenLoan:
     if lap > Lap.BUSY:
         raise BadPacket(
             "loan with an unknown wish",
-            text=f"invalid rotation mode {lap} in a token loan packet: expected 0 to 2",
+            text=f"a token loan packet has the invalid value {lap} in its 'lap' field, expected 0 to 2",
         )
     count = min((len(data) - _LOAN_SIZE) // 4, LOAN_WAITING_MAX)
     waiting = unpack_from(f"<{count}I", data, _LOAN_SIZE) if count else ()

@@ -109,7 +109,7 @@ class _Enrolment:
                 return
             if time.monotonic() >= self._deadline:
                 raise JoinFailed(
-                    "this host is in the cluster's configuration, but the nodes have not started to use it; "
+                    "this host was added as the cluster's witness, but the nodes are not using the witness yet; "
                     "run `totemctl cluster witness status` on a node"
                 )
             time.sleep(POLL_S)

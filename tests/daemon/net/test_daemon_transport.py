@@ -245,7 +245,7 @@ def test_port_belongs_to_one_daemon(ends: Ends, port: int, kind: str) -> None:
 
 def test_address_of_another_machine(ends: Ends, port: int) -> None:
     configuration = small_configuration("198.51.100.1", transport="udpu", interface=f"mcastport: {port}")
-    with pytest.raises(MachineError, match=r"198\.51\.100\.1 .*is the address up"):
+    with pytest.raises(MachineError, match=r"198\.51\.100\.1 .*is the address assigned"):
         ends.open(configuration)
     assert not address_is_up(configuration.transport)
     assert address_is_up(configurations(port, "udpu")[0].transport)

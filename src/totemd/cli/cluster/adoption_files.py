@@ -116,10 +116,10 @@ class AdoptionFiles:
         write_file(self._agreed, b"", PUBLIC)
 
     def install(self) -> None:
-        """Copy the files that `totemctl cluster adopt` has prepared to where the daemon reads them at its next start.
+        """Install the files prepared by `totemctl cluster adopt`, for use at the daemon's next start.
 
-        They hold the new corosync.conf, the encryption keys, and the node's UUID and key pair. Calling this again has
-        no further effect.
+        The files hold the new corosync.conf, the encryption keys, and the node's UUID and key pair. A second call does
+        nothing.
         """
         if self._installed.exists():
             # The daemon may have run since then and received a newer configuration.
@@ -139,10 +139,10 @@ class AdoptionFiles:
         remove(self._installed)
 
     def restore(self) -> None:
-        """Undo `totemctl cluster adopt`: restore the original corosync.conf and key file, and delete the state it
-        added.
+        """Undo `totemctl cluster adopt` on this node, with effect from the daemon's next start.
 
-        This takes effect when the daemon next starts, and can safely be repeated.
+        Restore the original corosync.conf and key file, and delete the state files that the command added. The call can
+        safely be repeated.
         """
         config, key, _ = self._read_paths(self._before)
         # Otherwise a later adoption would resume this one.

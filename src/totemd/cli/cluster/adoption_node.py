@@ -1,6 +1,6 @@
-"""Each node's part of `totemctl cluster adopt`, which hands the management of corosync.conf over to totemd.
+"""Each node's part of `totemctl cluster adopt`, which lets totemd manage an existing corosync.conf.
 
-The node checks that this is safe, creates its UUID and key pair, and stages the new files.
+The node checks that the conversion is safe, creates its UUID and key pair, and stages the new files.
 """
 
 import os
@@ -67,11 +67,12 @@ class AdoptedHost:
         return self.names.get(nodeid, f"node {nodeid}")
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Validate a proposed corosync.conf and keys (`offer`), and save them on this node for later installation.
+        """Validate the corosync.conf and keys in `offer`, and save them for later installation.
 
-        They come from the node that coordinates `totemctl cluster adopt`. Pass `same_file=True` if that node's current
-        corosync.conf is equivalent to this node's; the file paths in the proposal are then trusted. Raises BadPacket,
-        OperatorError or MachineError if this node cannot use the proposal.
+        The offer comes from the node that coordinates `totemctl cluster adopt`. Pass `same_file=True` if both nodes
+        currently have an equivalent corosync.conf. File paths in the offer are then trusted without a check.
+
+        Raise BadPacket, OperatorError or MachineError if this node cannot use the offer.
         """
         key_ring = KeyRing.parse(keys_in(offer, self.nodeid, self.identity)).to_bytes()
         keyfile = None if self._arguments.keyfile is None else str(Path(self._arguments.keyfile).absolute())
@@ -121,8 +122,8 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
     if not absent:
         return
     text = (
-        f"not all nodes are in the ring: {printable(', '.join(absent))} missing. Start them, or remove them from the "
-        "nodelist on all nodes and run totemctl reload"
+        f"not all nodes are in the ring: {printable(', '.join(absent))} missing. Start the missing nodes, or remove "
+        "them from the nodelist on all nodes and run totemctl reload"
     )
     if prepared:
         text = (

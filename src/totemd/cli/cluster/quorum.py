@@ -69,7 +69,7 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
             yield "Forcing quorum bypasses the witness, and does not make the shared files writable."
             yield "If the witness is reachable, use a takeover instead: totemctl cluster witness takeover --help"
     yield f"The override ends after {_duration(seconds)}, when enough nodes return for quorum, or if a daemon restarts."
-    yield f"Then {configured} votes are expected again. To remove a node permanently: totemctl cluster remove NODE."
+    yield f"Expected votes then revert to {configured}. To remove a node permanently: totemctl cluster remove NODE."
 
 
 def _duration(seconds: int) -> str:

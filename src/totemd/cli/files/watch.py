@@ -1,4 +1,4 @@
-"""`totemctl files watch`: print changes of the shared files, or run a command after them."""
+"""`totemctl files watch`: print changes to the shared files, or run a command when the files change."""
 
 import os
 import subprocess
@@ -130,7 +130,7 @@ def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
 
 
 def _readable_version(files: Files) -> int | None:
-    """Return the change counter of the shared file system, as this node's replica has it.
+    """Return the version number of this node's replica of the shared files. The number grows with each change.
 
     Return None if the replica is empty, is still catching up, or cannot be reached.
     """

@@ -41,7 +41,7 @@ _UCRED = struct.Struct("3i")
 
 
 class Connection:
-    """One client connection: its socket, its request handler (`session`) and the output not yet written to it."""
+    """One client connection, consisting of a socket, a request handler (`session`) and an output buffer."""
 
     def __init__(self, sock: socket.socket, session: Session) -> None:
         self.socket = sock
@@ -91,8 +91,8 @@ class Clients:
     def __init__(self, node: Node, listener: Listener, pump: Callable[[], None], epoll: select.epoll) -> None:
         """Create the server for the clients that connect to `listener`.
 
-        After its handshake, a client's socket is added to `epoll`; the event loop must call `ready` when it is
-        readable. The `pump` callback runs after each client input, to send the resulting packets and replies.
+        Each client's socket is added to `epoll` after the handshake. The event loop must call `ready` for each readable
+        socket. The callback `pump` is called after client input, to send the resulting packets and replies.
         """
         self._node = node
         self._listener = listener.socket
@@ -168,7 +168,7 @@ class Clients:
             connection.reading.cancel()
 
     def go_on(self) -> None:
-        """Handle a few buffered requests of the next client that has some, taking clients in round-robin order."""
+        """Handle a few buffered requests of one client. Clients with buffered requests take turns."""
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]
         self._handle(connection, b"")

@@ -88,9 +88,9 @@ class SharedSemaphore:
     __slots__ = ("_file", "_page", "address")
 
     def __init__(self, descriptor: int) -> None:
-        """Map the semaphore from a ring buffer's header file into memory, or raise MachineError.
+        """Map a ring buffer's semaphore into memory, or raise MachineError.
 
-        The file `descriptor` must already have the full size of a header.
+        `descriptor` refers to the ring buffer's header file, which must already have its full size.
         """
         self._file = SharedFile(descriptor)
         begin = ring.SEMAPHORE // PAGE_SIZE * PAGE_SIZE

@@ -138,11 +138,12 @@ class ConfigurationFiles:
         """
 
     def open(self, configuration: Configuration) -> dict[str, bytes]:
-        """At daemon startup, load the files in which this node persists the cluster's changes of corosync.conf.
+        """Load the stored versions of the replicated corosync.conf at daemon startup.
 
-        They are in STATE_DIR/changes; return their contents by file name. On the very first start, the existing
-        corosync.conf is imported as the first version. Later starts complete any writes that a crash interrupted.
-        Raises MachineError or OperatorError.
+        The first start imports the existing corosync.conf as the first version. Later starts complete any writes that a
+        crash interrupted.
+
+        Return {file name: content} for the files in STATE_DIR/changes. May raise MachineError or OperatorError.
         """
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -207,7 +208,7 @@ class ConfigurationFiles:
         """Return a path for backing up a hand-edited corosync.conf, chosen so that no earlier backup is lost."""
         plain = self.file.with_name(self.file.name + EDITED_SUFFIX)
         places = (plain if number == 1 else plain.with_name(f"{plain.name}.{number}") for number in count(1))
-        return next(place for place in places if _is_free(place, data))
+        return next(place for place in places if _is_safe_to_overwrite(place, data))
 
     def write_keys(self, key_ring: bytes) -> None:
         """Write the key file. Raises MachineError."""
@@ -366,8 +367,8 @@ class ConfigurationFiles:
         return found.st_mode & 0o777, (found.st_uid, found.st_gid)
 
 
-def _is_free(place: Path, data: bytes) -> bool:
-    """Return whether writing `data` to the path `place` would lose nothing: no file is there, or an identical one."""
+def _is_safe_to_overwrite(place: Path, data: bytes) -> bool:
+    """Return whether the file at `place` is missing or already contains exactly `data`."""
     try:
         return read_file(place, FILE_SIZE_MAX) in (None, data)
     except MachineError:

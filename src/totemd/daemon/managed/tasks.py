@@ -66,7 +66,7 @@ class Managed:
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
         """Open the replicated configuration's files, completing any writes that a crash interrupted.
 
-        Returns the contents of the files in STATE_DIR/changes by name. Raises MachineError or OperatorError.
+        Return {file name: content} for the files in STATE_DIR/changes. May raise MachineError or OperatorError.
         """
         check_identity(configuration, self.identity)
         keyfile = None if configuration.seal is None else Path(configuration.seal.keyfile)
@@ -124,10 +124,10 @@ class Managed:
         return open_box(self.identity, sender.public_key, box, box_context(configuration.cluster_id, change))
 
     def attach(self, node: Node, logger: Logger, changed: Callable[[], None], pump: Callable[[], None]) -> None:
-        """Create the handlers for requests that change corosync.conf or administer the cluster.
+        """Register the handlers for configuration and cluster administration requests with `node`.
 
-        They are registered with `node`, the daemon's protocol state machine. The callback `changed` is called whenever
-        a new configuration becomes active.
+        The callback `changed` is called whenever a new configuration becomes active. The handlers call `pump` to send
+        the packets and replies that they have queued.
         """
         assert node.changes is not None
         self._changes = node.changes

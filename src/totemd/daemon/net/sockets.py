@@ -39,10 +39,11 @@ class RingSockets:
     ) -> None:
         """Open and bind the ring's UDP sockets, or raise MachineError.
 
-        If `may_be_away` is true, this succeeds even if the node's address is not configured on the host yet. The
-        sockets then carry no traffic, and must be reopened once the address exists.
+        With `may_be_away`, binding succeeds even if the host does not have the node's address yet. The sockets then
+        carry no traffic, and must be reopened once the address exists.
 
-        `receiver` is a socket to take over, if one is already bound to the node's address and the link's port.
+        `receiver` is an optional existing socket to reuse for incoming unicasts. It must already be bound to the node's
+        address and the link's port.
         """
         self.settings = settings
         self.away = may_be_away and not may_bind(settings.local_address)
@@ -143,7 +144,10 @@ class RingSockets:
 
 
 def _interface_at(address: str) -> int | None:
-    """Return the index of the interface that has `address`, or None if none has it explicitly, as with 127.0.0.2."""
+    """Return the index of the interface to which `address` is assigned, or None.
+
+    Some usable addresses, such as 127.0.0.2, are not assigned to any interface.
+    """
     try:
         return interface_index(address)
     except OSError:
@@ -185,12 +189,12 @@ def open_socket(
 
 def open_problem(error: OSError) -> str:
     """Describe why a socket could not be opened, with the likely cause."""
-    hint = {
-        errno.EADDRINUSE: "; is another daemon (corosync?) using the port?",
-        errno.EADDRNOTAVAIL: "; is the address up?",
-        errno.EACCES: "; ports below 1024 need CAP_NET_BIND_SERVICE: choose a higher mcastport",
-    }.get(error.errno or 0, "")
-    return f"{error.strerror or error}{hint}"
+    reason = error.strerror or str(error)
+    return {
+        errno.EADDRINUSE: f"{reason}; is another daemon (corosync?) using the port?",
+        errno.EADDRNOTAVAIL: f"{reason}; is the address assigned to an interface that is up?",
+        errno.EACCES: f"{reason}; ports below 1024 need CAP_NET_BIND_SERVICE: choose a higher mcastport",
+    }.get(error.errno or 0, reason)
 
 
 def enable_freebind(sock: socket.socket) -> None:
@@ -202,8 +206,11 @@ def enable_freebind(sock: socket.socket) -> None:
 
 
 def enlarge(sock: socket.socket, option: int, force: int) -> None:
-    """Set a socket's send or receive buffer to BUFFER_SIZE. Without CAP_NET_ADMIN, the size is capped at the system
-    limit."""
+    """Set a socket's send or receive buffer to BUFFER_SIZE.
+
+    `option` is SO_SNDBUF or SO_RCVBUF, and `force` is the matching SO_*BUFFORCE option. Without CAP_NET_ADMIN, the size
+    is capped at the system limit.
+    """
     try:
         sock.setsockopt(socket.SOL_SOCKET, force, BUFFER_SIZE)
     except OSError:

@@ -46,10 +46,10 @@ class ShareCountdowns:
 
 @record
 class OperationRecord:
-    """A file or lock operation in the on-disk journal, with everything needed to replay it exactly after a restart.
+    """A file or lock operation in the on-disk journal, with everything needed to replay it after a restart.
 
-    Each totemd-files process picks a random id at startup, and numbers the operations that it sends. `life` is the
-    sender's id, and `number` is the number that it gave this operation.
+    `life` is the random id of the totemd-files process that sent the operation. `number` is the operation's sequence
+    number within that process.
     """
 
     life: bytes
@@ -60,7 +60,10 @@ class OperationRecord:
 
 @record
 class Announce:
-    """A request to start writing file operations to the on-disk journal before they are applied, to cut latency."""
+    """A request to start writing file operations to the on-disk journal.
+
+    The write begins before the operations are applied, which reduces latency.
+    """
 
     # After each operation is applied, a `Store` effect with its result follows.
 
@@ -94,9 +97,9 @@ class Promise:
 
 @record
 class Answer:
-    """A request to send a local client the result of its operation. `number` is the operation's sequence number.
+    """A request to send a local client the result of the file or lock operation with sequence number `number`.
 
-    If it is not yet known whether the operation took effect, `outcome` has the error code "open".
+    The error code "open" in `outcome` means that the operation may or may not have taken effect.
     """
 
     number: int

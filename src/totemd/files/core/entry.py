@@ -153,7 +153,10 @@ def size_of(names: Iterable[str]) -> int:
 def check_length(depth: int, size: int) -> None:
     """Raise FileError if a path has too many components or bytes."""
     if depth > DEPTH_MAX or size > PATH_BYTES_MAX:
-        text = f"path too long ({depth} components, {size} bytes): the limits are {DEPTH_MAX} and {PATH_BYTES_MAX}"
+        text = (
+            f"path too long ({depth} components, {size} bytes): "
+            f"the limits are {DEPTH_MAX} components and {PATH_BYTES_MAX} bytes"
+        )
         raise FileError("name_too_long", text)
 
 

@@ -60,10 +60,10 @@ class Reassembler:
         self._parts: dict[Member, list[memoryview]] = {}
 
     def keep(self, before: Collection[Member], after: Collection[Member]) -> None:
-        """Drop partly received messages after a membership change of the process group.
+        """Drop incomplete messages after the process group's membership has changed from `before` to `after`.
 
-        Those from departed senders are always dropped. If a member has joined, all are dropped, because the new member
-        has missed their first fragments.
+        If members have only left, drop just their messages. If a member has joined, drop all incomplete messages,
+        because the new member has missed the first fragments.
         """
         if set(after).issubset(before):
             self._parts = {member: parts for member, parts in self._parts.items() if member in after}

@@ -1,4 +1,4 @@
-"""Constants about keeping older versions of the shared files, used by both totemd-files and its clients."""
+"""Constants for the retention of old versions of the shared files. Used by totemd-files and its clients."""
 
 from typing import Final
 

@@ -79,8 +79,9 @@ class Interface(LockRequests, HistoryRequests):
     ) -> None:
         """Set up the request handler for one client connection.
 
-        `session` is the connection's number, unique within this process. `later` is a function that starts a background
-        task, which may outlive the connection. `share` is a semaphore that limits how many writes are in flight.
+        - `session` is the connection's number, unique within this process.
+        - `later` is a function that starts a background task. The task may outlive the connection.
+        - `share` is a semaphore that limits how many writes are in flight.
         """
         super().__init__(store, caller, session, later, share)
         self._outbox = outbox

@@ -60,10 +60,11 @@ _HEADER: Final = Struct(">16sII")
 
 @record
 class Batch:
-    """One journal record: the file operations (`causes`) that were written to disk together.
+    """One journal record, holding file operations that were written to disk together.
 
-    `before` and `digest` are the file system's change counter and checksum before those operations. `digest` is empty
-    if unknown.
+    - `causes`: the operations.
+    - `before`: the file system's version number before the operations.
+    - `digest`: the file system's checksum at that version, or empty if unknown.
     """
 
     before: int
@@ -72,7 +73,10 @@ class Batch:
     causes: tuple[OperationRecord, ...]
 
     def encode(self) -> tuple[bytes, bytes]:
-        """Encode the batch in two pieces, so that the last operation, which may be large, is not copied."""
+        """Serialize this journal record as two byte strings, to be written one after the other.
+
+        The second string is the record's last operation. Keeping it separate avoids a potentially large copy.
+        """
         causes = [[one.life, one.number, one.time_ns, one.operation] for one in self.causes]
         last, causes[-1][-1] = self.causes[-1].operation, b""
         return packed_up_to_bytes([self.before, self.time_ns, self.digest, causes], len(last)), last
@@ -91,16 +95,17 @@ def batch_from(data: bytes) -> Batch:
 
 
 class Journal:
-    """The write-ahead journal, which appends one batch of operations at a time.
+    """The write-ahead journal of the shared files, to which one batch of operations is appended at a time.
 
-    Failures raise OSError, and the failed batch may still have reached the disk.
+    A failed write raises OSError. The batch may have reached the disk despite the error.
     """
 
     def __init__(self, beside: Path, copy: bytes, helper: DiskWorker) -> None:
-        """Open or create the journal of the database at the path `beside`, in the same directory.
+        """Open or create a database's journal, in the same directory as the database.
 
-        `copy` is the database's unique id, which is stamped on each record. `helper` writes in the background and must
-        not be shared.
+        - `beside` is the path of the database.
+        - `copy` is the database's unique id, which is stored in each journal record.
+        - `helper` is the worker that performs background writes. Only this journal may use it.
         """
         self._database_id = copy
         self._worker = helper
@@ -179,10 +184,10 @@ class Journal:
         return self._last_versions[1 - self._active] >= settled
 
     def has_room(self, size: int, settled: int) -> bool:
-        """Return whether a record of `size` bytes can be appended now.
+        """Return whether a record of `size` bytes can be appended now, switching journal files if needed.
 
-        If the active journal file is full, this switches to the other file, provided that the database has all of that
-        file's records. `settled` is the number of the last change in the database.
+        The journal alternates between two files. A file can be reused only after all its changes have reached the
+        database. `settled` is the sequence number of the last change in the database.
         """
         size = _round_up(_HEADER.size + size, BLOCK_BYTES)
         if self._offset + size > PART_BYTES and not self.needs(settled):
@@ -223,7 +228,7 @@ class Journal:
         return write_durably(self._files[self._active], memory[:size], self._offset)
 
     def end(self) -> None:
-        """Advance the journal's write position after a background write has finished. Raise OSError if it failed."""
+        """Advance the journal's write position after a background write. Raise OSError if the write failed."""
         before, size, end = self._in_flight
         if self._worker.end() != size:
             raise OSError(f"short write to the journal: fewer than {size} bytes were written")

@@ -18,8 +18,8 @@ from totemd.files.store.readiness import Readiness
 class Presence:
     """Polls the local totemd to check that this node has been in continuous contact with a majority.
 
-    While it has, totemd-files can renew its clients' locks locally, without a multicast. Having quorum right now is not
-    enough: neither that contact nor the connection to totemd may have been interrupted.
+    Continuous contact lets totemd-files renew its clients' locks locally, without a multicast. Having quorum right now
+    is not enough. Losing the connection to totemd also counts as a break in contact.
     """
 
     # Concurrent renewals share one poll. Each connection to the daemon gets a new instance.
@@ -32,9 +32,9 @@ class Presence:
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:
-        """Ask totemd whether this node is still in contact with a majority, as needed to renew locks locally.
+        """Ask totemd whether this node is still in contact with a majority, and wait for the answer.
 
-        Return once the answer is stored in `self.extensions`.
+        The answer is stored in `self.extensions`, which decides whether locks may be renewed locally.
         """
         # A poll that is already in flight does not count, because its reply may describe a time before this call.
         self._wanted.set()
@@ -43,8 +43,8 @@ class Presence:
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
         """Poll totemd, periodically and on demand, until cancelled.
 
-        The polls use their own connection to the socket `path`. If it fails, this process's `main` connection to totemd
-        is closed too.
+        The polls use a separate connection to the socket `path`. If that connection fails, the process's `main`
+        connection to totemd is closed too.
         """
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as connection:

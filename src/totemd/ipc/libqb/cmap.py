@@ -68,7 +68,7 @@ class _Tracker:
         self.client_handle = client_handle
 
     def push(self, event: object) -> None:
-        """Send a key's change to the client, if it may see the key."""
+        """Notify the client that a cmap key has changed, provided that the client may read the key."""
         if type(event) is CmapChanged and _may_read(self._port, event.key):
             self._port.send_event(encode_notification(self.client_handle, event))
 

@@ -27,9 +27,10 @@ class ClusterKeys:
         return b""
 
     def file_after_change(self, received: bytes) -> bytes:
-        """Return what to write to this node's key file after a key rotation has delivered the new keys `received`.
+        """Return the new content of this node's key file after a key rotation has delivered the keys `received`.
 
-        On an encrypted udp or udpu ring, that is all keys that the node now holds. Otherwise it is `received` itself.
+        On an encrypted udp or udpu ring, return all keys that the node now holds. On other rings, return `received`
+        unchanged.
         """
         return received
 
@@ -47,7 +48,7 @@ class ClusterKeys:
     def switch_to(self, key: "Key") -> bool:
         """Encrypt outgoing packets with `key` from now on.
 
-        Return True if incoming packets may still use old keys. They are accepted until `retire_old` is called.
+        Return True if old keys are still accepted on incoming packets. Call `retire_old` to stop accepting old keys.
         """
         return False
 

@@ -25,7 +25,7 @@ _WHY_WITHHELD: Final = "after a restart or membership change, so that no vote co
 
 
 def without_lease(core: Core) -> list[NodeId]:
-    """Return the members that run without totemd's failure detector, because they lack it or have turned it off."""
+    """Return the members on which totemd's failure detector is unsupported or turned off."""
     return [
         nodeid
         for nodeid in core.membership.memb
@@ -70,13 +70,16 @@ def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object
 
 
 def missing_grants(core: Core, now: float) -> str | None:
-    """Return a message that says which members' votes do not count towards quorum now, and why; None if all count."""
+    """Return a message that explains why some members' votes do not count towards quorum at the moment.
+
+    Return None if all votes count.
+    """
     # A vote does not count while its member withholds the quorum lease, or after the lease has lapsed.
     held, counted = core.detector.lease, core.detector.counted
     if counted is None or not held.members:
         return None
     if held.forfeited:
-        return "the quorum lease has lapsed, and a new ring is forming"
+        return "a new ring is forming, and no votes count until it is installed (the quorum lease has lapsed)"
     parts = []
     if core.me in held.withheld:
         wait_s = ceil(max(0.0, held.owes(held.members) - now))
@@ -85,7 +88,9 @@ def missing_grants(core: Core, now: float) -> str | None:
         withhold = "withholds its vote" if len(others) == 1 else "withhold their votes"
         parts.append(f"{listed(others)} {withhold} {_WHY_WITHHELD}")
     if lapsed := tuple(sorted(set(held.members) - counted - held.withheld)):
-        parts.append(f"the quorum lease has lapsed: no recent vote confirmation from {listed(lapsed)}")
+        parts.append(
+            f"votes from {listed(lapsed)} were not confirmed in time and do not count (the quorum lease has lapsed)"
+        )
     return "; ".join(parts) or None
 
 
@@ -146,8 +151,8 @@ def _evidence_text(nodeid: NodeId, case: Case) -> str:
         Reason.MTU: f"small packets{between} arrive and full-size ones do not: check the MTU on the path",
         Reason.UNICAST: f"multicast{between} works and unicast does not: check for a duplicate address or a firewall",
         Reason.CUT: f"no packets get through{between}, in at least one direction",
-        Reason.FLAPPING: "it repeatedly became unreachable and came back",
-        Reason.SILENT: "it was unreachable for longer than the failure timeout",
+        Reason.FLAPPING: "the node repeatedly became unreachable and came back",
+        Reason.SILENT: "the node was unreachable for longer than the failure timeout",
     }[case.reason]
 
 

@@ -165,8 +165,9 @@ def _accepted(fields: object) -> Accepted:
 
 
 def load(stored: Mapping[str, bytes]) -> Ledger | None:
-    """Load the configuration versions from the daemon's state files; None on first start. Raise BadPacket if
-    corrupt.
+    """Decode the record of corosync.conf versions from the state files, given as {file name: content}.
+
+    Return None if no version is stored yet. Raise BadPacket if a file is corrupt.
     """
     if COMMITTED_FILE not in stored:
         return None
@@ -200,15 +201,16 @@ class WriteOrder:
     def objection(self, name: str) -> str:
         """Return why the state file `name` must not be written now, or "" if it may be."""
         return (
-            "an earlier attempt to save the active configuration failed, and its retry must succeed first"
+            "the active configuration must be saved first, and the last attempt to save it failed"
             if self._committed_write_failed and name == STATE_FILE
             else ""
         )
 
     def written(self, name: str, *, stored: bool) -> None:
-        """Record the result of writing the state file `name`. `stored` is true on success.
+        """Record whether the state file `name` was written successfully (`stored`).
 
-        A failure to write the active configuration blocks writes of its version metadata until a retry succeeds.
+        If the active configuration could not be written, the version metadata file must not be written either until a
+        retry succeeds.
         """
         if name == COMMITTED_FILE:
             self._committed_write_failed = not stored

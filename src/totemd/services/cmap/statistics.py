@@ -51,8 +51,7 @@ class Statistics:
     def add_source(self, prefix: str, source: Source, *, cleared_by: str) -> None:
         """Register `source` as the provider of the statistics keys under `prefix`.
 
-        `cleared_by` names the key that clients set to reset its counters: "ipc" means stats.clear.ipc. Setting
-        stats.clear.all resets them too.
+        Clients reset the source's counters by setting the key stats.clear.<cleared_by> or stats.clear.all.
         """
         self._sources = dict(sorted([*self._sources.items(), (prefix, source)], key=itemgetter(0)))
         for word in (cleared_by, "all"):
@@ -68,9 +67,10 @@ class Statistics:
         return entry
 
     def set(self, key: str, entry: CmapEntry) -> None:
-        """Reset counters. The key is `stats.clear.` plus totem, ipc, knet, schedmiss or all; the value is ignored.
+        """Reset statistics counters when a client sets the key stats.clear.NAME. The value is ignored.
 
-        ServiceError: NOT_SUPPORTED (unknown name after the prefix), ACCESS (any other key).
+        NAME is totem, ipc, knet, schedmiss or all. Raise ServiceError with NOT_SUPPORTED for any other NAME, and with
+        ACCESS for a key outside stats.clear.
         """
         for source in self._clears.get(self._cleared_by(key), ()):
             source.clear()
@@ -92,10 +92,13 @@ class Statistics:
         return known
 
     def delete(self, key: str) -> None:
-        """Refuse to delete a statistics key. ServiceError: NOT_SUPPORTED for stats.clear.* keys, otherwise ACCESS."""
+        """Always raise ServiceError, because statistics keys cannot be deleted.
+
+        The error code is NOT_SUPPORTED for stats.clear.* keys, and ACCESS for all others.
+        """
         if key.startswith(CLEAR_PREFIX):
             raise ServiceError(
-                Code.NOT_SUPPORTED, f"{key} cannot be deleted: it stores no value. To clear statistics, set the key"
+                Code.NOT_SUPPORTED, f"cannot delete {key}; to clear statistics, set this key to any value instead"
             )
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
@@ -118,9 +121,12 @@ class Statistics:
     def track(self, listener: Listener, key: str, kinds: TrackKind = ALL_KINDS, *, prefix: bool = False) -> int:
         """Subscribe a client to changes of a statistics key or key prefix, and return a handle for unsubscribing.
 
-        A single key's value is polled every 1.5 s. For a prefix, only added and deleted keys are reported.
-        ServiceError: NOT_SUPPORTED (`kinds` lacks ADD or DELETE for a prefix), INVALID_PARAM (unknown bit in `kinds`),
-        NO_RESOURCES (too many subscriptions).
+        A single key's value is polled every 1.5 s. For a prefix, only added and deleted keys are reported. On failure,
+        raise ServiceError with one of these codes:
+
+        - NOT_SUPPORTED: `prefix` is set, but `kinds` does not include both ADD and DELETE.
+        - INVALID_PARAM: `kinds` has an unknown flag.
+        - NO_RESOURCES: there are too many subscriptions.
         """
         if prefix and (TrackKind.ADD not in kinds or TrackKind.DELETE not in kinds):
             raise ServiceError(
@@ -129,7 +135,7 @@ class Statistics:
         handle = self._trackers.add(listener, key, kinds, prefix)
         if not prefix:
             if not self._polled:
-                self._arm()
+                self._schedule_poll()
             self._polled[handle] = _Polled(key, self._find(key))
         return handle
 
@@ -175,7 +181,7 @@ class Statistics:
                 return source.find(key)
         return None
 
-    def _arm(self) -> None:
+    def _schedule_poll(self) -> None:
         self._host.set_timer(_TIMER, POLL_S, self._poll)
 
     def _poll(self) -> None:
@@ -186,7 +192,7 @@ class Statistics:
             if change is not None:
                 self._trackers.notify_tracker(handle, change)
         if self._polled:
-            self._arm()
+            self._schedule_poll()
 
 
 _CLEARABLE: Final = ("knet", "ipc", "totem", "schedmiss", "all")

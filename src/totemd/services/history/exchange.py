@@ -1,8 +1,8 @@
 """Copies each node's log of cluster events to all members (protocol/, chapter "History").
 
-When partitions merge, each announces how far its copy of every log goes. For each log, one member then multicasts the
-events that others lack, in chunks. After that, every node multicasts its own new events. The announcements are totally
-ordered, so all members agree on who sends what.
+When partitions merge, each partition announces the latest event number that it has from every node's log. The
+announcements are totally ordered, so all members agree on who lacks what and who must send it. For each log, one member
+then multicasts the missing events in chunks. After that, every node multicasts its own new events.
 """
 
 from collections.abc import Callable, Iterable
@@ -31,6 +31,9 @@ After that, missing events are sent to those that have announced.
 
 _STATE_TIMER: Final = "patience"
 
+_INVALID_MESSAGE: Final = "bad message about the history"
+"""The drop reason under which malformed history messages are counted. Released as a label, so do not reword it."""
+
 LatestNumbers: TypeAlias = dict[NodeId, int]
 """A map from node id to the sequence number of the latest history event known from that node."""
 
@@ -53,10 +56,16 @@ class Store(Protocol):
         """
 
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
-        """Append received history events to the local copy of `node`'s log. They must follow that log's last event."""
+        """Append received history events to the local copy of `node`'s log.
+
+        The events must be newer than the last event already stored for `node`.
+        """
 
     def settle(self) -> None:
-        """Mark this node's new history events as replicated, because no other member runs the history service."""
+        """Mark this node's new history events as replicated, without sending them.
+
+        Called when no other member runs the history service.
+        """
         # Members that do not support the history do not count.
 
 
@@ -96,10 +105,10 @@ class Exchange:
         self._awaiting_states = False
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Prepare to compare the cluster's event log with the members of a new ring.
+        """Prepare to compare this node's event history with that of the other members of a new ring.
 
-        Normally each member multicasts a summary of the events that it has. This node skips its summary if the members
-        already know it, or if a member with an identical log sends one for both.
+        Normally each member multicasts a summary of its stored events. This node sends nothing if all members already
+        have its summary. Members that are known to have identical histories send one summary between them.
         """
         if change.kind is MembershipKind.TRANSITIONAL:
             self._transitional = change.members
@@ -158,7 +167,7 @@ class Exchange:
         fields = unpacked(message[SERVICE_HEADER_SIZE:])
         if type(fields) is not list or len(fields) < 4:
             raise BadPacket(
-                "bad message about the history",
+                _INVALID_MESSAGE,
                 text=f"invalid event history message from node {sender}: expected a list of at least 4 fields",
             )
         # Ignore messages from an earlier ring. They are sent again if needed.
@@ -182,7 +191,7 @@ class Exchange:
     def _receive_state(self, members: Any, lasts: Any) -> None:
         if type(members) is not list or type(lasts) is not dict or len(lasts) > PROCESSOR_COUNT_MAX:
             raise BadPacket(
-                "bad message about the history",
+                _INVALID_MESSAGE,
                 text="invalid event history message (STATE): expected a list of ring members "
                 "and a map of each node's latest event number",
             )
@@ -195,14 +204,14 @@ class Exchange:
     def _receive_events(self, node: Any, after: Any, items: Any) -> None:
         if type(items) is not list or not items:
             raise BadPacket(
-                "bad message about the history",
+                _INVALID_MESSAGE,
                 text="invalid event history message (EVENTS): expected a non-empty list of events",
             )
         entries = [entry_of(_number(node), item) for item in items]
         numbers = [_number(after), *(entry.number for entry in entries)]
         if any(former >= number for former, number in pairwise(numbers)):
             raise BadPacket(
-                "bad message about the history",
+                _INVALID_MESSAGE,
                 text=f"invalid event history message: the event numbers of node {node} are not in ascending order",
             )
         last = entries[-1].number
@@ -218,9 +227,9 @@ class Exchange:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _share_equal_positions(self) -> None:
-        """Deduplicate the members' summaries of their event logs, so that equal summaries are the same object.
+        """Make members whose event histories are equal share one summary object, for fast comparison.
 
-        A summary is a dict from node id to the number of the latest event that the member has from that node.
+        A member's summary maps each node id to the latest event number that the member has from that node.
         """
         # The tables can then be compared by identity; comparing them by value is slow with many nodes.
         distinct: list[LatestNumbers] = []
@@ -236,8 +245,8 @@ class Exchange:
     def _next_chunk(self) -> tuple[NodeId, int, list[Entry]] | None:
         """Return the next batch of history events that this node must multicast, or None if there is none.
 
-        The result is (node id, number, events). The events were all recorded by that node, and follow its event with
-        that sequence number.
+        The result is (node, after, events). The events come from the log of `node`, and start after the sequence number
+        `after`.
         """
         me, positions = self._host.nodeid, self._positions
         if me not in positions or (self._awaiting_states and not all(map(self._has_announced, self._members))):
@@ -283,7 +292,7 @@ def _first_chunk(entries: Iterable[Entry]) -> list[Entry]:
 def _number(value: Any) -> int:
     if type(value) is not int or not 0 <= value < 2**63:
         raise BadPacket(
-            "bad message about the history",
+            _INVALID_MESSAGE,
             text="invalid event history message: node ids and sequence numbers must be integers from 0 to 2^63 - 1",
         )
     return value

@@ -55,12 +55,14 @@ def _keeps_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
     for event, majority in _with_majority(chronicle, limits):
         if isinstance(event, Health | Ended) or event.node not in majority:
             continue
-        where = f"node {event.node} of the healthy majority {tuple(sorted(majority))}"
+        healthy = tuple(sorted(majority))
         if isinstance(event, QuorumChanged):
             if not event.quorate:
-                yield f"{where} loses quorum", event.time
+                yield f"node {event.node} of the healthy majority {healthy} loses quorum", event.time
         elif event.kind is MembershipKind.REGULAR and (excluded := majority.difference(event.members)):
-            yield f"{where} installs ring {event.ring} without {tuple(sorted(excluded))}", event.time
+            missing = tuple(sorted(excluded))
+            text = f"node {event.node} of the healthy majority {healthy} installs ring {event.ring} without {missing}"
+            yield text, event.time
 
 
 def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -97,10 +99,10 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 
 
 def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
-    """Return when an MTU black hole (silent loss of large packets) began to delay messages; inf if it never did.
+    """Return the time at which an MTU black hole (silent loss of large packets) first delayed a message.
 
-    Packets lost before the time `since` are ignored. `late` holds the send times of the messages that missed their
-    delivery deadline.
+    `late` lists the send times of all late messages. Losses before the time `since` are ignored. Return infinity if no
+    loss delayed a message.
     """
     # Drops that delayed no message are ignored: until the ring stalls, it has no reason to evict the faulty node.
     begin = previous = -inf
@@ -116,10 +118,10 @@ def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
 def _with_majority(
     chronicle: IndexedHistory, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Yield each relevant event of a test run, in time order, with the nodes that must have quorum after it.
+    """Replay a test run, and yield (event, the nodes that must have quorum after the event).
 
-    The relevant events are daemon exits and changes of membership, quorum or node health. Fault-free nodes that hold a
-    majority of the votes must keep quorum once they have gained it in one ring.
+    The events are daemon exits and changes of membership, quorum or node health. Once a healthy majority of nodes is
+    quorate in one ring, those nodes must stay quorate.
     """
     # That set of nodes forms when healthy nodes with a majority of the votes are quorate in one ring. Nodes drop out
     # when they become faulty. The set is empty while there is no such majority.
@@ -151,10 +153,10 @@ def _with_majority(
 
 
 def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
-    """Yield the periods of a test run in which healthy nodes hold a majority, and so must deliver messages promptly.
+    """Yield the periods of a test run in which a healthy majority of nodes must deliver messages promptly.
 
-    Each item is (nodes, start of checking, end of period, start of period). Checking may start late, to let the nodes
-    recover from another node's fault.
+    Each item is (nodes, check_from, end, start). Deliveries are checked from the time `check_from`. That time can be
+    later than `start`, to let the majority recover from another node's fault.
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0

@@ -49,7 +49,10 @@ _SIZE_WEIGHTS: Final = (4, 4, 2, 1)
 
 
 class Generator:
-    """A generator of the random faults and workload for a simulation of a few seconds, usually with short timeouts."""
+    """Generates the random faults and workload for one simulation.
+
+    The simulation covers a few seconds, and usually runs with short timeouts.
+    """
 
     def __init__(self, seed: int, nodes: tuple[int, int], faults: Faults) -> None:
         least, most = nodes
@@ -288,8 +291,9 @@ class Generator:
         return at_s
 
     def _host_faults(self) -> float:
-        """Schedule power losses, crashes, stalls and isolations of one host at a time in a running ring. Return the
-        time at which they are over.
+        """Schedule host faults in a running ring, and return the time at which the last fault ends.
+
+        One host at a time loses power, crashes, stalls or is cut off from the network.
         """
         random = Random(f"machines {self.seed}")
         announced = Random(f"announced {self.seed}")
@@ -637,9 +641,10 @@ class Generator:
             write(calm_s + random.uniform(0.0, 0.3), nodeid, without if nodeid == odd else everybody)
 
     def _partition_by_device(self, at_s: float) -> float:
-        """Sometimes remove the quorum device from some nodes' corosync.conf, then partition those nodes from the rest.
+        """Schedule a partition in which one side has removed the quorum device from its corosync.conf.
 
-        Return the time at which the partition heals, or `at_s` if nothing was scheduled.
+        Only some runs, chosen at random, get this fault. Return the time at which the partition heals, or `at_s` if
+        nothing was scheduled.
         """
         random = Random(f"parted {self.seed}")
         nodes = random.sample(range(1, self.count + 1), self.count)
@@ -695,7 +700,7 @@ class Generator:
             self._add(at_s, "force", nodeid, votes, seconds, 0 if managed else yes)
 
     def _stops(self) -> Iterator[Stop]:
-        """Yield the random groups of nodes that are shut down together at the end of the simulation."""
+        """Yield random groups of nodes to shut down, one group after another, at the end of the simulation."""
         random = Random(f"stops {self.seed}")
         left = list(range(1, self.count + 1))
         random.shuffle(left)
@@ -706,10 +711,10 @@ class Generator:
             left = left[count:]
 
     def _token_loans(self, calm_s: float) -> None:
-        """Choose at random which simulated nodes enable the option `totem.direct_token`.
+        """Choose at random which simulated nodes enable `totem.direct_token`.
 
-        The result is all nodes, none, a fixed subset, or a subset that changes during the run. With the option, an idle
-        ring passes the token directly to a node that wants to send.
+        The option makes an idle ring pass the token directly to a node that wants to send. It may be enabled on all,
+        some or no nodes, and may be toggled during the run.
         """
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))

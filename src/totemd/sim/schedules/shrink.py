@@ -60,7 +60,7 @@ class _Shrinker:
             pass
 
     def _fewer_actions(self) -> None:
-        """Try removing chunks of actions, halving the chunk size after each pass."""
+        """Shrink the failing schedule by removing chunks of actions, halving the chunk size after each pass."""
         size = max(1, len(self.best.actions) // 2)
         while size and self.runs_left > 0:
             position = 0
@@ -107,7 +107,7 @@ def _one_message_each(schedule: Schedule) -> Schedule:
 
 
 def without_node(schedule: Schedule, nodeid: int) -> Schedule:
-    """Return the schedule without this node. Higher node ids move down by one."""
+    """Return a copy of a simulation's `schedule` without node `nodeid`. Higher node ids move down by one."""
 
     def moved(word: str) -> str:
         return str(int(float(word)) - (float(word) > nodeid))
@@ -150,7 +150,7 @@ def without_node(schedule: Schedule, nodeid: int) -> Schedule:
 
 
 def without_link(schedule: Schedule, number: int) -> Schedule:
-    """Return the schedule without this link. Higher link numbers move down by one."""
+    """Return a copy of a simulation's `schedule` without link `number`. Higher link numbers move down by one."""
     actions = []
     for action in schedule.actions:
         if action.verb in LINK_VERBS:

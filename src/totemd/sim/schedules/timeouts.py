@@ -57,8 +57,10 @@ class Timeouts:
 
     @property
     def stalled_s(self) -> float:
-        """How long the ring waits for a stalled daemon whose host still answers probes: the token
-        plus the consensus timeout."""
+        """How long the ring waits for a stalled daemon whose host still answers probes.
+
+        This is the sum of the token timeout and the consensus timeout.
+        """
         return (1 + CONSENSUS_TOKENS) * self.token_s
 
 

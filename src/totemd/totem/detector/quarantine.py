@@ -76,9 +76,9 @@ class Case:
 
     @property
     def cuts(self) -> set[Cut]:
-        """The broken network paths for which this node is quarantined, as (sender, receiver) pairs.
+        """The broken network paths that caused this quarantine, as (sender, receiver) pairs.
 
-        Empty if it is quarantined for another reason, such as partial packet loss.
+        The set is empty if the quarantine has another cause, such as partial packet loss.
         """
         broken = {cut for cut, path in self.evidence.items() if path.condition is Condition.SILENT}
         return broken if self.reason is Reason.CUT else set()
@@ -110,7 +110,7 @@ class Quarantine:
         """For each node that has rejoined: how many removals from the ring count against it, and when it rejoined."""
 
     def exclude(self, nodeid: NodeId, reason: Reason, now: float) -> Case:
-        """Keep a node out of the ring until its links have been tested and found healthy. Return its record."""
+        """Keep a node out of the ring until it passes a network test. Return the new quarantine record."""
         case = Case(reason, now)
         if nodeid in self.cases:
             case.strikes = self.cases[nodeid].strikes
@@ -121,8 +121,9 @@ class Quarantine:
         return case
 
     def strike(self, nodeid: NodeId, now: float, timing: Timing) -> None:
-        """Blame a node for its removal from the ring. Each such "strike" lengthens its wait before it may try to
-        rejoin.
+        """Count a removal from the ring against node `nodeid`.
+
+        The more such "strikes" a node has, the longer it must wait before trying to rejoin.
         """
         # A node that simply stopped responding need not wait the first time: the cause may be a reboot or an unplugged
         # cable.
@@ -133,7 +134,10 @@ class Quarantine:
             case.not_before = now + min(wait_s, WAIT_MAX_S)
 
     def close(self, nodeid: NodeId, now: float) -> None:
-        """Stop keeping a node out of the ring. Remember how often it was removed, so that it waits longer next time."""
+        """End a node's quarantine, so that it may rejoin the ring.
+
+        The node's count of past removals from the ring is kept, so that a later quarantine lasts longer.
+        """
         case = self.cases.pop(nodeid, None)
         if case is not None and case.strikes:
             self._records[nodeid] = case.strikes, now
@@ -148,8 +152,9 @@ class Quarantine:
         self.close(nodeid, now)
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
-        """Let a removed node try to rejoin at once, and forget its earlier removals. It must still pass a short
-        network test.
+        """Let a quarantined node try to rejoin the ring at once, and reset its count of past removals.
+
+        The node must still pass a short network test.
         """
         self._records.pop(nodeid, None)
         if nodeid in self.cases:

@@ -1,4 +1,4 @@
-"""The state for passing an idle ring's token directly to a node that wants to send, instead of rotating it."""
+"""The state of token lending: on an idle ring, the token goes directly to a node that wants to send."""
 
 from collections.abc import Collection
 from math import inf
@@ -8,9 +8,9 @@ from totemd.wire.packets import Lap
 
 
 class Lending:
-    """The state of token lending, in which an idle ring's token is passed directly to a node that wants to send.
+    """The state of token lending: on an idle ring, the token goes directly to a node that wants to send.
 
-    It is reset for each new ring, except for the set of nodes that cannot be reached directly.
+    Each new ring resets this state, but keeps the set of nodes that are not directly reachable.
     """
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class Lending:
         self.reset()
 
     def check(self, *, operational: bool, representative: bool) -> None:
-        """Assert that the flags that track the token's location are consistent, as they must be between events."""
+        """Assert that this node's view of who holds the token is consistent. Call this only between events."""
         assert not (self.parked and (self.holding or self.lent)), "the token is in two places"
         assert representative or not (self.parked or self.lent), "the token rests away from the representative"
         assert not (representative and self.holding), "the representative has borrowed its own token"
@@ -39,8 +39,7 @@ class Lending:
     def reset(self, *, in_ring: bool = False) -> None:
         """Forget who holds or wants the token. Called when a ring ends or begins.
 
-        `in_ring` says whether all members support token lending, which lets a node borrow the token of an idle ring in
-        order to send.
+        Set `in_ring` if all members of the new ring support passing the token directly to a sender (token lending).
         """
         self.in_ring = in_ring
         """Whether every member supports token lending, in which an idle ring's token goes straight to a sender."""
@@ -118,7 +117,7 @@ class Lending:
         """For how many consecutive token rotations all SAFE messages have been known to have reached all members."""
 
     def suspend(self) -> None:
-        """Drop any held token and any request for it, because this node is forming a new ring or leaving."""
+        """Stop holding or requesting the token, because this node is forming a new ring or leaving."""
         self.held = self.parked = self.wanted = False
         self.hold_deadline = inf
         self.reset()
@@ -150,8 +149,7 @@ class Lending:
     def note_loss(self, now: float) -> None:
         """Record that a member is missing a message.
 
-        For a while afterwards, the token is held for less time after each message, so that further losses are detected
-        sooner.
+        For a while afterwards, a held token resumes its rotation sooner, so that further losses are detected quickly.
         """
         self.loss_seen_at = now
 
@@ -169,11 +167,14 @@ class Lending:
         return self.last_waiting or self.holder
 
     def reconsider(self) -> None:
-        """If this node is holding the token, make it check whether it still should. Called after a reload."""
+        """After a configuration reload, make this node decide again whether to keep a token that it is holding."""
         self.wanted = self.wanted or self.parked or self.holding
 
     def avoid(self, nodes: Collection[NodeId]) -> None:
-        """Mark `nodes` as not directly reachable from here. They must wait for the token to come around the ring."""
+        """Stop sending the token directly to `nodes`, which seem unreachable from this node.
+
+        Those nodes still get the token when it rotates around the ring.
+        """
         self.unreached.update(nodes)
 
     def note_reachable(self, nodeid: NodeId) -> None:

@@ -1,6 +1,7 @@
 """Handles Totem's token timeout and consensus timeout (protocol/, chapter "Membership").
 
-If the ring uses the heartbeat failure detector, these timeouts are only a fallback for stalls that it cannot explain.
+With the heartbeat failure detector enabled, these timeouts are only a fallback. They end the stalls for which the
+detector finds no cause.
 """
 
 from math import inf

@@ -40,7 +40,7 @@ class RateLimiter:
         return client in self._refilled_at
 
     def allows(self, client: object, now: float) -> bool:
-        """Count a request of `client`. Return False if it exceeds the limit."""
+        """Count one request from `client`. Return False if the client has exceeded its rate limit."""
         refilled_at = max(now, self._refilled_at.pop(client, now))
         allowed = refilled_at - now <= (BURST - 1) / REQUESTS_PER_S
         self._refilled_at[client] = refilled_at + allowed / REQUESTS_PER_S

@@ -25,7 +25,7 @@ _DEFAULTS: Final = Terms()
 
 
 class ServiceSettings(Body):
-    """The settings of a service, as for `totemctl service add`. Units need their suffix, such as ".service"."""
+    """A service's settings, as in `totemctl service add`. Give systemd unit names in full: "nginx.service"."""
 
     units: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
@@ -85,7 +85,8 @@ async def _change(call: Call, begin: Callable[[Admin], Change], wait_s: float = 
             if isinstance(error, Refused) and error.code in ("failed", "timeout"):
                 raise
             # Other errors would tell the client that nothing was changed.
-            raise Refused("open", f"the request is stored, but its result is unknown: {error}") from None
+            text = f"the change was saved, but it is not known whether the nodes have carried it out: {error}"
+            raise Refused("open", text) from None
 
     return await _with_admin(call, work)
 
