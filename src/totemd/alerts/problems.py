@@ -49,7 +49,11 @@ _CLUSTER_CHECKS: Final = ("ring_progress", "files_writable")
 
 @record
 class Problem:
-    """A diagnosed problem to alert on. `keys` has a (kind, node id) pair per affected node, for deduplication."""
+    """A diagnosed problem to alert on.
+
+    `keys` identifies the problem, to avoid duplicate alerts. It has one (kind of problem, node id) pair for each
+    affected node.
+    """
 
     what: Explanation
     keys: frozenset[Key]
@@ -58,18 +62,18 @@ class Problem:
 
 
 def is_local(keys: Collection[Key]) -> bool:
-    """Return whether other nodes may be unable to see one of the problems in `keys`.
+    """Return whether any of the problems that `keys` identify may be visible only on this node.
 
-    If so, this node sends the alert.
+    This node must send the alert for such a problem itself.
     """
     return any(kind.startswith(LOCAL) for kind, _ in keys)
 
 
 def check_of(key: Key) -> str:
-    """Return the name of the kind of problem that `key` identifies.
+    """Extract the kind of problem from an alert's deduplication key.
 
-    This is usually the id of the health check that found the problem. For the checks listed in `DIAGNOSED`, it is the
-    diagnosed cause instead.
+    The result is usually the id of the failed health check. For the checks in `DIAGNOSED`, it names the diagnosed
+    cause.
     """
     return key[0].removeprefix(LOCAL).partition("/")[0]
 

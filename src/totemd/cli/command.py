@@ -57,7 +57,7 @@ def progress(arguments: Namespace, text: str) -> None:
 
 
 class Reminder:
-    """A printer of "still waiting" messages on standard error. An unchanged message is printed only once a minute."""
+    """Prints "still waiting" messages on standard error, repeating the same message at most once a minute."""
 
     def __init__(self) -> None:
         self._last = ""
@@ -93,8 +93,8 @@ def forced_text(forced: ForcedVotes) -> str:
     """Return the status text for an operator's override of expected_votes: the new and normal values, and the time
     left.
     """
-    left = f"for at most {forced.seconds_left:.0f} s more" if forced.timed else "without a time limit"
-    return f"expected votes forced to {forced.votes} instead of {forced.configured}, {left}"
+    text = f"expected votes forced to {forced.votes} instead of {forced.configured}"
+    return f"{text}, for at most {forced.seconds_left:.0f} s more" if forced.timed else f"{text}, without a time limit"
 
 
 def configured_votes(status: Status) -> int:

@@ -247,8 +247,8 @@ def common_options(
 ) -> argparse.ArgumentParser:
     """Return an argparse parent parser that defines --socket and --json.
 
-    Pass `default=True` for the main parser. Pass False for a subcommand, to omit the default values. The options then
-    work both before and after the subcommand.
+    Pass `default=True` for the main parser and False for subcommands, so that the options work both before and after a
+    subcommand. The other arguments appear only in the help for --socket.
     """
     # argparse would let a subcommand's defaults overwrite the options given before the subcommand.
     common = argparse.ArgumentParser(add_help=False)

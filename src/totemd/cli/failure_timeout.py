@@ -64,5 +64,7 @@ def _why_no_lease(timeout: FailureTimeout) -> str:
     if not timeout.seconds:
         return "totem.silence is 0"
     if len(timeout.without_lease) > 1:
-        return f"nodes {nodes} run corosync or an older totemd, or have silence: 0"
-    return f"{f'node {nodes}' if nodes else 'a member'} runs corosync or an older totemd, or has silence: 0"
+        return f"nodes {nodes} run corosync or an older totemd, or have totem.silence set to 0"
+    if nodes:
+        return f"node {nodes} runs corosync or an older totemd, or has totem.silence set to 0"
+    return "a member runs corosync or an older totemd, or has totem.silence set to 0"

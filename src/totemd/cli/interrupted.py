@@ -52,8 +52,8 @@ def _describe_pending_change(found: ConfigurationVersion) -> str:
     if found.pending is not None:
         what = f"{printable(found.pending.what)}, by {printable(found.pending.who)}"
         return (
-            f"the nodes are already deciding on version {found.pending.version} ({what}), which cannot be cancelled: "
-            f"{HISTORY}"
+            f"the nodes are already deciding on version {found.pending.version} of the configuration ({what}), "
+            f"so it is too late to cancel; {HISTORY}"
         )
     leaving = leaving_nodes(found.text or "")
     if leaving:

@@ -65,7 +65,7 @@ def pending_restart_lines(configuration: ConfigurationInForce | None) -> Iterabl
         keys = ", ".join(map(printable, together))
         yield f"A setting is not in effect yet, because all nodes must change it at once: {keys}."
         yield "Stop the daemons on all nodes, then start them."
-        yield "A node that restarts alone, even after a crash, uses the new value and can no longer join the others."
+        yield "If only one node restarts, even after a crash, it applies the new setting and cannot rejoin the others."
     if alone:
         yield f"Not in effect until the daemon is restarted: {', '.join(map(printable, alone))}."
 
@@ -75,7 +75,7 @@ def exclusion_lines(kept_out: KeptOut | None) -> Iterable[str]:
     if kept_out is not None:
         problem = printable(kept_out.text)
         yield f"This node is excluded from the ring because large packets do not reach it: {problem}."
-        yield f"To do: {printable(kept_out.remedy)}. Next attempt in {kept_out.again_in_s:.0f} s."
+        yield f"To do: {printable(kept_out.remedy)}. This node tries to rejoin in {kept_out.again_in_s:.0f} s."
 
 
 def members_text(members: Iterable[Member]) -> str:
@@ -109,7 +109,7 @@ def _link_row(nodeid: int, link: NodeLink) -> str:
 
 
 def link_lines(members: Iterable[Member]) -> Iterable[str]:
-    """Yield one line per link that says how many members it reaches, and its latency, MTU and loss.
+    """Yield a status line for each network link, with the number of reachable members, latency, MTU and loss.
 
     Yield nothing if this node has only one link.
     """
@@ -140,7 +140,7 @@ def loss_text(loss_percent: float) -> str:
 
 
 def by_network(ways: Iterable[NodeAndLink]) -> dict[int, list[NodeAndLink]]:
-    """Group (node, link status) pairs by link number, in ascending order."""
+    """Group the (node, link status) pairs in `ways` by link number. The result is sorted by link number."""
     found: dict[int, list[NodeAndLink]] = {}
     for way in sorted(ways, key=lambda way: way[1].number):
         found.setdefault(way[1].number, []).append(way)

@@ -43,7 +43,10 @@ _RECEIVE_SIZE_BYTES = 120 * 1024
 
 
 def open_socket(where: str, end: ServerInfo, timeout_s: float) -> socket.socket:
-    """Connect to the server's Unix socket and return it, without doing the protocol handshake. Raises CannotConnect."""
+    """Return a socket connected to the Unix socket path `where`, or raise CannotConnect.
+
+    `end` describes the server that listens there. The protocol handshake is left to the caller.
+    """
     connection = new_socket(end.buffer_bytes)
     connection.settimeout(timeout_s)
     try:
@@ -213,7 +216,10 @@ class BlockingConnection(Closing):
     def call(
         self, request: Request[T], subscription: Subscription[Any] | None = None, *, timeout_s: float | None = None
     ) -> T:
-        """Send a request and return its reply. `timeout_s` defaults to the connection's timeout."""
+        """Send a request and return its reply. `timeout_s` defaults to the connection's timeout.
+
+        If the request subscribes to events, pass the `subscription` that should receive them.
+        """
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         self._ensure_connected(timeout_s)
         return self._round_trip(request, subscription, timeout_s)
@@ -323,14 +329,14 @@ class BlockingConnection(Closing):
             # Part of the frame may have been sent, so the stream is no longer usable.
             raise self._fail(
                 ConnectionLost(
-                    f"{self._protocol.end.called} does not read its socket, so the request could not be sent"
+                    f"timed out sending the request: {self._protocol.end.called} is not reading from its socket"
                 )
             ) from None
         except OSError:
             raise self._end() from None
 
     def _end(self) -> TotemdClientError:
-        """Mark the connection as failed after a write error."""
+        """Handle a write error: mark the connection as failed, and return the exception for the caller to raise."""
         # Read any pending data first: the daemon may have sent its reason for closing the connection.
         self._wait(lambda: False, self._timeout_s)
         return self._fail(self._protocol.ended())

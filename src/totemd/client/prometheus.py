@@ -139,7 +139,7 @@ def _member_votes(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
 
 
 def _rings(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
-    """Yield a sample for each link, saying whether it is up to all other members.
+    """Yield a sample for each of this node's network links: 1 if the link reaches all other members, else 0.
 
     "Ring" here means a redundant network, as in ring0_addr.
     """
@@ -256,7 +256,7 @@ FAMILIES: Final = (
     Family(
         "totemd_loss_ratio",
         (*_NODE, "direction"),
-        "fraction of the packets from or to another member that are lost, 0 to 1",
+        "packet loss between this node and another member, by direction, 0 to 1",
         _losses,
     ),
     Family("totemd_link_up", _LINK, "1 if the other node is reachable over this link", _of_links(lambda link: link.up)),
@@ -276,7 +276,7 @@ FAMILIES: Final = (
         "totemd_warnings",
         ("kind",),
         "number of warnings in `totemctl status`, by kind; the kind `refused` counts the nodes that reject this node, "
-        "and `kept out` means that this node is excluded from the ring",
+        "and the kind `kept out` is 1 if this node is excluded from the ring",
         _warnings,
     ),
     Family(
@@ -288,7 +288,7 @@ FAMILIES: Final = (
     Family(
         "totemd_configuration_waiting",
         (),
-        "number of settings in the file that take effect only after a restart of the daemon",
+        "number of changed settings in corosync.conf that take effect only after a restart of the daemon",
         _configuration_waiting,
     ),
 )

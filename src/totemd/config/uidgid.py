@@ -28,8 +28,10 @@ ALERTS_USER: Final = "totemd-alerts"
 def read_access(
     document: Document, files: Mapping[str, str], resolve_user: ResolveId, resolve_group: ResolveId
 ) -> AccessSettings:
-    """Return the ids of the users and groups that may connect to the daemon, without duplicates. For an invalid
-    entry, raise a ConfigError that names its file.
+    """Return the ids of the users and groups that may connect to the daemon, without duplicates.
+
+    `document` is the parsed corosync.conf, and `files` maps the files in uidgid.d to their contents. An invalid entry
+    raises a ConfigError that names the file.
     """
     tables = list(document.uidgid)
     for name in sorted(files):

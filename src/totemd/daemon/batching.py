@@ -1,10 +1,11 @@
 """Reads ring messages in batches when the host is short of CPU time, like a network card's interrupt moderation.
 
-Waking the daemon costs several times as much as delivering a message. The daemon has a higher scheduling priority than
-its clients, so waking for every message would starve them. That would delay them far more than batching does.
+Waking the daemon costs several times as much as delivering a message. The daemon also has a higher scheduling priority
+than its clients. Waking for every message would therefore starve the clients, and add far more latency than batching
+does.
 
-After each small batch, the daemon therefore leaves new messages in the socket for a few milliseconds. This delay grows
-while the daemon has to wait for a CPU and the host has none to spare. Otherwise it shrinks to zero.
+So after each small batch, the daemon leaves new messages in the socket for a few milliseconds. This delay grows while
+the daemon has to wait for a CPU and no CPU is idle. Otherwise the delay shrinks to zero.
 """
 
 from collections.abc import Callable
@@ -80,7 +81,10 @@ class Batching:
         """The time at which the next batch must be read from the sockets; inf while each message wakes the daemon."""
 
     def was_read(self, now: float, datagrams: int, size_bytes: int, *, may_delay: bool = True) -> None:
-        """Record a read from the ring sockets, and decide whether to delay the next read to save CPU time."""
+        """Record a read from the ring sockets, and decide whether to delay the next read to save CPU time.
+
+        `datagrams` and `size_bytes` say how much was read. Pass `may_delay=False` to forbid a delay.
+        """
         self._datagrams += datagrams
         elapsed_s = now - self._sampled_at
         is_sparse = elapsed_s * SAMPLE_DATAGRAMS > BATCHING_DURATION_S * max(SAMPLE_DATAGRAMS, self._datagrams)

@@ -1,9 +1,10 @@
-"""Packing and encryption of the configuration and keys that a member sends to a node that was offline.
+"""Encodes and encrypts the corosync.conf and cluster keys that a member sends to a node that was offline.
 
-The committed configuration record and the current key ring are packed, compressed and split into parts. Each part is
-encrypted so that only sender and recipient can create and read it (`totemd.managed.boxes`). The result is called a
-parcel. If the cluster's nodes have no keys of their own, the parcel is not encrypted and omits the key ring (protocol/,
-chapter "Replicated configuration", section "Catching up").
+The data is serialized, compressed and split into parts. Each part is encrypted and authenticated with the two nodes'
+key pairs (`totemd.managed.boxes`). The result is called a parcel.
+
+If the nodes have no key pairs, the parcel is unencrypted and omits the cluster keys. See protocol/, chapter "Replicated
+configuration", section "Catching up".
 """
 
 import zlib
@@ -28,6 +29,7 @@ HANDOVER_SIZE_MAX: Final = 4 * 1024 * 1024
 _PLAIN: Final = b"\0"
 _BOXED: Final = b"\1"
 _LENGTH: Final = Struct("<I")
+_DROP_REASON: Final = "bad handover"
 
 
 @record
@@ -49,10 +51,12 @@ def wrap(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> bytes:
-    """Serialize the configuration and cluster keys for an outdated node, and encrypt them with its public key.
+    """Serialize and encrypt the corosync.conf and cluster keys in `handed`, for an outdated node to download.
 
-    If the nodes have no key pairs, the result is unencrypted and omits the cluster keys. Raise BadPacket if the
-    recipient's key is invalid, and ValueError if the result is too large.
+    `identity` is this node's key pair, and `context` identifies the download request. If the nodes have no key pairs,
+    the result is unencrypted and omits the cluster keys.
+
+    Raise BadPacket if the recipient's key is invalid, and ValueError if the result is too large.
     """
     if identity is None or recipient_public_key is None:
         return _bounded(_PLAIN + _pack(Handover(handed.record, None)))
@@ -70,7 +74,7 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
     """Decrypt and decode the corosync.conf and cluster keys that this node has downloaded from a member.
 
     - `parcel` is the downloaded data, as produced by `wrap`.
-    - `identity` is this node's key pair. If it is None, the data must be unencrypted, and otherwise encrypted.
+    - `identity` is this node's key pair, or None. The data must be encrypted if and only if there is a key pair.
     - `context` identifies this node's download request.
 
     Raise BadPacket if the data is damaged, comes from another sender, or answers another request.
@@ -78,13 +82,13 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
     if identity is None:
         if parcel[:1] != _PLAIN:
             raise BadPacket(
-                "bad handover",
+                _DROP_REASON,
                 text="the configuration downloaded from another node is encrypted, but this node has no key pair",
             )
         return _unpack(parcel[1:])
     if parcel[:1] != _BOXED or sender_public_key is None:
         raise BadPacket(
-            "bad handover",
+            _DROP_REASON,
             text="the configuration downloaded from another node is not encrypted, or its sender's "
             "public key is unknown",
         )
@@ -92,7 +96,7 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
     at = 1
     while at < len(parcel):
         if at + _LENGTH.size > len(parcel):
-            raise BadPacket("bad handover", text="the configuration downloaded from another node is truncated")
+            raise BadPacket(_DROP_REASON, text="the configuration downloaded from another node is truncated")
         (size,) = _LENGTH.unpack_from(parcel, at)
         at += _LENGTH.size
         box, at = parcel[at : at + size], at + size
@@ -101,10 +105,10 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
 
 
 def _context(context: bytes, number: int, last: bool) -> bytes:
-    """Return the AES-GCM associated data for one of the separately encrypted parts of a corosync.conf download.
+    """Return the AES-GCM associated data for part `number` of an encrypted corosync.conf download.
 
-    It combines `context`, which identifies the download request, with the part's `number` and whether it is the `last`.
-    Decryption therefore fails if parts are reordered or missing.
+    `context` identifies the download request, and `last` marks the final part. All three values are authenticated, so
+    decryption fails if parts are reordered or missing.
     """
     return context + number.to_bytes(4, "little") + bytes((last,))
 
@@ -128,7 +132,7 @@ def _unpack(data: bytes) -> Handover:
         fields = inflater.decompress(data, HANDOVER_SIZE_MAX)
         if not inflater.eof:
             raise BadPacket(
-                "bad handover",
+                _DROP_REASON,
                 text="the configuration downloaded from another node is truncated, "
                 f"or expands to more than {HANDOVER_SIZE_MAX} bytes",
             )
@@ -138,5 +142,5 @@ def _unpack(data: bytes) -> Handover:
     except (zlib.error, ValueError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException):
         pass
     raise BadPacket(
-        "bad handover", text="the configuration downloaded from another node cannot be decompressed or decoded"
+        _DROP_REASON, text="the configuration downloaded from another node cannot be decompressed or decoded"
     )

@@ -23,9 +23,11 @@ If that node has the witness's vote, the vote cannot be taken from it by force d
 def decide(record: WitnessRecord | None, sender: bytes, request: Request, *, holder_is_active: bool = False) -> Reply:
     """Compute the witness server's reply to a node's request, such as a request for the witness's vote.
 
-    `record` is the cluster's stored voting state, and `sender` is the node's authenticated public key.
-    `holder_is_active` means that the node that has the vote was in contact recently. If the reply contains a changed
-    record, the caller must save that record durably before sending the reply.
+    - `record`: the cluster's stored voting state.
+    - `sender`: the requesting node's authenticated public key.
+    - `holder_is_active`: whether the node holding the vote has contacted the witness recently.
+
+    If the reply contains a changed record, the caller must save the record durably before replying.
     """
     if record is None or sender not in record.nodes:
         return Reply(request.serial, Result.UNKNOWN, None)
@@ -63,9 +65,10 @@ def _apply(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRec
 
 
 def _raise_versions(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRecord:
-    """Return the witness's `record`, updated with any newer versions of corosync.conf and shared files in `request`.
+    """Return a copy of the witness's stored `record`, updated with any newer version numbers in a node's `request`.
 
-    The list of nodes is updated only if `sender` has the witness's vote.
+    The witness tracks the versions of corosync.conf and of the shared files. A newer corosync.conf also updates the
+    record's list of nodes, but only if the requesting node (`sender`) holds the witness's vote.
     """
     if request.config_version > record.config_version:
         replaces_nodes = record.holder == sender and sender in request.nodes

@@ -30,8 +30,9 @@ class ServiceRegistry:
         """Whether a service failed to multicast because the send queue was full, and still has to try again."""
 
     def add(self, service: Service) -> None:
-        """Register a service. It receives its messages, is listed in the cmap, and takes part in synchronization if
-        it supports that.
+        """Register a service: route its messages to it, and list it in the cmap.
+
+        A `Synchronizable` service also takes part in synchronization after membership changes.
         """
         self._route(service.service_id, service)
         self.published[service.service_id] = service
@@ -50,7 +51,10 @@ class ServiceRegistry:
     def create_sync(
         self, context: NodeContext, ring: Ring, groups: Groups, completed: Callable[[RingId], None]
     ) -> SyncEngine:
-        """Create the engine that synchronizes the registered services in each new ring and then calls `completed`."""
+        """Create the engine that synchronizes the registered services after each membership change.
+
+        `completed` is called with the ring id each time a synchronization finishes.
+        """
         self.sync = SyncEngine(
             [service for service in self.published.values() if isinstance(service, Synchronizable)],
             context.nodeid,

@@ -25,9 +25,9 @@ class QuarantiningRing(Protocol):
 
 
 class Readmissions:
-    """Tells all members when an operator lets a node rejoin that was excluded (quarantined) for bad links.
+    """Multicasts an operator's request to end a node's quarantine, its temporary exclusion for bad links.
 
-    A multicast is needed because each member keeps its own list of quarantined nodes.
+    All members must be told, because each keeps its own list of quarantined nodes.
     """
 
     def __init__(self, host: Host, ring: QuarantiningRing) -> None:
@@ -35,9 +35,9 @@ class Readmissions:
         self._ring = ring
 
     def request(self, nodeid: NodeId) -> None:
-        """Ask all members to let a node that was excluded (quarantined) for bad links try to rejoin now.
+        """Ask all members to let node `nodeid`, which is quarantined for bad links, try to rejoin now.
 
-        ServiceError: NOT_EXIST (not quarantined), TRY_AGAIN (the request cannot be sent now).
+        Raise ServiceError if the node is not quarantined (NOT_EXIST) or the request cannot be sent now (TRY_AGAIN).
         """
         if not self._ring.is_quarantined(nodeid):
             raise ServiceError(

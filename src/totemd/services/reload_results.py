@@ -1,5 +1,8 @@
-"""Collects the results of a cluster-wide reload: each member reports to the requesting node whether it accepted its
-file (protocol/, chapter "Services", section cfg)."""
+"""Collects the results of a cluster-wide reload of corosync.conf.
+
+Each member reports success or failure to the node that requested the reload (protocol/, chapter "Services", section
+cfg).
+"""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias

@@ -173,7 +173,7 @@ class Incarnation(Daemon):
             self.store.start()
 
     def invite(self, pid: int, seconds: float) -> None:
-        """Start a short-lived client that joins the simulation's cpg group and is killed after `seconds`."""
+        """Start a simulated client with process id `pid`, which joins the test cpg group. Kill it after `seconds`."""
         guest = Guest()
         self.call(lambda: self.node.cpg.join(guest, GROUP, pid))
         self.guests.append(guest)
@@ -196,7 +196,7 @@ class Incarnation(Daemon):
     def awaits_quorum(self) -> bool:
         """Whether this simulated daemon still reports no quorum, although its ring's members have enough votes.
 
-        totemd counts some votes only after a delay, for example that of a member which has just restarted.
+        This is possible because some votes count only after a delay, for example when a member has just restarted.
         """
         votequorum = self.node.votequorum
         if votequorum is None or votequorum.quorate or self.sim.schedule.quorum:
@@ -212,8 +212,7 @@ class Incarnation(Daemon):
 
     @property
     def held_effects(self) -> int:
-        """The number of the node's outputs (packets and other effects) that are held back until a disk write
-        completes."""
+        """The number of outgoing packets and other IO requests that are waiting for a disk write to complete."""
         return len(self._held)
 
     # Inputs

@@ -240,9 +240,9 @@ class SyncEngine:
 
     @property
     def _sends_state_early(self) -> bool:
-        """Whether to send the first services' state now, before all members have listed the services that they run.
+        """Whether to start sending service state now, without waiting for every member's list of services.
 
-        This shortens synchronization after a membership change. All members must support it.
+        This optimization shortens synchronization after a membership change. It is used only if all members support it.
         """
         return self._phase is _BUILD and self.at_once and not self._barrier_sent and bool(self._turns)
 

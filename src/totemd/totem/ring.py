@@ -171,13 +171,14 @@ class Ring:
         self._core.ordering.restart_unfinished(preface)
 
     def request_token(self) -> None:
-        """Request that the token come to this node, even if it has stopped rotating because the ring is idle."""
+        """Request the token for this node. This also works on an idle ring, where the token has stopped rotating."""
         direct.want_token(self._core)
 
     def use_token(self, now: float) -> None:
         """Send queued packets if this node is holding the token, or else request the token.
 
-        Call this after handling a batch of packets or client requests. Otherwise a timer with zero delay does it.
+        Call this after handling a batch of packets or client requests. If the call is omitted, a timer with zero delay
+        does the same work.
         """
         core = self._core
         if core.lending.wanted:
@@ -210,8 +211,9 @@ class Ring:
 
     @property
     def corosync_may_be_recovering(self) -> bool:
-        """Whether a ring that may include corosync nodes is still forming. A join or leave message could crash them
-        now.
+        """Whether a ring that may include corosync nodes is still forming.
+
+        During that time, sending a join or leave message could crash corosync.
         """
         # corosync crashes if a join or leave interrupts its recovery and the abandoned ring's token then reaches it.
         core = self._core
@@ -227,7 +229,7 @@ class Ring:
             self._stop()
 
     def gather_again(self, cause: Cause, now: float) -> None:
-        """Form a new ring on request, for example when an interface comes back up or the operator asks for it."""
+        """Force a new ring to form, for example at an operator's request or when an interface comes back up."""
         core = self._core
         core.now = now
         if core.membership.state is State.OPERATIONAL:
@@ -235,9 +237,9 @@ class Ring:
             self._run_loopback()
 
     def renounce_grants(self, now: float) -> None:
-        """Tell the other members that this node no longer counts their votes towards its quorum.
+        """Tell the other members that this node has stopped counting their votes towards quorum.
 
-        Call this before this node is removed from the cluster.
+        Call this before this node is removed from the cluster, so that the others need not wait for it to time out.
         """
         # The others can then form their ring without waiting for this node's quorum leases to expire.
         core = self._core
@@ -322,7 +324,7 @@ class Ring:
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return about how many seconds other nodes could go on counting this node's vote if it crashed now.
+        """Return roughly how many seconds other nodes could keep counting this node's vote after a crash at `now`.
 
         The caller must save the value to disk, and pass it to `assume_previous_grants` after a restart.
         """
@@ -330,10 +332,10 @@ class Ring:
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Tell the ring that `seconds`, the time to withhold this node's vote after a restart, is now on disk.
+        """Tell the ring that `Voting.store_bound` has finished writing the value `seconds` to disk.
 
-        The value is the failure timeout plus any planned pause (`totemctl pause`). Peers may count the vote for no
-        longer than that without hearing from this node. Call this when `Voting.store_bound` has finished writing.
+        `seconds` limits how long peers may count this node's vote without hearing from this node. It is the failure
+        timeout plus any planned pause (`totemctl pause`). After a restart, the node withholds its vote for that long.
         """
         self._core.now = now
         grants.bound_stored(self._core, seconds)
@@ -344,9 +346,7 @@ class Ring:
         grants.expect_pause(self._core, nodeid, seconds)
 
     def pause_is_granted(self) -> bool:
-        """Return whether the members have agreed to this node's `totemctl pause`, so that it keeps quorum while
-        stalled.
-        """
+        """Return whether the members have agreed to let this node keep quorum during its `totemctl pause`."""
         return grants.pause_is_granted(self._core)
 
     def is_quarantined(self, nodeid: NodeId) -> bool:
@@ -360,17 +360,17 @@ class Ring:
         self._core.detector.quarantine.readmit(nodeid, now)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Record that a node's host is up, because it has answered a probe by ICMP.
+        """Record that the host of node `nodeid` is up, because it has answered a probe by ICMP.
 
-        `has_daemon` is False if the reply says that the daemon's UDP port is closed. That port is probed only if
-        `ProbeHosts.data` supplies a packet for it.
+        `has_daemon` is False if the reply shows that the daemon's UDP port is closed. Not every probe tests that port
+        (see `ProbeHosts.data`).
         """
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
-        """Tell the ring that the ring sequence number is now on disk, so that the protocol can continue.
+        """Resume the protocol after the ring sequence number has been written to disk.
 
-        Call this only after performing all of the ring's IO requests that were queued behind that disk write.
+        The ring's later IO requests ("effects") queue up behind that write. Perform all of them before calling this.
         """
         core = self._core
         core.now = now

@@ -135,10 +135,10 @@ class Application:
         return JSONResponse({"session": session})
 
     async def _run(self, request: Request) -> Response:
-        """Handle POST /run: have a totemctl command executed, and return its output.
+        """Handle POST /run, which executes a totemctl command and returns the output.
 
-        The web server does not run the command. It forwards it to the `totemctl web login --act` process with which the
-        user logged in.
+        The command does not run in the web server. It is forwarded to the user's own `totemctl web login --act`
+        process.
         """
         login = self._logins.find(_bearer_token(request), trio.current_time())
         if login is None:

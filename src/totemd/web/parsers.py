@@ -19,8 +19,10 @@ def add_commands(commands: Commands) -> None:
 Only root and members of the group totemd-web may log in. By default the web UI is reachable from this host only;
 the command shows how to reach it from another host.
 
-Without --role the session is read-only. With --role, which needs root, it can manage the cluster until it expires or
-this node's daemon restarts. To log in on any node without a link, use a token from totemctl token create.
+Without --role the session is read-only. With --role, which needs root, the session can manage the cluster. Those rights
+end when the session expires or this node's daemon restarts.
+
+To log in on any node without a link, use a token from totemctl token create.
 
 examples:
   totemctl web login
@@ -37,8 +39,8 @@ examples:
         "create a token for Prometheus to read /metrics",
         "Print a new token that grants access only to /metrics on this node.\nThe previous token becomes invalid.",
         """\
-In Prometheus, configure the token as `authorization: {credentials: TOKEN}`. To use the same token on all nodes, pass
-it as TOKEN on the other nodes. If TOKEN is -, it is read from standard input.
+In Prometheus, configure the token as `authorization: {credentials: TOKEN}`. To use the same token on all nodes, run
+`totemctl web token TOKEN` on the other nodes. If TOKEN is -, the token is read from standard input.
 
 example:
   totemctl web token""",

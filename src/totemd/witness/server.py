@@ -1,6 +1,7 @@
-"""The witness's TLS server, which authenticates nodes and answers their requests for its vote.
+"""The witness's TLS server, which authenticates nodes and answers their requests for the tie-breaking vote.
 
-Each connection has a thread, so a slow peer delays no other. Not loading trio saves about 5 MiB.
+Each connection has its own thread, so a slow peer does not delay the others. Using threads instead of trio saves about
+5 MiB of memory.
 """
 
 import os
@@ -110,10 +111,10 @@ class Server:
             connection.socket.sendall(framed(reply.encode()))
 
     def _authenticate(self, peer: socket.socket) -> WitnessLogin:
-        """Check that the peer owns the private key for the public key that it presents, and return its identity."""
+        """Read and return the peer's login message, after verifying that the peer owns the matching private key."""
         login = decode(receive_frame(peer, FIRST_MAX))
         if not isinstance(login, WitnessLogin):
-            raise OperatorError("this port belongs to a witness, which serves only the daemons of its clusters")
+            raise OperatorError("this port belongs to a totemd witness, which accepts only logins from cluster nodes")
         verifier = IdentityVerifier(self.fingerprint, login.witness_id, login.public_key, os.urandom)
         peer.sendall(encode(verifier.question()))
         proof = decode(receive_frame(peer, FIRST_MAX))

@@ -53,17 +53,22 @@ def invite(arguments: Namespace) -> int:
     found = ask(arguments, request, INVITE_TIMEOUT_S)
     until = _local_time(found["expires"])
     address, port = found["contacts"][0]
-    command = "witness" if arguments.witness else "cluster"
-    which, times = ("the", "once") if arguments.uses == 1 else ("each", f"{arguments.uses} times in all")
+    join_command = "totemctl witness join" if arguments.witness else "totemctl cluster join"
+    if arguments.uses == 1:
+        instruction = f"On the new host, before {until}, run:\n  {join_command}"
+        warning = "Anyone who has the ticket can join with it, once."
+    else:
+        instruction = f"On each new host, before {until}, run:\n  {join_command}"
+        warning = f"Anyone who has the ticket can join with it, {arguments.uses} times in all."
     text = (
-        f"{found['ticket']}\n\nOn {which} new host, before {until}, run:\n  totemctl {command} join\nIt prompts for "
-        f"the ticket and must be able to reach {address} at TCP port {port}. Anyone who has the ticket can join with "
-        f"it, {times}. To revoke it: totemctl cluster invite --revoke {found['id']}"
+        f"{found['ticket']}\n\n{instruction}\n"
+        f"The command prompts for the ticket and must be able to reach {address} at TCP port {port}.\n"
+        f"{warning} To revoke the ticket: totemctl cluster invite --revoke {found['id']}"
     )
     if arguments.replace is not None:
         text += (
-            f"\nThe new host becomes node {found['nodeid']} ({printable(found['name'])}). From then on, the old disk "
-            f"is locked out permanently.{replica_setup.about_replacement()}"
+            f"\nThe new host becomes node {found['nodeid']} ({printable(found['name'])}). From then on, the cluster "
+            f"rejects any host that boots from the node's old disk.{replica_setup.about_replacement()}"
         )
     print_result(arguments, text, **found, changed=True)
     return 0
@@ -131,9 +136,9 @@ def remove(arguments: Namespace) -> int:
     from totemd.cli.services.changing import evacuated
     from totemd.client import requests
 
-    first_step = "stopping the daemon, then " if arguments.force else ""
+    action = "stopping the daemon, then removing the node" if arguments.force else "removing the node"
     with evacuated(arguments, arguments.node, moves=arguments.force), report_pending_change(arguments):
-        progress(arguments, f"{first_step}removing the node, waiting up to {arguments.timeout:g} s")
+        progress(arguments, f"{action}, waiting up to {arguments.timeout:g} s")
         found = ask(arguments, requests.cluster_remove(arguments.node, force=arguments.force), arguments.timeout)
     text = f"Removed node {found['nodeid']} ({found['name']}) in configuration version {found['version']}. "
     text += "The remaining nodes have a new cluster key. " if found["sealed"] else ""
@@ -153,18 +158,20 @@ def leave(arguments: Namespace) -> int:
         ended = client.wait_closed(arguments.timeout) is not None
     if has_runner(arguments.socket) and stop_runner():
         release_managed_units()
-    text = (
-        f"This node, {found['nodeid']} ({found['name']}), has given up its votes, and its daemon "
-        f"{'has stopped' if ended else 'is still running: stop it'}. The others will remove it permanently"
-        f"{' and rotate the key' if found['sealed'] else ''} now. To join a cluster again: "
-        "totemctl cluster join --replace"
-    )
+    text = f"This node, {found['nodeid']} ({found['name']}), has given up its votes. "
+    text += "Its daemon has stopped. " if ended else "Its daemon is still running: stop it. "
+    text += "The other nodes will now remove this node permanently. "
+    text += "They will also rotate the cluster key. " if found["sealed"] else ""
+    text += "To join a cluster again: totemctl cluster join --replace"
     _report_removal(arguments, text, found, ended=ended)
     return 0 if ended else 1
 
 
 def _report_removal(arguments: Namespace, text: str, found: dict[str, Any], **more: object) -> None:
-    """Report that a node has been removed, with advice on what to do next."""
+    """Print `text`, which announces a node's removal, followed by advice on what to do next.
+
+    `found` is the daemon's reply to the removal request.
+    """
     # Older daemons send no advice.
     advice = f"\n{found['advice']}." if found.get("advice") else ""
     secrets = replica_setup.secrets()

@@ -53,8 +53,14 @@ example:
         "list the members of the cluster",
         "List the members by name. --all includes absent and removed nodes.",
         """\
-States: member, leaving, dead (seen since this daemon started, now absent), never (configured, not seen since then),
-joining (listed without votes until its join completes), removed (cannot return with its old identity).
+states:
+  member   in the ring
+  joining  listed without votes until its join completes
+  leaving  has announced that it is leaving the cluster
+  dead     absent, but seen since this daemon started
+  never    configured, but not seen since this daemon started
+  removed  removed from the cluster; cannot return with its old identity
+
 The version is unknown for absent nodes, and for those that run corosync or a totemd before 0.2.0. --json always
 includes the versions.""",
     )
@@ -202,7 +208,7 @@ example:
     separate = commands.add(
         "separate",
         "cli.cluster.separate:separate",
-        "detach this node locally, without contacting the cluster",
+        "leave the cluster without contacting the other nodes",
         "Move this node's configuration, key, identity and state aside, so that it no longer belongs to a cluster. "
         "The daemon must be stopped. The other nodes are not notified: run `totemctl cluster remove` on one of them.",
         """\

@@ -67,7 +67,10 @@ def finding(failed: Result, store: StoreStatus | None) -> Finding:
 
 
 def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> Finding:
-    """Report how many more replicas can fail before the shared files lose their majority and become read-only."""
+    """Report how many more replicas can fail before the shared files become read-only.
+
+    `store` is the status reported by totemd-files.
+    """
     count, absent = len(store.copies), len(store.offline)
     names = ", ".join(printable(copy.name) for copy in store.copies if not copy.here)
     start_hint = f"start these nodes, or totemd-files on them: {names}"
@@ -81,7 +84,7 @@ def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> F
     if absent:
         remedy = start_hint
     elif store.witness:
-        remedy = "the witness cannot vote in place of a failed replica now: see totemctl cluster witness status"
+        remedy = "the witness is not ready to break a tie if a replica fails: see totemctl cluster witness status"
     elif count == 2:
         remedy = (
             "run replicas on three nodes (systemctl enable --now totemd-files), "

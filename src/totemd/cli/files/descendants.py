@@ -77,7 +77,7 @@ def find() -> list[int]:
 
 
 def signal_all(number: int) -> list[int]:
-    """Send a signal to all descendants, and return the pids that it was sent to."""
+    """Send signal `number` to all descendants of this process, and return the pids that were signalled."""
     reached = []
     for pid in find():
         with suppress(ProcessLookupError, PermissionError):

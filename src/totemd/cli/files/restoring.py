@@ -52,10 +52,11 @@ _IN_THE_WAY: Final = Problem(
 )
 
 _GAPS: Final = {
-    "away": "the restore may be incomplete, because this node missed the changes {period}; try another node",
-    "unrecorded": "the restore may be incomplete, because an earlier release of totemd ran {period} "
-    "and did not record every change",
-    "pruned": "the restore may be incomplete, because this node has dropped its history {period}; try another node",
+    "away": "the restore may be incomplete, because this node missed some changes ({period}); try another node",
+    "unrecorded": "the restore may be incomplete, because an earlier release of totemd did not record "
+    "every change ({period})",
+    "pruned": "the restore may be incomplete, because this node has pruned its file history ({period}); "
+    "try another node",
     "clock": "the restore may be incomplete, because this node's clock was set back around the requested time; "
     "try another node",
 }
@@ -78,8 +79,10 @@ def restore(arguments: Namespace) -> int:
         files.barrier(timeout_s=TIMEOUT_S)
         plan = _Plan(files, PastTree(files, path, time_ns), Progress(arguments))
         if not plan.wanted and not plan.problems:
-            text = f"as far as this node knows, {printable(path)} is unchanged since {at} or did not exist then"
-            raise CommandError(f"nothing to restore: {text}")
+            raise CommandError(
+                f"nothing to restore: as far as this node knows, {printable(path)} is unchanged since {at} "
+                "or did not exist then"
+            )
         if plan.wanted:
             plan.execute(path)
     restored = sorted(one for one, item in plan.wanted.items() if item.kind != DIRECTORY)
@@ -116,7 +119,7 @@ def _print_problems(problems: Mapping[str, Problem]) -> None:
 
 def _problem_of(gap: HistoryGap) -> Problem:
     since = f"from {format_time(gap.since_ns)} " if gap.since_ns else ""
-    text = _GAPS.get(gap.reason, "the restore may be incomplete, because this node's file history has a gap {period}")
+    text = _GAPS.get(gap.reason, "the restore may be incomplete, because this node's file history has a gap ({period})")
     return Problem(gap.reason, text.format(period=f"{since}until {format_time(gap.until_ns)}"))
 
 

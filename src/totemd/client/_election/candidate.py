@@ -53,11 +53,14 @@ class Leadership:
     def is_held(self) -> bool:
         """Return whether this process is still the leader.
 
-        If so, no other process can become the leader within the election's `stop_s`, the time allowed for stopping
-        work.
+        True guarantees that no other process becomes the leader in the next `stop_s` seconds. `stop_s` is the
+        election's setting for how long a leader may take to stop its work.
         """
         if clock() >= self._until:
-            self._end(f"quorum was not confirmed for {self._grace_s:g} s (node cut off or down, or process stalled)")
+            self._end(
+                f"quorum was not confirmed for {self._grace_s:g} s: "
+                "this node is cut off, its daemon is down, or this process was stalled"
+            )
         return not self._lost
 
     def check(self) -> None:
@@ -195,9 +198,10 @@ class Candidate:
         self._follower.write(self._state.path, encode(wanted), wanted.previous, written)
 
     async def _resign(self) -> bool:
-        """Remove this process as the leader from the election's shared file, so that a successor need not wait.
+        """Give up the leadership, so that a successor can take over without waiting.
 
-        Return True if the file no longer names this process, and False if a request failed.
+        This updates the replicated file that names the leader. Return True if the file no longer names this process, or
+        False if a request failed.
         """
         # A cancellation has already closed the campaign's own connection, possibly with a claim still under way.
         with suppress(TotemdClientError):
@@ -228,6 +232,6 @@ class Candidate:
             return f"a process on node {found.owner.nodeid} is the leader"
         return (
             f"the leader on node {found.owner.nodeid} has disconnected, and there is no automatic takeover because "
-            f"{self._lease.overlap or 'two partitions could have quorum when it was last seen'}. "
-            "If that process has died, remove the election's file with totemctl files rm"
+            f"{self._lease.overlap or 'two partitions could have had quorum when the leader was last seen'}. "
+            "If the leader has died, remove the election's file with totemctl files rm"
         )

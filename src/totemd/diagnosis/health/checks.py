@@ -17,8 +17,8 @@ SLOW_CLIENT_SHARE: Final = 0.1
 _NO_PROVIDER: Final = Observation(Outcome.NOT_APPLICABLE, "no quorum provider is configured")
 
 
-def _too_old(program: str, what: str) -> Observation:
-    return Observation(Outcome.UNKNOWN, f"{program} is too old to report {what}", f"upgrade and restart {program}")
+def _daemon_too_old(text: str) -> Observation:
+    return Observation(Outcome.UNKNOWN, text, "upgrade and restart the daemon")
 
 
 def ring_progress(state: Measured) -> Observation:
@@ -31,7 +31,10 @@ def ring_progress(state: Measured) -> Observation:
 
 
 def quorum_margin(state: Measured) -> Observation:
-    """Check that missing votes have not left the cluster one node failure away from losing quorum."""
+    """Check that the cluster would keep quorum if any one member failed.
+
+    The check does not apply to clusters that cannot survive such a failure even with all votes present.
+    """
     status, votes = state.status, state.status.votes
     if status.provider is None:
         return _NO_PROVIDER
@@ -39,19 +42,19 @@ def quorum_margin(state: Measured) -> Observation:
         return Observation(Outcome.NOT_APPLICABLE, "there is no quorum")
     if status.witness is not None and status.witness.state == "observer":
         return Observation(Outcome.NOT_APPLICABLE, status.witness.message)
-    count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed{standby_note(status)}"
+    vote_summary = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed{standby_note(status)}"
     essential = tuple(member.nodeid for member in status.members if member.votes > spare_votes(status))
     if not essential:
-        return Observation(Outcome.PASSED, f"any one node may fail: {count}")
+        return Observation(Outcome.PASSED, f"quorum would survive the failure of any one node: {vote_summary}")
     if status.witness is not None and (holder := status.witness.holder) is not None:
         text = f"the cluster depends on node {holder}, which holds the witness's vote: new data may be on its disk only"
         advice = "keep the surviving node running, start totemd and totemd-files on the other node, and let it catch up"
         return Observation(Outcome.FAILED, text, advice)
     if votes.total >= votes.expected:
         return Observation(
-            Outcome.NOT_APPLICABLE, f"even with all votes present, one node failure can cost quorum: {count}"
+            Outcome.NOT_APPLICABLE, f"even with all votes present, one node failure can cost quorum: {vote_summary}"
         )
-    text = f"one more node failure can cause loss of quorum: {count}"
+    text = f"one more node failure can cause loss of quorum: {vote_summary}"
     return Observation(Outcome.FAILED, text, "restore the missing votes before you stop any node")
 
 
@@ -61,7 +64,7 @@ def quorum_device(state: Measured) -> Observation | list[Observation]:
     if status.provider is None:
         return _NO_PROVIDER
     if status.vitals is None:
-        return _too_old("the daemon", "the quorum device")
+        return _daemon_too_old("the daemon is too old to report the quorum device")
     devices = {each.nodeid: each.state for each in status.vitals.member_devices}
     devices[status.nodeid] = status.vitals.quorum_device
     if set(devices.values()) == {"none"}:
@@ -93,7 +96,7 @@ def witness(state: Measured) -> Observation:
         return Observation(Outcome.UNKNOWN, seen.message)
     if not seen.covers_files and state.store is not None and len(state.store.copies) > 1:
         text = "the witness's vote does not cover the shared files and locks, so they need both nodes to be up"
-        advice = "run this version of totemd-files on both nodes; see totemctl files status"
+        advice = "make sure that both nodes run an up-to-date totemd-files; see totemctl files status"
         return Observation(Outcome.FAILED, text, advice, me)
     return Observation(Outcome.PASSED, f"the witness at {seen.address} answers")
 
@@ -101,7 +104,7 @@ def witness(state: Measured) -> Observation:
 def clock_skew(state: Measured) -> Observation:
     """Check that the members' wall clocks agree.
 
-    A member fails if its clock is more than CLOCK_SKEW_S seconds away from at least half of all measured clocks.
+    A clock counts as skewed if it differs by more than CLOCK_SKEW_S seconds from at least half of the measured clocks.
     """
     offsets, errors = {state.status.nodeid: 0.0}, {state.status.nodeid: 0.0}
     for member in state.status.members:
@@ -126,7 +129,7 @@ def clock_skew(state: Measured) -> Observation:
             f"the clock of node {node} is {abs(gap):.0f} s {'ahead of' if gap > 0 else 'behind'} the others"
             for node, gap in skewed.items()
         )
-    advice = "check the time synchronization there (timedatectl, chronyc tracking)"
+    advice = "check the time synchronization on the affected nodes (timedatectl, chronyc tracking)"
     return Observation(Outcome.FAILED, f"clock skew: {text}", advice, tuple(skewed))
 
 
@@ -146,7 +149,7 @@ def slow_clients(state: Measured) -> Observation:
     """Check that the daemon's clients read their events."""
     vitals = state.status.vitals
     if vitals is None:
-        return _too_old("the daemon", "slow clients")
+        return _daemon_too_old("the daemon is too old to report slow clients")
     text = f"{vitals.client_backlog_bytes} bytes are queued for the daemon's clients"
     if vitals.client_backlog_bytes < SLOW_CLIENT_BYTES:
         return Observation(Outcome.PASSED, text)

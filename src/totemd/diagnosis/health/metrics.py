@@ -93,7 +93,7 @@ GAUGES: Final = (
     Gauge(
         "totemd_problem",
         ("check", "severity", "subject"),
-        "1 for each health check failure; the subject label names the affected nodes or service, or the cluster",
+        "1 for each health check failure; the label `subject` says what is affected: nodes, a service or the cluster",
         _problems,
     ),
     _of_vitals(

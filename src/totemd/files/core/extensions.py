@@ -72,25 +72,24 @@ class Extensions:
 
     @property
     def timeout_s(self) -> float:
-        """The watchdog timeout: the daemon disconnects totemd-files if it sends no request for this long."""
+        """The number of seconds without a request after which totemd considers totemd-files hung and disconnects it."""
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Record that a local client is about to request a lock that expires after `lease_s` seconds.
+        """Record that a local client is about to request a lock with a lease of `lease_s` seconds.
 
-        This may shorten the watchdog timeout (`timeout_s`), so that totemd detects a hang of this process before the
-        lock expires.
+        If totemd-files hangs, totemd must notice before the lease expires. A short lease may therefore lower the
+        watchdog timeout, `timeout_s`.
         """
-        # The daemon must detect a hang of this process within the shortest lease, so the lease can shorten `timeout_s`.
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget expired locks, and recompute the timeout after which totemd considers this process hung.
+        """Forget expired locks, and recompute the watchdog timeout (`timeout_s`) from the local clients' leases.
 
-        The timeout (`timeout_s`) depends on the shortest lease that a local client holds or waits for. Call this once
-        per heartbeat to totemd, which is every `timeout_s / POLLS` seconds.
+        Call this each time totemd-files sends a heartbeat to totemd.
         """
         # The shortest lease determines `timeout_s`, after which the daemon disconnects this process if it hangs.
+        # Heartbeats are sent every `timeout_s / POLLS` seconds.
         self._held_locks = {name: hold for name, hold in self._held_locks.items() if now < hold.until}
         self._shortest_s, self._requested_s = self._requested_s, inf
         for lock in self._state.locks.all().values():
@@ -99,10 +98,10 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record totemd's reply to a quorum query. Locks may be renewed locally only while quorum is confirmed.
+        """Record totemd's reply to a quorum query. Renewing a lock locally requires confirmed quorum.
 
-        `term` numbers the current uninterrupted period of quorum, and is 0 if quorum is not confirmed. `nodes` are the
-        nodes that confirm this node's membership.
+        - `term` identifies the current uninterrupted period of quorum. It is 0 if quorum is not confirmed.
+        - `nodes` are the members that confirm that this node is still in their ring.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
         replicas = self._state.copies.values()
@@ -111,32 +110,36 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted or renewed a client's lock, with the fencing token `token`.
+        """Record that the cluster has granted or renewed the lock `name`, so that this node may now renew it locally.
 
-        This node may now renew the lock by itself, until its quorum is interrupted. So that an interruption is
-        detected, `term` must be the value of `self.term` from before the lock was requested.
+        Local renewal is allowed only until this node's quorum is interrupted.
+
+        - `token` is the lock's fencing token.
+        - `term` identifies the period of quorum in which the lock was requested. Read it from `self.term` before
+          sending the request.
+        - `submitted_at` is the time of the request, at which the lease starts.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
             self._held_locks[name] = HeldLock(token, term, submitted_at + lock.lease_ms / 1000)
 
     def drop(self, name: str, token: int) -> None:
-        """Stop renewing a lock's lease locally, because its client is releasing the lock."""
+        """Stop renewing the lock `name`, which a client is releasing. `token` must match the lock's fencing token."""
         if name in self._held_locks and self._held_locks[name].token == token:
             del self._held_locks[name]
 
     def may_extend(self, name: str, now: float) -> bool:
-        """Return whether this node may extend the lease of a client's lock without asking the other nodes."""
+        """Return whether this node may renew the cluster lock `name` locally, without asking the other nodes."""
         # The lease must still be running. An unchanged `term` shows that the daemon has kept its quorum lease ever
         # since the cluster last committed an `Acquire` or `Renew` for the lock.
         hold = self._held_locks.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
 
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
-        """Extend the lease of a client's lock without asking the other nodes, and return whether that was possible.
+        """Try to renew the lock `name` without asking the other nodes. Return whether the lock was renewed.
 
-        The new lease starts at the time `asked_at`. The caller must have asked totemd about quorum at or after that
-        time, and passed the reply to `confirmed`.
+        `token` is the lock's fencing token, and the new lease starts at the time `asked_at`. The caller must first
+        query totemd's quorum, no earlier than `asked_at`, and pass the reply to `confirmed`.
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False

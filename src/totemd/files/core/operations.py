@@ -78,10 +78,10 @@ class Withdraw:
 
 @record
 class Expire:
-    """The operation that frees a lock that its holder failed to renew in time.
+    """The operation that frees a cluster lock whose lease has expired.
 
-    `token` and `renewals` are the lock's fencing token and renewal count when it timed out. If either has changed
-    since, nothing happens.
+    `token` and `renewals` are the lock's fencing token and renewal count at the time of expiry. The operation has no
+    effect if either has changed since.
     """
 
     name: str
@@ -91,10 +91,10 @@ class Expire:
 
 @record
 class AddReplica:
-    """The operation that adds the replica with the id `copy` to those that count towards a write majority.
+    """The operation that adds a replica to the list of replicas that count towards a write majority.
 
-    `since` is the version of the replica list that the sender saw. The operation is rejected if the list has changed,
-    so only one of two concurrent additions or removals succeeds.
+    `copy` is the replica's id. The operation is rejected unless the list is still at version `since`, so only one of
+    two concurrent changes to the list succeeds.
     """
 
     copy: bytes
@@ -105,10 +105,10 @@ class AddReplica:
 
 @record
 class RemoveReplica:
-    """The operation that removes the replica with the id `copy` from those that count towards a write majority.
+    """The operation that removes a replica from the list of replicas that count towards a write majority.
 
-    `since` is the version of the replica list that the sender saw; `Replica.submit` sets it. The operation is rejected
-    if the list has changed, so only one of two concurrent additions or removals succeeds.
+    `copy` is the replica's id. The operation is rejected unless the list is still at version `since`, so only one of
+    two concurrent changes to the list succeeds. `Replica.submit` fills in `since`.
     """
 
     copy: bytes

@@ -78,8 +78,8 @@ class PendingOperations:
     def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
         """Queue an operation for replication, and return its sequence number. Raise FileError if the queue is full.
 
-        `is_own` marks an operation that no client requested, such as a lock expiry. It is accepted even by a full
-        queue.
+        Set `is_own` for internal operations, such as a lock expiry. Internal operations are exempt from the queue's
+        limit.
         """
         if not is_own and (len(self._pending) >= PENDING_MAX or self._bytes + len(encoded) > PENDING_BYTES_MAX):
             raise FileError("busy", "too many changes are pending on this node: try again later")
@@ -92,9 +92,10 @@ class PendingOperations:
         return self._last_number
 
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
-        """Return the next batch to multicast, as (sequence number, encoded operation) pairs, and mark it as sent.
+        """Return the next batch of operations to multicast, and mark them as sent.
 
-        `count` is the number of operations that this node's replica has applied so far.
+        Each is a (sequence number, encoded operation) pair. `count` is the number of operations that the local replica
+        has applied so far. It is saved to tell later how old a sent operation is.
         """
         found: list[tuple[int, bytes]] = []
         size = 0
@@ -122,18 +123,19 @@ class PendingOperations:
     def done(self, number: int, outcome: Outcome) -> None:
         """Record the result of operation `number`, which this node has just applied.
 
-        The client gets it later, from `answer_up_to`, when a majority of the replicas has stored the operation.
+        The reply to the client is deferred until a majority of the replicas has stored the operation (see
+        `answer_up_to`).
         """
         if number in self._pending:
             self._pending[number].outcome = outcome
 
     def answer_up_to(self, version: int) -> None:
-        """Reply to the clients of all operations up to and including file system version `version`.
+        """Send clients the results of their operations, up to and including file system version `version`.
 
         Call this only when both conditions hold:
 
         - A majority of the replicas has that version on disk.
-        - All replicas have applied it, except those that are marked slow or are catching up.
+        - All replicas have applied that version, except those that are marked slow or are catching up.
         """
         while self._pending:
             # Operations are applied in order, so the first one has the lowest version.
@@ -163,21 +165,21 @@ class PendingOperations:
                 self.end(number, Outcome(0, code, text))
 
     def round_ended(self) -> None:
-        """Handle a pause in replication, caused by a change of membership or quorum. Clients' operations stay
-        queued.
+        """Drop internal operations, such as lock expiries, when a membership or quorum change interrupts replication.
+
+        Operations that clients requested stay queued.
         """
-        # The detection of slow replicas pauses. Internal operations, such as lock expiries, are dropped; they are
-        # submitted again later if still needed.
+        # The detection of slow replicas pauses. Dropped operations are submitted again later if still needed.
         for number, pending in self:
             pending.sent_at = inf
             if pending.is_own:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Fail the operations that have timed out, and check for overdue writes.
+        """Fail the operations that have timed out, and look for overdue writes.
 
-        A write is overdue if it is applied locally and has waited SLOW_S seconds for other replicas. Return the file
-        system version of the newest overdue write, or 0 if there is none.
+        A write is overdue if this node has applied it, and has waited SLOW_S seconds for the other replicas. Return the
+        file system version of the newest overdue write, or 0 if no write is overdue.
         """
         # The caller declares a replica slow if the replica has not applied the returned version.
         late = 0

@@ -89,10 +89,10 @@ class DeliveredOperation:
 
 @record
 class TransferResult:
-    """What remains to be handled after this replica has caught up by a state transfer.
+    """The result of a state transfer, in which this node's replica of the shared files was brought up to date.
 
     - `changes`: the data to write to disk.
-    - `alone`: the files with changes that only this replica had, and that the transfer overwrote.
+    - `alone`: overwritten files whose changes existed only on this replica.
     - `kept`: the operations buffered during the transfer, which must now be applied.
     """
 

@@ -220,10 +220,10 @@ class SharedFile:
         return data[: snapshot.entry.size]
 
     def refresh(self, handle: Handle, *, only_appended: bool = False) -> Snapshot:
-        """Make an open file handle read the newest content that the cluster has. Return the content that it now reads.
+        """Switch `handle` to the newest version of the file, and return the version that the handle now reads.
 
-        With `only_appended`, the handle keeps its old content unless the new content merely extends it. A handle used
-        for mmap, exec or sendfile always keeps its old content.
+        With `only_appended`, switch only if the new version merely appends to the old one. A handle used for mmap, exec
+        or sendfile never switches.
         """
         commits, before = self.commits, handle.snapshot
         if before is not None and handle.is_mapped:
@@ -364,9 +364,10 @@ class SharedFile:
             self._commit()
 
     def flush(self, handle: Handle) -> None:
-        """Commit the file's writes when the process that opened the handle calls close(2).
+        """Commit the file's buffered writes to the cluster, when the process that opened the file calls close(2).
 
-        If that fails, save the content to the rescue directory on the local disk, drop the writes, and raise OSError.
+        On failure, discard the writes and raise OSError. A copy of the content is saved on the local disk for manual
+        recovery.
         """
         if not (handle.has_written or handle.has_truncated or handle.lost):
             return

@@ -72,14 +72,16 @@ class Resources:
             if len(unit) > _UNIT_LENGTH_MAX or not _UNIT.fullmatch(unit):
                 raise InvalidDocument(f"invalid unit {unit!r}: expected NAME.service, .mount, .socket, .timer or .path")
             if _CLUSTER_UNIT.match(unit):
-                raise InvalidDocument(f"invalid unit {unit!r}: the cluster's own units must run on every node")
+                raise InvalidDocument(
+                    f"invalid unit {unit!r}: the cluster's own units must run on every node, so they cannot fail over"
+                )
         for address in self.addresses:
             if not _is_floating_address(address):
                 raise InvalidDocument(
                     f"invalid address {address!r}: expected a host address with its prefix length, like 192.0.2.10/24"
                 )
         if len(self.exclusive) < len(self.units) + len(self.addresses):
-            raise InvalidDocument("a unit or address is listed twice")
+            raise InvalidDocument("a systemd unit or IP address is listed twice in the service's definition")
         if not _INTERFACE.fullmatch(self.interface):
             raise InvalidDocument(f"invalid network interface {self.interface!r}: expected a name like eth0")
         if self.check and not _is_check(self.check):
@@ -208,7 +210,11 @@ class Snapshot:
             self.definitions[name] = definition
 
     def check_room(self, name: str, resources: Resources) -> None:
-        """Raise InvalidDocument if service `name` would exceed the service limit or reuse another's unit or address."""
+        """Check that the service `name` can be defined with `resources`.
+
+        Raise InvalidDocument if there would be too many services, or if a unit or address already belongs to another
+        service.
+        """
         if len(self.definitions.keys() - {name}) >= SERVICES_MAX:
             raise InvalidDocument(f"a cluster can have at most {SERVICES_MAX} services")
         for part in sorted(resources.exclusive):

@@ -55,10 +55,7 @@ class FloatingAddress:
         return [found for found in interface_addresses() if found[1] == self.ip.packed]
 
     def remains(self) -> str:
-        """Check whether the floating IP address that totemd-services added is still assigned to this host.
-
-        Return a message that says so, or "" if it is not.
-        """
+        """Return "IP is still assigned" if this floating address was added and is still on the host, else ""."""
         return f"{self.ip} is still assigned" if self._marker.exists() and self._assignments() else ""
 
     def problem(self) -> str:
@@ -80,7 +77,7 @@ class FloatingAddress:
             own = ip_address(packed)
             if self.ip in ip_interface(f"{own}/{prefix}").network and not (RUN / f"{own}.address").exists():
                 if own == self.ip:
-                    raise OSError(f"{self.ip} is one of the host's own addresses")
+                    raise OSError(f"{self.ip} is one of the host's own addresses, so it cannot be a floating address")
                 subnets[index] = prefix
         if self._wanted_interface:
             try:
@@ -93,7 +90,10 @@ class FloatingAddress:
         return max(subnets, key=subnets.__getitem__), False
 
     def add(self, deadline: float, now: float) -> None:
-        """Add the floating IP address to an interface and announce it. Unless renewed, it expires by `deadline`."""
+        """Add the floating IP address to an interface, and announce the address on the LAN.
+
+        The kernel removes the address by `deadline` unless `maintain` renews it.
+        """
         self._index, self._needs_route = self._choose_interface()
         self._marker.touch()
         self._renewed_at = -inf

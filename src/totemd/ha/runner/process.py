@@ -106,10 +106,10 @@ async def _wait_for_nodeid() -> int:
 
 
 class RunnerProcess:
-    """The event loop of the process that runs highly available services on this node.
+    """The event loop of totemd-services, the process that runs highly available services on this node.
 
-    It passes events to the failover logic (`Runner`), and does the IO that the logic requests through the interface
-    `totemd.ha.core.ports.Host`.
+    The class `Runner` makes the failover decisions. This class passes events to `Runner` and does its IO, by
+    implementing `totemd.ha.core.ports.Host`.
     """
 
     def __init__(self, me: Contender, watchdog: Watchdog, tasks: trio.Nursery, notes: trio.Nursery) -> None:
@@ -179,7 +179,9 @@ class RunnerProcess:
                     self._tasks.start_soon(self._reload)
                 self._swept = units, unreadable
             except OSError as error:
-                self._log_rate_limited(f"cannot remove the drop-in of a former service: {error}")
+                self._log_rate_limited(
+                    f"cannot remove the systemd drop-in of a unit that is no longer managed: {error}"
+                )
 
     async def _reload(self) -> None:
         try:

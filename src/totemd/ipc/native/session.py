@@ -107,8 +107,9 @@ class Session(Client):
         return self._greeted
 
     def receive(self, data: bytes) -> None:
-        """Buffer bytes from the client and handle its requests, up to a limit per call so that it cannot starve
-        others.
+        """Buffer bytes from the client, and handle the requests that are complete.
+
+        Each call handles a limited number of requests, so that one client cannot starve the others.
         """
         if self.closing is None:
             self._decoder.append(data)
@@ -116,7 +117,7 @@ class Session(Client):
                 self.resume()
 
     def resume(self) -> None:
-        """Handle the client's buffered requests, up to a limit per call so that it cannot starve others."""
+        """Handle a limited number of buffered requests. The limit keeps one client from starving the others."""
         frames, self._postponed = self._postponed, deque()
         error: BadFrame | None = None
         limit = READERS_FRAMES_PER_TURN_MAX if self.reads_only else FRAMES_PER_TURN_MAX
@@ -158,9 +159,7 @@ class Session(Client):
             end()
 
     def queue_became_ready(self) -> None:
-        """Resume a client whose requests were rejected or held back while the ring's send queue accepted no
-        messages.
-        """
+        """Let this client continue sending, now that the ring's send queue accepts messages again."""
         # A client that got try_again is sent a "ready" event and retries by itself. Postponed requests are retried by
         # the daemon, which finds this session in `Services.resumable`.
         if self._owes_ready:
@@ -221,10 +220,10 @@ class Session(Client):
         return False
 
     def _handle(self, frame: Frame) -> bool:
-        """Carry out the client request `frame`, and queue any reply or error for the client.
+        """Execute the client request `frame`, and queue any reply or error.
 
-        Return False if the request had no effect and must be passed in again later. That happens only to multicasts
-        that ask for no reply, while the ring's send queue accepts no messages.
+        Return False if the caller must retry the request later. This happens only when a fire-and-forget multicast
+        cannot be added to the ring's send queue.
         """
         ident = frame.get("id")
         try:

@@ -63,6 +63,8 @@ KEYS_MAX: Final = 64 * 1024
 TEXT_MAX: Final = 1024
 TEXTS_MAX: Final = 100
 
+_INVALID_MESSAGE: Final = "invalid message during cluster join"
+
 
 @record
 class Hello:
@@ -115,7 +117,8 @@ class Proof:
 class Report:
     """The result of the connectivity test that a joining node runs against the cluster's members.
 
-    `problems` lists the failures. On success, `proofs` holds the HMAC from each reply, as evidence that it arrived.
+    `problems` lists the failures. On success, `proofs` holds the HMACs from the members' replies, which prove that the
+    joining node received the replies.
     """
 
     problems: tuple[str, ...]
@@ -152,10 +155,10 @@ class Welcome:
 
 @record
 class WitnessHello:
-    """A host's request to become the cluster's witness, reachable at `address` and `port`.
+    """A host's request to become the cluster's witness (tie-breaker), reachable at `address` and `port`.
 
-    The host sends this request twice. The first fetches the cluster's initial voting state. The second has `stored`
-    set, to confirm that the state is on the host's disk.
+    The host sends this message twice. The first time, the reply contains the cluster's initial voting state. After
+    saving that state to disk, the host sends the message again with `stored` set.
     """
 
     secret: bytes
@@ -224,7 +227,7 @@ def decode(body: bytes) -> Message:
         raise
     except Exception as error:
         # msgpack raises half a dozen exception types, and the readers add others for missing or mistyped fields.
-        raise BadPacket("invalid message during cluster join", f"{type(error).__name__}: {error}"[:200]) from None
+        raise BadPacket(_INVALID_MESSAGE, f"{type(error).__name__}: {error}"[:200]) from None
 
 
 def _fields(message: Message) -> dict[str, Any]:
@@ -241,27 +244,21 @@ def _fields(message: Message) -> dict[str, Any]:
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise BadPacket(
-            "invalid message during cluster join",
-            f"the peer sent an invalid value: expected a binary field of {size} bytes",
-        )
+        raise BadPacket(_INVALID_MESSAGE, f"the peer sent an invalid value: expected a binary field of {size} bytes")
     return value
 
 
 def _public_key(value: object) -> bytes:
     key = _octets(value, KEY_SIZE)
     if is_low_order(key):
-        raise BadPacket(
-            "invalid message during cluster join", "the peer sent an unusable public key (a low-order X25519 point)"
-        )
+        raise BadPacket(_INVALID_MESSAGE, "the peer sent an unusable public key (a low-order X25519 point)")
     return key
 
 
 def _octets_up_to(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) > size:
         raise BadPacket(
-            "invalid message during cluster join",
-            f"the peer sent an invalid value: expected a binary field of up to {size} bytes",
+            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a binary field of up to {size} bytes"
         )
     return value
 
@@ -269,8 +266,7 @@ def _octets_up_to(value: object, size: int) -> bytes:
 def _text(value: object, size: int = TEXT_MAX) -> str:
     if type(value) is not str or len(value) > size:
         raise BadPacket(
-            "invalid message during cluster join",
-            f"the peer sent an invalid value: expected a text field of up to {size} characters",
+            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a text field of up to {size} characters"
         )
     return value
 
@@ -279,8 +275,7 @@ def _number(value: object, low: int, high: int) -> int:
     if type(value) is not int or not low <= value <= high:
         found = value if type(value) is int else type(value).__name__
         raise BadPacket(
-            "invalid message during cluster join",
-            f"the peer sent an invalid value: expected a number from {low} to {high}, got {found}",
+            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a number from {low} to {high}, got {found}"
         )
     return value
 
@@ -288,7 +283,7 @@ def _number(value: object, low: int, high: int) -> int:
 def _texts(value: object) -> tuple[str, ...]:
     if type(value) is not list or len(value) > TEXTS_MAX:
         raise BadPacket(
-            "invalid message during cluster join", f"invalid error texts: expected a list of up to {TEXTS_MAX} strings"
+            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a list of up to {TEXTS_MAX} strings"
         )
     return tuple(_text(item) for item in value)
 
@@ -325,8 +320,7 @@ def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
     further = fields.get("further", [])
     if type(further) is not list or len(further) >= LINKS_MAX:
         raise BadPacket(
-            "invalid message during cluster join",
-            f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links",
+            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links"
         )
     return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
 
@@ -335,8 +329,7 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
     members, group = fields["members"], fields["mcast_address"]
     if type(members) is not list or len(members) > MEMBERS_MAX:
         raise BadPacket(
-            "invalid message during cluster join",
-            f"the peer sent an invalid value: expected a list of up to {MEMBERS_MAX} members to probe",
+            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a list of up to {MEMBERS_MAX} members to probe"
         )
     return ProbeOrder(
         probe_id=_octets(fields["probe_id"], PROBE_ID_SIZE),
@@ -353,10 +346,7 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
 
 def _target(value: object) -> Target:
     if type(value) is not list or len(value) != 3:
-        raise BadPacket(
-            "invalid message during cluster join",
-            "the peer sent an invalid member entry: expected node id, name and address",
-        )
+        raise BadPacket(_INVALID_MESSAGE, "the peer sent an invalid member entry: expected node id, name and address")
     nodeid, name, address = value
     return Target(_number(nodeid, 1, 0xFFFFFFFF), _text(name, 256), _address(address))
 
@@ -365,30 +355,26 @@ def _report(fields: dict[str, Any]) -> Report:
     proofs, links = fields.get("proofs", []), fields.get("links", [])
     if type(proofs) is not list or len(proofs) > 3 * MEMBERS_MAX * LINKS_MAX:
         raise BadPacket(
-            "invalid message during cluster join",
+            _INVALID_MESSAGE,
             f"the peer sent an invalid value: expected a list of up to {3 * MEMBERS_MAX * LINKS_MAX} probe results",
         )
     if type(links) is not list or len(links) >= LINKS_MAX:
         raise BadPacket(
-            "invalid message during cluster join",
-            f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links",
+            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links"
         )
     return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
 
 
 def _link(value: object) -> tuple[int, str]:
     if type(value) is not list or len(value) != 2:
-        raise BadPacket(
-            "invalid message during cluster join",
-            "the peer sent an invalid link entry: expected a link number and an address",
-        )
+        raise BadPacket(_INVALID_MESSAGE, "the peer sent an invalid link entry: expected a link number and an address")
     return _number(value[0], 1, LINKS_MAX - 1), _address(value[1])
 
 
 def _proof(value: object) -> tuple[NodeId, int, bytes]:
     if type(value) is not list or len(value) != 3:
         raise BadPacket(
-            "invalid message during cluster join",
+            _INVALID_MESSAGE,
             "the joining node sent an invalid connectivity test result: expected [node id, datagram kind, HMAC]",
         )
     nodeid, asked, proof = value

@@ -72,9 +72,11 @@ class Admission:
         )
 
     def judge(self, shown: Credentials) -> Verdict:
-        """Decide whether the node that sent these credentials may join the ring. A rejection says why and what to
-        do.
+        """Decide whether the node that sent these credentials may join the ring.
+
+        A rejection includes the reason and a suggested fix.
         """
+        # The rejection texts have no subject, because both nodes show them, each from its own point of view.
         mine = self.configuration
         if shown.cluster_id != self.cluster_id:
             return refused(
@@ -100,7 +102,7 @@ class Admission:
                 "lacks features that this version of totemd needs",
                 "install the same totemd version on that node",
             )
-        return ADMITTED if mine.cluster_id is None else self._version(shown)
+        return ADMITTED if mine.cluster_id is None else self._judge_config_version(shown)
 
     def _tombstone(self, shown: Credentials) -> RemovedNode | None:
         uuid = shown.uuid.hex()
@@ -119,11 +121,11 @@ class Admission:
             return refused(
                 Reason.REMOVED,
                 f"was replaced by another host in configuration version {entry.replaced_in}",
-                "stop the old host's daemon; it can return only as a new node: totemctl cluster join --replace",
+                "stop the old host's daemon; that host can return only as a new node: totemctl cluster join --replace",
             )
         if mine.cluster_id is not None and shown.config_version > mine.config_version:
             # This node may have missed a replacement.
-            return self._version(shown)
+            return self._judge_config_version(shown)
         return refused(
             Reason.WRONG_IDENTITY,
             f"is not the host listed in the nodelist as node {shown.nodeid}",
@@ -134,7 +136,7 @@ class Admission:
         mine = self.configuration
         if mine.cluster_id is not None and shown.config_version > mine.config_version:
             # The newer configuration may list the node, so this node must catch up first.
-            return self._version(shown)
+            return self._judge_config_version(shown)
         remedy = (
             "add that node to the nodelist on all nodes and reload"
             if mine.cluster_id is None
@@ -142,7 +144,7 @@ class Admission:
         )
         return refused(Reason.UNLISTED, f"node {shown.nodeid} is not in the nodelist", remedy)
 
-    def _version(self, shown: Credentials) -> Verdict:
+    def _judge_config_version(self, shown: Credentials) -> Verdict:
         theirs, mine = shown.config_version, self.configuration.config_version
         if theirs == 0 and shown.features & ASKS_FOR_ADDRESS:
             return refused(

@@ -3,11 +3,12 @@
 The token socket is read before the message socket, so that all messages sent before the token are read too. If this
 node already has those messages, it forwards the token at once. Otherwise the order of handling is:
 
-1. Messages. Handled after the token, they would look missing and be requested again.
-2. Tokens, including lent ones.
-3. Joins and leaves. Handled earlier, they would start a membership change that discards a received token and its
-   messages. (corosync drops joins while it drains its socket for a token, and a lost leave costs it a timeout.)
-4. Commit tokens. They often become acceptable only through a join that was sent earlier, to another socket.
+1. Messages. If the token came first, they would look missing and be requested again.
+2. Tokens, including those sent directly to a node that asked to send.
+3. Joins and leaves. These start a membership change, which would discard an unhandled token and its messages.
+4. Commit tokens. A commit token is often valid only after an earlier join has been handled.
+
+corosync instead drops joins while it drains its socket for a token, so a lost leave costs a timeout.
 """
 
 from collections.abc import Callable

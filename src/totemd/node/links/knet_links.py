@@ -176,7 +176,7 @@ class KnetLinks(Envelope):
         return wrapped
 
     def _on_undecryptable(self, data: bytes, source: str, number: int) -> None:
-        """Keep a datagram that failed to decrypt, and reread the key file in case the key has changed.
+        """Handle a datagram that failed to decrypt: reread the key file, and buffer the datagram for a retry.
 
         Datagrams from addresses outside the nodelist are ignored.
         """
@@ -217,8 +217,9 @@ class KnetLinks(Envelope):
             self._context.emit(LookForKey())
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
-        """Apply the knet encryption settings reread from disk, and return the buffered datagrams that can now be
-        decrypted.
+        """Apply the knet key and cipher settings that were just reread from disk.
+
+        If the settings have changed, retry the datagrams that failed to decrypt earlier. Return those that now decrypt.
         """
         protection = Protection(settings.cipher, settings.hash, settings.key)
         undecryptable, self._undecryptable = self._undecryptable, deque(maxlen=UNDECRYPTABLE_MAX)
@@ -235,7 +236,7 @@ class KnetLinks(Envelope):
         return [datagram for datagram in opened if datagram is not None]
 
     def cannot_send(self, number: int, address: str, reason: str, count: int = 1) -> None:
-        """Record that the host failed to send to this address on link `number`."""
+        """Record `count` failed sends to `address` on link `number`. `reason` is shown in the link's status."""
         for link in self.knet.links(number):
             if link.address == address:
                 link.reason = reason
@@ -247,7 +248,10 @@ class KnetLinks(Envelope):
             link.reason = link.obstacle = reason
 
     def interface_carries(self, number: int, mtu_bytes: int, now: float) -> None:
-        """Set the interface MTU of link `number`, and clear any earlier error about opening its socket."""
+        """Record that the network interface of link `number` has an MTU of `mtu_bytes`.
+
+        Also clear any earlier error from opening the link's socket.
+        """
         for link in self.knet.links(number):
             link.obstacle = None
         self.knet.interface_carries(number, mtu_bytes, now)
@@ -303,9 +307,7 @@ class KnetLinks(Envelope):
         )
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
-        """Return the status of each link to node `nodeid`. Given the local node's id, return its own address on each
-        link.
-        """
+        """Return the status of each link to node `nodeid`. For the local node, list the links' local addresses."""
         if nodeid == self._context.nodeid:
             return [link_map(number, address) for number, address in self._context.configuration.local.links]
         return [link_map(link.number, link.address, link, self._context.now) for link in self.links_to(nodeid)]

@@ -136,7 +136,7 @@ def _received(link: Link) -> dict[str, int]:
 def _count_protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
     """Return the number of encrypted or authenticated knet datagrams on all links; 0 if knet uses no key.
 
-    `counts(link)` returns the counters to add up: those of sent datagrams, or of received ones.
+    The function `counts` selects the direction: it returns either a link's send counters or its receive counters.
     """
     if not knet.is_protected:
         return 0

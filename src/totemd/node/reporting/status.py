@@ -48,7 +48,7 @@ class _SelfExclusion(Protocol):
 
 
 class WarningSources(Protocol):
-    """The attributes of `Node` that are read to list its warnings, and the reasons why other nodes reject it."""
+    """The attributes of `Node` needed to report its warnings and any rejections by other nodes."""
 
     @property
     def nodeid(self) -> NodeId: ...
@@ -216,7 +216,10 @@ def warnings(node: WarningSources) -> Iterator[RingWarning]:
 
 
 def _link_warnings(node: WarningSources) -> Iterator[RingWarning]:
-    """Yield a warning for each network fault that keeps a node out of the ring, or may when the ring next re-forms."""
+    """Yield a warning for each network fault that keeps a node out of the ring.
+
+    This includes faults that the current ring tolerates, but that may exclude a node from the next ring.
+    """
     core = node.ring.core
     yield from detector_report.warnings(core, node.now)
     yield from latent_warnings({*core.detector.roll_call.cuts(node.now), *node.beats.cuts()})
@@ -322,7 +325,7 @@ def summary(node: StatusSources) -> str:
     refused = refusals(node, membership.members)
     why = "".join(f"; node {each['nodeid']} refuses this node ({each['reason']})" for each in refused)
     kept_out = node.kept_out.status()
-    why += "" if kept_out is None else f"; it is excluded from the ring: {kept_out['text']}"
+    why += "" if kept_out is None else f"; this node is excluded from the ring: {kept_out['text']}"
     if excluded_by := detector_report.excluded_by(node.ring.core, node.now):
         why += f"; quarantined by node {', '.join(map(str, excluded_by))}"
     return f"no quorum: {who}; votes: {own.total_votes}, needed: {own.quorum}{why}"

@@ -1,6 +1,7 @@
-"""Decides when this node requests and returns the witness's vote (service 38; protocol/, chapter "Witness").
+"""Decides when this node requests the witness's tie-breaking vote, and when it gives the vote back.
 
-The event handlers only record what happened. All decisions are made in one method, `review`.
+The event handlers only record what happened. All decisions are made in one method, `review`. This is service 38; see
+protocol/, chapter "Witness".
 """
 
 from collections.abc import Callable, Collection
@@ -51,9 +52,9 @@ _TIMER: Final = "witness"
 
 
 class WitnessService:
-    """Requests and returns the witness's tie-breaking vote for this node. It is idle if there is no witness.
+    """Acquires and releases the vote of the witness, a two-node cluster's tie-breaker, if one is configured.
 
-    The callback `count_vote` receives the id of the member that has the witness's vote, or 0 if none has.
+    The callback `count_vote` receives the id of the member that has the witness's vote, or 0 if no member has it.
     """
 
     def __init__(
@@ -111,7 +112,11 @@ class WitnessService:
         self._end_takeover(f"the witness is unreachable ({reason}); check `totemctl cluster witness status`")
 
     def report(self, store_report: StoreReport) -> StoreView:
-        """Handle a status report from totemd-files. The reply says whether it may write without the other node."""
+        """Handle a status report from totemd-files.
+
+        Return the reply, which says whether totemd-files may accept writes without the other node of a two-node
+        cluster.
+        """
         self._replica.reported(store_report, self._context.now)
         self.review()
         return self._replica.view(self._context.now)
@@ -143,7 +148,7 @@ class WitnessService:
 
         def committed(outcome: Outcome) -> None:
             why = "; ".join(filter(None, [outcome.why, *outcome.reasons.values()]))
-            error = f"this node has the witness's vote, but cannot commit its configuration ({why}); try again"
+            error = f"this node has the witness's vote, but cannot commit the local corosync.conf ({why}); try again"
             done(None if outcome.accepted else error)
 
         self._update_vote()
@@ -156,9 +161,10 @@ class WitnessService:
             done(error)
 
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
-        """Request the witness's vote if a new ring of `candidates` would need it for quorum.
+        """Request the witness's vote if a new ring of `candidates` would need that vote for quorum.
 
-        Return the time until which to delay that ring for the reply, or -inf for no delay.
+        The new ring should wait for the witness's reply. Return the deadline for that wait, or -inf if the ring should
+        not wait.
         """
         exchange = self.exchange
         if self._peer in candidates or exchange.holds or not exchange.is_usable or exchange.claim_was_refused:
@@ -167,7 +173,7 @@ class WitnessService:
         return -inf if self._is_suspended else self._lease_ends_at
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Record a member's announcement of its configuration version and of whether it has the witness's vote.
+        """Handle a multicast in which a member announces its config_version and whether it has the witness's vote.
 
         Raise BadPacket if the message is invalid.
         """
@@ -245,9 +251,10 @@ class WitnessService:
     # Decisions
 
     def review_soon(self) -> None:
-        """Schedule an update of the witness's vote, to run after the current input has been handled.
+        """Schedule a call to `review`, which decides whether to request or release the witness's vote.
 
-        The ring and the services must call this instead of `review`, which could call back into them.
+        The call runs after the current event has been handled. Use this from ring and service code, which a direct call
+        to `review` could re-enter.
         """
         if self.exchange.witness:
             self._context.timers.set(_TIMER, self._context.now, self.review)
@@ -290,15 +297,18 @@ class WitnessService:
             return Action.POLL
         for_files = self._replica.wants_vote(now)
         needed = for_files or now >= self._claim_at()
-        if (exchange.is_recorded_holder or self._record_is_ahead()) and not needed and self._may_release():
+        if (exchange.is_recorded_holder or self._witness_has_newer_config()) and not needed and self._may_release():
             return Action.RELEASE
         if exchange.holds:
             assert exchange.record is not None
             return Action.CLAIM if for_files and not exchange.record.files_alone else Action.POLL
         return Action.CLAIM if needed or exchange.is_recorded_holder else Action.POLL
 
-    def _record_is_ahead(self) -> bool:
-        """Return whether the witness's vote is free, and the witness has seen a newer config_version than this node."""
+    def _witness_has_newer_config(self) -> bool:
+        """Return whether the witness knows of a newer config_version than this node's.
+
+        Always return False while a node holds the witness's vote.
+        """
         record = self.exchange.record
         return record is not None and not record.holder and record.config_version > self._changes.current().version
 

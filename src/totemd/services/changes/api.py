@@ -1,4 +1,4 @@
-"""The result type of the replicated configuration service, and the interface that it needs from its node."""
+"""Types for the service that replicates corosync.conf: its results, and its interface to the rest of the daemon."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -44,7 +44,8 @@ class Environment(Protocol):
     def check(self, ident: bytes, text: str) -> None:
         """Start checking in the background whether `text` is a valid corosync.conf for this node.
 
-        The node passes the result, with `ident`, to the service's `configuration_checked` method.
+        The result is reported by a call to the service's `configuration_checked` method. `ident` identifies the check
+        in that call.
         """
 
     def store(self, name: str, data: bytes, ident: bytes) -> None:
@@ -57,10 +58,13 @@ class Environment(Protocol):
         """Write `text` to corosync.conf. If the encryption keys `key_ring` are given, write them to the key file."""
 
     def objections(self, configuration: Configuration) -> tuple[str, ...]:
-        """Return the reasons, if any, why the settings in `configuration` cannot be applied to a running daemon."""
+        """Return the reasons why a running daemon cannot switch to `configuration`; empty if the switch is possible."""
 
     def activate(self, configuration: Configuration) -> str | None:
-        """Apply `configuration` to the running daemon and return None. If that takes a daemon restart, return why."""
+        """Apply `configuration` to the running daemon.
+
+        Return None on success. If the daemon must restart to apply the configuration, return the reason.
+        """
 
     def configuration(self) -> Configuration:
         """Return the active configuration."""
@@ -69,15 +73,15 @@ class Environment(Protocol):
         """Force a new ring to form."""
 
     def taken_out(self) -> None:
-        """Give up quorum at once, because this node has been removed from the cluster."""
+        """Handle this node's removal from the cluster by giving up quorum at once."""
 
     def quorate(self) -> bool:
         """Return whether this node's partition has quorum."""
 
     def obstacle(self) -> str:
-        """Return why this partition must not change corosync.conf now, or "" if it may.
+        """Return the reason why this partition must not change corosync.conf now, or "" if changes are allowed.
 
-        The nodes' own votes must make a quorum. Those of a quorum device do not count.
+        A change requires quorum without counting the votes of a quorum device.
         """
 
     def unix_time(self) -> int:

@@ -39,7 +39,7 @@ ROLLBACK_WAIT_MAX_S: Final = 30.0
 class Confirmation:
     """Decides whether to keep a new corosync.conf or to roll it back.
 
-    It is kept once a quorate ring works with it, and rolled back if quorum stays lost.
+    The new file is kept once a ring has run with it and had quorum. It is rolled back if quorum is lost for too long.
     """
 
     def __init__(self, host: Host, environment: Environment, store: ChangeStore) -> None:
@@ -71,16 +71,16 @@ class Confirmation:
 
     @property
     def awaits_other_rollbacks(self) -> bool:
-        """Whether this node has just rolled corosync.conf back, and the other nodes may still be about to do so."""
+        """Whether this node has just rolled back corosync.conf, and is giving the other nodes time to do the same."""
         return self._host.now < self._reverted_at + min(
             self._store.ledger.current.rollback_after_s, ROLLBACK_WAIT_MAX_S
         )
 
     def _witness_hides_split(self, members: tuple[NodeId, ...]) -> bool:
-        """Return whether a new corosync.conf may have split the cluster, with the witness's vote masking the split.
+        """Return whether a new corosync.conf may have split the cluster, while the witness's vote preserves quorum.
 
-        The sign is that a node has left the ring since it voted on the file. Always False without a witness, or if the
-        file cannot be rolled back.
+        A split is suspected if a node that voted on the new file is no longer among `members`. Return False if there is
+        no witness, or if the file cannot be rolled back.
         """
         configuration = self._environment.configuration()
         if configuration.quorum.witness is None:
@@ -101,10 +101,11 @@ class Confirmation:
     def look(self, ring: RingId | None, members: tuple[NodeId, ...], *, idle: bool) -> list[ChangesMessage]:
         """Decide whether to keep or roll back a newly activated corosync.conf, and return the messages to multicast.
 
-        - CONFIRM keeps the file. It is due when the ring is quorate and has used the file for about one token timeout.
-        - REVERT rolls it back. It is due when quorum has been missing for the change's `rollback_after_s` seconds.
+        - CONFIRM keeps the file, once a quorate ring has used the file for about one token timeout.
+        - REVERT rolls the file back, once quorum has been missing for the change's `rollback_after_s` seconds.
 
-        Only the member with the lowest id sends either.
+        Only the member with the lowest id sends these messages. CONFIRM also requires `idle`, meaning that no other
+        change is in progress.
         """
         store, now = self._store, self._host.now
         ledger = store.ledger
@@ -172,12 +173,14 @@ class Confirmation:
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """Return a configuration change that makes an automatic rollback of corosync.conf permanent.
+        """Return a proposal that makes an automatic rollback of corosync.conf permanent.
 
-        The change commits the previous text again, with `version` as its config_version.
+        The proposal contains the previous text, with `version` as its config_version. Return None in any of these
+        cases:
 
-        Return None if this node may not propose it now. Only the member with the lowest id may, at most once every
-        ROLLBACK_AGAIN_S seconds, and only while the ring is allowed to change the file.
+        - This node does not have the lowest id among `members`.
+        - The ring may not change corosync.conf now.
+        - The last such proposal was less than ROLLBACK_AGAIN_S seconds ago.
         """
         ledger, now = self._store.ledger, self._host.now
         if (

@@ -328,8 +328,11 @@ class Cmap:
         return True
 
     def sync_activate(self) -> None:
-        """Shut down if this node has a config_version and another member's is newer. This is checked only in this
-        node's first synchronization with other nodes."""
+        """Shut down if another member has a newer config_version than this node.
+
+        The check runs only the first time that this node synchronizes with other nodes. It is skipped if the local
+        corosync.conf sets no config_version.
+        """
         if self._checked or len(self._members) < 2:
             return
         self._checked = True

@@ -10,25 +10,28 @@ SHOWN_MAX: Final = 40
 """Maximum number of node ids that a history event's text lists; the rest appear as "and N more" at the end."""
 
 _DEPARTURE_TEXTS: Final = {
-    Departure.LEFT: ("left cleanly", "left cleanly"),
+    Departure.LEFT: ("{nodes} left cleanly", "{nodes} left cleanly"),
     Departure.CRASHED: (
-        "crashed: its daemon exited unexpectedly",
-        "crashed: their daemons exited unexpectedly",
+        "{nodes} crashed: its daemon exited unexpectedly",
+        "{nodes} crashed: their daemons exited unexpectedly",
     ),
     Departure.NO_DAEMON: (
-        "has no running daemon, though its host answers",
-        "have no running daemons, though their hosts answer",
+        "{nodes} has no running daemon, though its host answers",
+        "{nodes} have no running daemons, though their hosts answer",
     ),
-    Departure.UNRESPONSIVE: ("does not answer, though its host does", "do not answer, though their hosts do"),
+    Departure.UNRESPONSIVE: (
+        "{nodes} does not answer, though its host does",
+        "{nodes} do not answer, though their hosts do",
+    ),
     Departure.MACHINE_SILENT: (
-        "is unreachable (no reply from daemon or host)",
-        "are unreachable (no reply from daemons or hosts)",
+        "{nodes} is unreachable (no reply from daemon or host)",
+        "{nodes} are unreachable (no reply from daemons or hosts)",
     ),
-    Departure.SILENT: ("is unreachable", "are unreachable"),
-    Departure.CUT_OFF: ("is cut off", "are cut off"),
+    Departure.SILENT: ("{nodes} is unreachable", "{nodes} are unreachable"),
+    Departure.CUT_OFF: ("{nodes} is cut off", "{nodes} are cut off"),
     Departure.QUARANTINED: (
-        "is quarantined: its links stalled the ring",
-        "are quarantined: their links stalled the ring",
+        "{nodes} is quarantined: its links stalled the ring",
+        "{nodes} are quarantined: their links stalled the ring",
     ),
 }
 
@@ -74,25 +77,28 @@ def _departures(left: Mapping[NodeId, Departure], cuts: Collection[tuple[NodeId,
     for way, (singular, plural) in _DEPARTURE_TEXTS.items():
         nodes = [nodeid for nodeid, departure in left.items() if departure is way]
         if nodes and way is Departure.CUT_OFF:
-            yield from (_cut_off(nodeid, cuts) for nodeid in nodes)
+            yield from (_cut_off_text(nodeid, cuts) for nodeid in nodes)
         elif nodes:
-            yield f"{listed(nodes)} {singular if len(nodes) == 1 else plural}"
+            yield (singular if len(nodes) == 1 else plural).format(nodes=listed(nodes))
 
 
-def _cut_off(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> str:
-    """Return a sentence that names the peers to which node `nodeid` has broken links, and the failing directions."""
+def _cut_off_text(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> str:
+    """Return a sentence that says which peers node `nodeid` cannot send to or receive from.
+
+    `cuts` lists the broken links as (sender, receiver) pairs.
+    """
     unheard = {sender for sender, receiver in cuts if receiver == nodeid}
     unreached = {receiver for sender, receiver in cuts if sender == nodeid}
-    ways = []
+    faults = []
     if both := unheard & unreached:
-        ways.append(f"nothing passes between it and {listed(both)}")
+        faults.append(f"no packets pass between node {nodeid} and {listed(both)}")
     if unheard - unreached:
-        ways.append(f"it does not hear {listed(unheard - unreached)}")
+        faults.append(f"node {nodeid} receives nothing from {listed(unheard - unreached)}")
     if others := unreached - unheard:
-        ways.append(f"{listed(others)} {'does' if len(others) == 1 else 'do'} not hear it")
-    if not ways:
+        faults.append(f"packets from node {nodeid} do not reach {listed(others)}")
+    if not faults:
         return f"node {nodeid} is cut off by a broken link"
-    return f"node {nodeid} is cut off from {listed(unheard | unreached)}: {', and '.join(ways)}"
+    return f"node {nodeid} is cut off from {listed(unheard | unreached)}: {', and '.join(faults)}"
 
 
 def quorum_text(quorate: bool, present: int, expected: int, needed: int) -> str:

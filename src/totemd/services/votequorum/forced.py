@@ -60,15 +60,15 @@ class Owner(Protocol):
         # The number of votes needed for quorum may decrease.
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
-        """Multicast a votequorum message once the send queue has room. `build` encodes it at that time.
+        """Multicast a votequorum message as soon as the send queue has room.
 
-        It replaces any unsent message with the same label `kind`.
+        `build()` is called at that time to encode the message. A newer message replaces an unsent one of the same
+        `kind`.
         """
 
 
 class ForcedExpectation:
-    """Tracks an operator's temporary override of the expected votes: when it ends, and which members were present when
-    it began."""
+    """Tracks an operator's temporary override of the expected votes, and decides when the override ends."""
 
     def __init__(self, host: Host, owner: Owner) -> None:
         self._host = host
@@ -125,12 +125,12 @@ class ForcedExpectation:
         )
 
     def repeats(self, sender: NodeId, votes: int) -> bool:
-        """Return whether a RECONFIGURE message from `sender` is a duplicate that must be ignored.
+        """Return whether `sender`'s RECONFIGURE message, which sets the expected votes to `votes`, is a duplicate.
 
         A temporary override of the expected votes is multicast twice: first with its time limit, and then as a plain
-        RECONFIGURE for corosync members.
+        RECONFIGURE for corosync members. totemd must ignore the second message.
         """
-        # Each override is sent again as a plain RECONFIGURE, because corosync members do not understand time limits.
+        # corosync members do not understand time limits.
         return self._echoes.pop(sender, None) == votes
 
     def expected_votes_set(self, votes: int) -> None:
@@ -177,10 +177,10 @@ class ForcedExpectation:
         return encode_reconfigure(Reconfigure(0, left_s, RECONFIGURE_FORCED))
 
     def activated(self) -> None:
-        """Update an operator's temporary override of the expected votes after a new ring has synchronized.
+        """Re-evaluate an operator's temporary override of the expected votes, after a new ring has synchronized.
 
-        End the override if enough nodes have rejoined to have quorum without it. If only other members have an
-        override, start it on this node too.
+        The override ends if enough nodes have rejoined for a normal quorum. If this node has no override, it adopts any
+        override that the other members have announced.
         """
         electorate, announced_left_s, self._announced_left_s = self._owner.electorate, self._announced_left_s, None
         if self._until is not None and self._lowered and set(electorate.members) - self._original_members:

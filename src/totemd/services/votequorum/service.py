@@ -124,11 +124,11 @@ class VoteQuorum:
     ) -> None:
         """Create the votequorum service.
 
-        - `keys_changed`: called when the runtime.votequorum cmap keys may have changed.
-        - `listed`: each node's configured votes, which override the votes that the node announces. Pass it only if
-          totemd replicates corosync.conf.
-        - `unlisted_votes(members)`: returns the total votes of the nodes that are in those members' nodelists but
-          missing from the local one.
+        - `keys_changed` is called when the runtime.votequorum cmap keys may have changed.
+        - `listed` maps node ids to their votes in corosync.conf. These take precedence over the votes that nodes
+          announce. Pass None unless totemd replicates corosync.conf.
+        - `unlisted_votes(members)` returns the total votes of the nodes that `members` have in their nodelists, but
+          that the local nodelist lacks.
         """
         self._host = host
         self._keys_changed = keys_changed
@@ -201,7 +201,7 @@ class VoteQuorum:
 
     @property
     def claims_quorum(self) -> bool:
-        """The quorate state last published to clients."""
+        """Whether clients were last told that this node has quorum."""
         return self._published.quorate
 
     def would_be_quorate(self, members: Collection[NodeId]) -> bool:
@@ -223,14 +223,14 @@ class VoteQuorum:
             self._recount()
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the members in `granted` towards quorum; None means all members.
+        """Count only the votes of the members in `granted` towards quorum. None means all members.
 
-        Votes work like leases: a member promises its vote to this node for a limited time, during which it does not
-        vote in a ring without this node. `granted` lists the members whose promise is valid now. `withheld` lists those
-        that cannot promise yet, because their promise to a departed node has not expired.
+        A member's vote counts only while the member promises not to vote in a ring without this node. Such promises
+        expire unless renewed.
+
+        - `granted`: the members whose promise is valid now.
+        - `withheld`: the members that are still bound by a promise to a node that has left the ring.
         """
-        # A member grants its vote by promising, for a limited time, not to vote in a ring without this node. The
-        # members in `withheld` are still bound by such a promise to a node outside the ring.
         self._granted, self._withheld = granted, tuple(withheld)
         if self._update_lease_state():
             if not self._host.sync_in_progress:
@@ -239,9 +239,10 @@ class VoteQuorum:
                 self._publish_quorum_loss()
 
     def _update_lease_state(self) -> bool:
-        """Recheck whether the unexpired votes still make a quorum, and return True if the answer has changed.
+        """Recheck whether enough members have recently confirmed their votes for this node to keep quorum.
 
-        Each member gives this node its vote as a lease: a time-limited promise not to vote in a ring without this node.
+        Return True if the answer has changed. Each confirmation is a lease: a time-limited promise not to vote in a
+        ring without this node.
         """
         granted, lapsed = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
@@ -273,9 +274,9 @@ class VoteQuorum:
 
     @property
     def electorate(self) -> Electorate:
-        """The state of the vote count: each node's votes, the expected votes and the quorum.
+        """The current vote count: each node's votes, the expected votes, and the number of votes needed for quorum.
 
-        During synchronization, the quorum may not reflect the votes yet.
+        The number needed for quorum may be out of date while a new ring synchronizes.
         """
         return self._electorate
 
@@ -286,7 +287,10 @@ class VoteQuorum:
         self.announce()
 
     def get_info(self, nodeid: NodeId = 0) -> NodeInfoReply:
-        """Return votes and quorum, and the state of `nodeid` (0: this node). ServiceError: NOT_EXIST (never seen)."""
+        """Return the cluster's vote counts and the state of node `nodeid`, where 0 means this node.
+
+        Raise ServiceError (NOT_EXIST) if the node has never been seen.
+        """
         return node_info(self._electorate, nodeid, self.device.name, quorate=self.quorate)
 
     def nodes(self) -> tuple[NodeVotes, ...]:
@@ -299,10 +303,12 @@ class VoteQuorum:
         return tuple(word for flag, word in FLAG_WORDS if flags & flag)
 
     def set_expected(self, votes: int) -> None:
-        """Set the expected votes on all members. This takes effect when the message is delivered.
+        """Ask all members to set the expected votes. The change takes effect when the ring delivers the request.
 
-        ServiceError: INVALID_PARAM (fewer than the votes present, or a quorate cluster would lose quorum), NO_RESOURCES
-        (queue full).
+        Raises ServiceError with one of these codes:
+
+        - INVALID_PARAM: `votes` is below the votes present, or would make a quorate cluster lose quorum.
+        - NO_RESOURCES: the send queue is full.
         """
         if votes > U32_MAX or not may_expect(self._electorate, votes):
             raise _cannot_expect(votes, self.get_info().total_votes)
@@ -311,9 +317,12 @@ class VoteQuorum:
     def force_expected(self, votes: int, seconds: int, *, yes: bool) -> None:
         """Set the expected votes to `votes` on all members, for `seconds` or until the absent nodes return.
 
-        Going below the configured value risks split brain, so it requires `yes=True`. ServiceError: ACCESS (`yes` is
-        missing), INVALID_PARAM (`votes` is below the votes present or would make a quorate cluster lose quorum, or
-        `seconds` is out of range), NO_RESOURCES (the send queue is full).
+        Going below the configured value risks split brain, and so requires `yes=True`. Raises ServiceError with one of
+        these codes:
+
+        - ACCESS: `yes=True` is required but was not given.
+        - INVALID_PARAM: `seconds` is out of range, or `set_expected` would reject `votes`.
+        - NO_RESOURCES: the send queue is full.
         """
         if not 1 <= seconds <= FORCED_S_MAX:
             raise ServiceError(
@@ -335,10 +344,14 @@ class VoteQuorum:
         self.send(_EXPECTED, lambda: encode_reconfigure(again))
 
     def set_votes(self, nodeid: NodeId, votes: int) -> None:
-        """Set the votes of a node (0: the quorum device).
+        """Set the votes of node `nodeid`, or of the quorum device if `nodeid` is 0.
 
-        ServiceError: NAME_NOT_FOUND (never seen), NOT_SUPPORTED (the replicated configuration determines the votes),
-        otherwise as for `set_expected`.
+        Raises ServiceError with one of these codes:
+
+        - NAME_NOT_FOUND: the node has never been seen.
+        - NOT_SUPPORTED: totemd replicates corosync.conf, so the votes must be changed in that file.
+        - INVALID_PARAM: `votes` is out of range, or would leave too few votes for quorum.
+        - NO_RESOURCES: the send queue is full.
         """
         if nodeid == DEVICE_NODEID:
             self._set_device_votes(votes)
@@ -365,14 +378,18 @@ class VoteQuorum:
         self._request(Reconfigure(DEVICE_NODEID, votes, RECONFIGURE_NODE_VOTES))
 
     def cancel_wait_for_all(self) -> None:
-        """End wait_for_all on all members until quorum is lost again. ServiceError: NO_RESOURCES (queue full)."""
+        """Cancel wait_for_all on all members, until the next loss of quorum.
+
+        Raise ServiceError (NO_RESOURCES) if the send queue is full.
+        """
         self._request(Reconfigure(self._host.nodeid, 0, RECONFIGURE_CANCEL_WAIT_FOR_ALL))
 
     def track_start(self, listener: Listener, *, current: bool, changes: bool) -> None:
         """Subscribe a listener to votequorum events.
 
-        `current` requests the current state at once, and `changes` requests later changes. ServiceError: EXIST (already
-        subscribed; the current state is still sent if requested).
+        With `current`, send the current state at once. With `changes`, send later changes.
+
+        Raise ServiceError (EXIST) if the listener is already subscribed. `current` is honoured even then.
         """
         if current:
             listener.push(self._nodelist_event())
@@ -383,7 +400,7 @@ class VoteQuorum:
             self._listeners.append(listener)
 
     def track_stop(self, listener: Listener) -> None:
-        """Unregister the listener. ServiceError: NOT_EXIST (not registered)."""
+        """Unsubscribe a listener from votequorum events. Raise ServiceError (NOT_EXIST) if it is not subscribed."""
         kept = [known for known in self._listeners if known is not listener]
         if len(kept) == len(self._listeners):
             raise ServiceError(Code.NOT_EXIST, "this client is not tracking votequorum changes")
@@ -637,12 +654,10 @@ class VoteQuorum:
     def _members_may_disagree(self) -> bool:
         """Return whether newly joined nodes may have missed an operator's run-time change of the expected votes.
 
-        A joining node copies the expected votes only from quorate members. So it keeps its own value if this node had
-        no quorum at the time.
+        This can happen when nodes join a partition that has no quorum, because they copy the expected votes only from
+        quorate members.
         """
-        # The members may then disagree on the expected votes.
-        # Nodes adopt expected votes only from quorate members, so the newcomers keep their own value. The
-        # caller resolves this by restoring the configured value.
+        # The caller resolves the disagreement by restoring the configured value.
         electorate = self._electorate
         if self._announced_quorate or self.forced.now is not None or electorate.passing:
             return False
@@ -654,8 +669,10 @@ class VoteQuorum:
     def _last_man_standing_is_stale(self) -> bool:
         """Return whether to undo last_man_standing's reduction of the expected votes, now that partitions have merged.
 
-        It must be undone if none of the partitions had quorum, and this node now needs fewer votes for quorum than
-        another member does.
+        The reduction is undone if both conditions hold:
+
+        - None of the partitions had quorum.
+        - This node needs fewer votes for quorum than another member does.
         """
         electorate = self._electorate
         if not electorate.last_man_standing or self._announced_quorate or self.forced.now is not None:
@@ -697,7 +714,10 @@ class VoteQuorum:
         self.send("nodeinfo", lambda: self._own_nodeinfo(self._ring))
 
     def expects_as_configured(self) -> None:
-        """Recompute quorum at the end of an operator's override of the expected votes. The quorum may decrease."""
+        """Recompute quorum when an operator's override ends and the configured expected votes apply again.
+
+        The number of votes needed for quorum may decrease.
+        """
         # The lower bound of the expected votes (ev_barrier) returns to the configured value too.
         barrier = self._electorate.settings.expected_votes
         self._adopt(recalculate(replace(self._electorate, expected_barrier=barrier), allow_decrease=True))
@@ -708,9 +728,10 @@ class VoteQuorum:
         return encode_reconfigure(Reconfigure(BY_FILES, self._expected, RECONFIGURE_EXPECTED_VOTES))
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
-        """Multicast the message that `build()` returns, as soon as the send queue has room.
+        """Multicast a votequorum message as soon as the send queue has room.
 
-        It replaces any unsent message with the same `kind` label.
+        `build()` is called at that time to encode the message. A newer message replaces an unsent one of the same
+        `kind`.
         """
         self._unsent[kind] = build
         self.retry_pending()

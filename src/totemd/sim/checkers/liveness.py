@@ -30,8 +30,8 @@ def one_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
         where = f"{story.node_label} at the end of the run"
         together = () if span.configured is None else span.configured.members
         if span.configured is None or tuple(node for node in together if node not in limits.apart) != members:
-            found = "no ring" if span.configured is None else f"ring {span.ring} with {span.configured.members}"
-            yield f"{where} is in {found}, expected a ring with members {members}", deadline
+            actual_ring = "no ring" if span.configured is None else f"ring {span.ring} with {span.configured.members}"
+            yield f"{story.node_label} ended the run in {actual_ring}, expected a ring with members {members}", deadline
             continue
         done = [event.time for event in span.events if isinstance(event, Synchronized)]
         if not done or span.transition is not None:
@@ -43,8 +43,8 @@ def one_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
             )
         elif span.ring != stories[0].last.ring:
             text = (
-                f"the nodes did not merge into one ring: {where} is in ring {span.ring}, but {stories[0]} is in "
-                f"ring {stories[0].last.ring}"
+                f"the nodes did not merge into one ring: {story.node_label} is in ring {span.ring}, "
+                f"but {stories[0]} is in ring {stories[0].last.ring}"
             )
             yield text, deadline
 
@@ -68,12 +68,12 @@ def leaves_at_once(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findin
             done = (_synchronized(span, members) for span in story.spans)
             at = min((time for time in done if time is not None and time > stop.time), default=None)
             if at is None or at > due:
-                took = "failed" if at is None else f"took {at - stop.time:.3f} s"
-                text = (
-                    f"after nodes {stop.nodes} were stopped, node {story.node} {took} to form a ring of {members}; "
-                    f"the limit is {stop.within_s:.3f} s"
+                problem = (
+                    f"node {story.node} failed to form a ring of {members}"
+                    if at is None
+                    else f"node {story.node} took {at - stop.time:.3f} s to form a ring of {members}"
                 )
-                yield text, due
+                yield f"after nodes {stop.nodes} were stopped, {problem}; the limit is {stop.within_s:.3f} s", due
             # Only the members matter: a node that enters a ring slightly late may appear as new in the next one.
             for event in (span.configured for span in story.spans if span.configured is not None):
                 if stop.time < event.time <= due and not set(members) <= set(event.members):

@@ -41,7 +41,10 @@ class WitnessRun(Generator):
         self.tight = True
 
     def schedule(self) -> Schedule:
-        """Generate the simulation's faults: one at a time for every fourth seed, and overlapping for all others."""
+        """Generate the fault schedule for this run's random seed.
+
+        If the seed is a multiple of 4, faults occur one at a time. Otherwise they may overlap.
+        """
         self._boot()
         path = NetworkPath(delay_s=0.001)
         if self.seed % 4 == 0:

@@ -61,7 +61,7 @@ class SimulatedWitness:
             self.records.clear()
 
     def cut(self, nodeid: NodeId, seconds: float, replies: float) -> None:
-        """Silently drop a node's requests for `seconds`, or only the replies to them."""
+        """For `seconds`, drop a node's requests to the witness. If `replies` is nonzero, drop the replies instead."""
         self._cut_until[nodeid, bool(replies)] = self._sim.now + seconds
 
     def lag(self, nodeid: NodeId, seconds: float, delay_s: float) -> None:
@@ -119,7 +119,7 @@ class SimulatedWitness:
             exchange = life.node.witness.exchange
             record = self.records.get(exchange.witness)
             if exchange.holds and record is not None and record.holder != identity_of(life.nodeid).public_key:
-                text = f"node {life.nodeid} counts the witness's vote, but the witness does not record it as the holder"
+                text = f"node {life.nodeid} counts the witness's vote, but is not the vote's recorded holder"
                 self._sim.violated("one holder", "WIT-1", text)
 
     def _check_release(self, holder: NodeId, request: Request) -> None:
@@ -151,9 +151,10 @@ class SimulatedWitness:
             self._sim.violated("one node continues", "WIT-2", text)
 
     def check_released(self, settled: Callable[[], bool]) -> None:
-        """Check that the witness's tie-breaking vote is again available to either node after the cluster has recovered.
+        """Check that the witness's tie-breaking vote becomes available to both nodes again after the last fault.
 
-        `settled` is a function that says whether the cluster is stable and idle.
+        The simulation runs for up to RELEASE_S seconds. By then, `settled()` must also report that the cluster is
+        stable and idle.
         """
         sim = self._sim
         if not sim.run_until(sim.now + RELEASE_S, lambda: not self._not_ready() and settled()):

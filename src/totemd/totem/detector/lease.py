@@ -33,10 +33,10 @@ much.
 
 
 class Lease:
-    """Tracks until when this node may count each member's vote, and until when each may count this node's vote.
+    """Tracks the quorum leases that this node has granted and received.
 
-    These permissions are called quorum leases. While node B may count node A's vote, that vote does not count in any
-    ring that excludes B. All times are by this node's clock.
+    A quorum lease from node A allows node B to count A's vote for a limited time. Until the lease ends, A's vote does
+    not count in any ring that excludes B. All times are by this node's clock.
     """
 
     def __init__(self, me: NodeId) -> None:
@@ -88,29 +88,30 @@ class Lease:
     # The token
 
     def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
-        """Let each rotation of a new ring's token keep the votes of `members` valid for another `length_s` seconds.
+        """Start renewing quorum leases through the token of the new ring `ring_seq`.
 
-        Pass no members if votes in this ring never expire.
+        A quorum lease lets one node count another node's vote for a limited time. Each token rotation renews the leases
+        among `members` for `length_s` seconds. `members` is empty if the ring uses no leases.
         """
         self._record_token()
         self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
         self._passed_at = self.lap_begun_at = -inf
 
     def token_arrived(self, now: float, rested_s: float) -> None:
-        """Record that the token has completed a rotation, which keeps the members' votes valid for longer.
+        """Record that the token has completed a rotation, which extends the time for which the members' votes count.
 
-        On an idle ring, the representative holds the token between rotations. `rested_s` is a lower bound on how long
-        it did so before this one.
+        `rested_s` is a lower bound on how long the representative held the token before this rotation, because the ring
+        was idle.
         """
         self.lap_begun_at = self._passed_at
         self._passed_at = self._visited_at = now
         self._rested_s = rested_s
 
     def token_released(self, now: float) -> None:
-        """Record that this node forwards the token at `now`, after holding it while the ring was idle.
+        """Record that a token rotation starts at `now`, after this node has held the token on an idle ring.
 
-        Each completed rotation keeps the members' votes valid for a fixed time, measured from the rotation's start. For
-        this rotation, the start is `now`.
+        The start time matters because the members' votes expire a fixed time after the start of the last completed
+        rotation.
         """
         self._passed_at = now
 
@@ -136,18 +137,21 @@ class Lease:
     # The grantor
 
     def restarted(self, nodes: Collection[NodeId], until: float, ring_seq: int) -> None:
-        """After a restart, assume that all `nodes` may count this node's vote towards their quorum up to time `until`.
+        """After a restart, assume that all `nodes` may still count this node's vote, up to the time `until`.
 
-        The restart has lost the record of which nodes really had that permission. `ring_seq` must exceed every ring
-        sequence number used before the restart.
+        This is the safe assumption, because the daemon no longer knows which nodes it had promised its vote to.
+        `ring_seq` must exceed every ring sequence number used before the restart.
         """
         for nodeid in nodes:
             self._promise(nodeid, until, ring_seq)
 
     def grant(self, holder: NodeId, until: float, now: float) -> bool:
-        """Allow member `holder` to count this node's vote towards quorum up to time `until`.
+        """Allow node `holder` to count this node's vote towards quorum, up to the time `until`.
 
-        Return False, allowing nothing, if `holder` is not a member or a node outside the ring may still count the vote.
+        Do nothing and return False in either of these cases:
+
+        - `holder` is not a member of the ring.
+        - A node outside the ring may still be counting this node's vote.
         """
         if holder not in self.members or self._withholds(now):
             return False
@@ -178,10 +182,9 @@ class Lease:
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
-        """Cancel node `holder`'s permission to count this node's vote, because `holder` has given it up.
+        """Record that node `holder` has stopped counting this node's vote, as of ring number `ring_seq`.
 
-        `ring_seq` is the number of the ring in which it did so. If the permission was renewed in a newer ring, keep it
-        and return False.
+        If this node has promised its vote to `holder` again in a newer ring, do nothing and return False.
         """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
@@ -192,20 +195,20 @@ class Lease:
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
-        """Make node `holder`'s permission to count this node's vote expire by time `until`, at `holder`'s request.
+        """Record that node `holder` will stop counting this node's vote by the time `until`.
 
-        `ring_seq` is the number of the ring in which it made the request. Do nothing if the permission was renewed in a
-        newer ring.
+        `holder` announced this in ring number `ring_seq`. The announcement is ignored if this node has promised its
+        vote to `holder` again in a newer ring.
         """
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
 
     def release_outsiders(self) -> None:
-        """Cancel all non-members' permissions to count this node's vote, so that the current ring can count it at once.
+        """Let this node's vote count in the current ring at once, by cancelling its quorum leases to non-members.
 
-        Normally the ring must wait for those permissions to expire. Call this only if no node outside the ring can
-        still have quorum.
+        Such a lease lets a former member go on counting the vote, and normally has to expire first. Call this only if
+        no node outside the ring can still have quorum.
         """
         # That is certain once other members with a majority of the votes have granted this node leases.
         self._record_token()
@@ -216,12 +219,12 @@ class Lease:
     def install(
         self, members: tuple[NodeId, ...], ring_seq: int, stayed: Collection[NodeId], withheld: Collection[NodeId]
     ) -> None:
-        """Update whose votes this node may count, now that a new ring of `members` is installed.
+        """Update the quorum leases for a newly installed ring of `members`.
 
-        Counting a member's vote requires that member's permission. Permissions from the members of the transitional
-        configuration (`stayed`) remain valid. All other members must give theirs again.
+        This node may count a member's vote only while it holds a lease from that member.
 
-        The votes of the members in `withheld` cannot count yet, because a node outside the ring may still count them.
+        - `stayed`: the members of the transitional configuration. Only their leases remain valid.
+        - `withheld`: the members whose votes cannot count yet, because a node outside the ring may still hold a lease.
         """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
@@ -231,10 +234,10 @@ class Lease:
         self.forfeited = False
 
     def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
-        """Record that node `grantor` lets this node count its vote for `length_s` seconds.
+        """Record a quorum lease, which lets this node count the vote of node `grantor` for `length_s` seconds.
 
-        The time runs from `asked_at`, when this node sent its request. `ring_seq` is the ring in which `grantor`
-        agreed.
+        The lease starts at `asked_at`, the time when this node requested it. `ring_seq` is the number of the ring in
+        which the lease was granted.
         """
         if grantor in self._together_since and ring_seq >= self._together_since[grantor]:
             self._hold(grantor, asked_at, length_s)
@@ -248,33 +251,33 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Shorten the quorum leases that this node holds, so that they expire within `length_s` seconds.
+        """Make all quorum leases that this node holds expire within `length_s` seconds.
 
-        A lease is a member's permission to count its vote. The limit also applies to leases that were requested before
-        `now` but arrive later.
+        A quorum lease lets this node count another member's vote. Leases that are already requested but not yet
+        received get the same limit.
         """
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
     def renounce(self, grantor: NodeId) -> None:
-        """Give up the right to count the vote of member `grantor`, for the rest of this ring.
+        """Stop counting the vote of member `grantor` for the rest of this ring.
 
-        Call this before telling that member that it may use its vote in another ring.
+        Only after this call may `grantor` be told that it is free to vote in another ring.
         """
         self._together_since.pop(grantor, None)
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Map each other member to the time until which this node has permission to count its vote.
+        """Return the time at which each other member's vote expires on this node, by node id.
 
-        The time is -inf if the member has given no permission. Members whose votes are temporarily blocked (`withheld`)
-        are included too.
+        The time is -inf for a member that has not promised its vote to this node. The result includes the members in
+        `self.withheld`, whose votes do not count yet.
         """
         self._record_token()
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
 
     def granted(self, now: float) -> set[NodeId]:
-        """Return the members whose votes count towards this node's quorum at `now`. That can include this node."""
+        """Return the members, possibly including this node, whose votes count towards quorum at `now`."""
         if self.forfeited:
             return set()
         self._withholds(now)

@@ -121,9 +121,9 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Continue GATHER once the nodes left out of the new ring can no longer be counting this node's vote.
+    """Continue a GATHER that is waiting for departed nodes to stop counting this node's vote.
 
-    Return the time at which to check again, or inf if there is nothing more to wait for.
+    If the wait is not over yet, return the time at which to call this again. Otherwise return inf.
     """
     membership = core.membership
     if membership.state is not State.GATHER or not membership.waiting:
@@ -136,9 +136,9 @@ def resume(core: Core) -> float:
 
 
 def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
-    """Give up on `cause.nodes`: add them to the failed set, and enter GATHER to form a ring without them.
+    """Declare the nodes in `cause.nodes` failed, and enter GATHER to form a ring without them.
 
-    Set `unilateral` if no majority of the nodes has confirmed the failure.
+    `unilateral` means that this node decided so without confirmation from a majority of the nodes.
     """
     membership = core.membership
     if not cause.nodes:
@@ -146,14 +146,14 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
     membership.failed.update(dict.fromkeys(cause.nodes))
     membership.unilateral = membership.unilateral or unilateral
     if membership.state is State.GATHER and core.detector.enabled:
-        _overtake_proposal(core)
+        _raise_join_ring_seq(core)
     enter_gather(core, cause)
 
 
-def _overtake_proposal(core: Core) -> None:
-    """Raise the ring sequence number in this node's join messages, so that peers in COMMIT do not ignore them as stale.
+def _raise_join_ring_seq(core: Core) -> None:
+    """Raise the ring sequence number in this node's join messages to the number of the next ring.
 
-    The new number is that of the next ring, which those peers may already be forming.
+    Peers in COMMIT may already be forming that ring, and would ignore joins with a lower number as stale.
     """
     # Those peers may have accepted a commit token, with a higher ring number, that never reached this node.
     membership = core.membership
@@ -181,10 +181,10 @@ def candidates(core: Core) -> set[NodeId]:
 
 
 def meet(core: Core, sender: NodeId, cause: Cause) -> None:
-    """Start a gather to merge with `sender`, a node from another ring that was heard in OPERATIONAL.
+    """Enter GATHER from OPERATIONAL, to merge with node `sender` of another ring.
 
-    If some members may still be in RECOVERY, defer the gather: in that state, corosync fails an assertion if a join
-    arrives together with the token.
+    The merge is deferred while some members may still be in RECOVERY. In that state, corosync fails an assertion if a
+    join arrives together with the token.
     """
     membership = core.membership
     if membership.settled:
@@ -235,11 +235,11 @@ def handle_join(core: Core, join: Join) -> None:
     if membership.state is State.OPERATIONAL and not membership.settled and sender not in membership.memb:
         meet(core, sender, _cause(core, join))
         return
-    changed = _absorb(core, join)
+    changed = _merge_join_sets(core, join)
     if join.is_leave:
         (membership.crashed if join.is_will else membership.leavers).add(sender)
         if changed and membership.state is State.GATHER:
-            _overtake_proposal(core)
+            _raise_join_ring_seq(core)
     if changed or membership.state is not State.GATHER:
         enter_gather(core, _cause(core, join))
     # A sender whose view now equals ours has agreed, even if its own join is what made the views equal.
@@ -257,9 +257,10 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """Check whether a join or leave message shows that its sender has stopped counting this node's vote.
+    """Record that the sender of `join` has stopped counting this node's vote, if the message proves that.
 
-    If so, this node need not wait for that sender to time out before forming a ring without it.
+    A new ring without the sender can then form without waiting for the sender to time out. `join` may also be a leave
+    message.
     """
     # A leave shows that the sender has stopped, and so does a member's join that lists this node as failed. A
     # non-member's join does not: its sender may still hold a lease from before this node restarted.
@@ -288,7 +289,10 @@ def _note_sender(core: Core, join: Join) -> bool:
 
 
 def is_late(core: Core, sender: NodeId, ring_seq: int) -> bool:
-    """Return whether a packet is stale, because it was sent before its sender's leave message but arrived after it."""
+    """Return whether a packet from `sender` is stale, because it was overtaken by that node's leave message.
+
+    `ring_seq` is the ring sequence number in the packet.
+    """
     # A packet from a restarted sender may be mistaken for a stale one. That is harmless, because the sender repeats it.
     seq, until = core.membership.farewells.get(sender, (0, 0.0))
     if core.now >= until:
@@ -369,9 +373,9 @@ def _is_stale(core: Core, join: Join) -> bool:
 
 
 def _will_refuse(core: Core, join: Join) -> bool:
-    """Return whether the sender of `join` will drop the current commit token, because it expects different members.
+    """Return whether the sender of `join` expects a different membership, and so will drop the current commit token.
 
-    The sender cannot come to agree later, since its proc and failed sets only grow during a gather.
+    Waiting would not help, because the sender's proc and failed sets only grow during a gather.
     """
     # The sender rejects it if the join lists a new or failed node that the proposed membership does not reflect.
     membership = core.membership
@@ -382,8 +386,8 @@ def _will_refuse(core: Core, join: Join) -> bool:
     return is_news and not membership.failed.keys() >= set(membership.new_memb) & set(join.failed_list)
 
 
-def _absorb(core: Core, join: Join) -> bool:
-    """Merge a join's proc and failed lists into this node's sets, and return whether they changed."""
+def _merge_join_sets(core: Core, join: Join) -> bool:
+    """Merge a join's proc and failed lists into this node's sets. Return whether either set has changed."""
     membership = core.membership
     sender = join.system_from
     if sender in membership.failed:
@@ -441,9 +445,10 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether to overrule a join message that declares other nodes failed without a majority's support.
+    """Return whether to reject a join message's claim that other nodes have failed.
 
-    If so, the caller declares the sender failed instead. Call this only for joins with the flag JOIN_UNILATERAL.
+    If so, the caller declares the sender failed instead. Call this only for joins flagged JOIN_UNILATERAL, meaning that
+    no majority has confirmed the claim.
     """
     # The join is overruled if this node still reaches some of the accused nodes, and a majority without the sender.
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]

@@ -53,8 +53,9 @@ TRANSITIONS: Final = {
 
 
 class StoredRingSeq:
-    """The ring sequence number saved on disk. It is set higher than needed, so that a new ring rarely waits for a
-    write.
+    """The ring sequence number saved on disk.
+
+    The saved number is kept ahead of the current ring's number, so that a new ring rarely has to wait for a disk write.
     """
 
     def __init__(self, stored: int, margin: int) -> None:
@@ -305,8 +306,9 @@ class Membership:
         return self.commit_answer_s
 
     def ring_is_idle(self, send_at: float) -> None:
-        """Schedule a merge detect packet, which lets other rings discover this idle ring, if this node is the
-        representative.
+        """Schedule a merge detect packet for `send_at` or later, so that other rings can discover this idle ring.
+
+        Do nothing unless this node is the representative.
         """
         if self.merge_deadline == inf and self.ring.rep == self.me:
             self.merge_deadline = max(send_at, self.merge_detect_not_before)

@@ -34,8 +34,10 @@ def forward_token(core: Core, data: bytes) -> None:
 
 
 def start_heartbeat_timer(core: Core) -> None:
-    """Start corosync's heartbeat timer (`heartbeat_failures_allowed`), which detects token loss early, if configured
-    [MEM-16]."""
+    """Start the heartbeat timer if `heartbeat_failures_allowed` is configured.
+
+    As in corosync, this timer detects token loss before the token timeout does [MEM-16].
+    """
     if core.heartbeat_timeout_s is not None:
         core.ordering.heartbeat_deadline = core.now + core.heartbeat_timeout_s
 

@@ -46,8 +46,8 @@ def deliver_in_old_configuration(core: Core) -> int:
 def deliver_in_transitional_configuration(core: Core, contiguous: int) -> None:
     """Deliver the old ring's remaining messages in the transitional configuration.
 
-    After the first missing message, deliver only those sent by members of that configuration: a message from any other
-    node might depend on the lost one.
+    No message is missing up to the sequence number `contiguous`. Beyond that, deliver only messages from the
+    transitional members, because another node's message might depend on a lost one.
     """
     ordering = core.ordering
     for seq, message in ordering.window.held(ordering.high_delivered, ordering.old_high):

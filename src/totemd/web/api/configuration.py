@@ -86,7 +86,10 @@ async def put_configuration(call: Call, body: Proposal, if_match: ETag) -> Chang
         if refusal.code in ("failed_operation", "invalid_param"):
             current = (await daemon.config_show()).committed_version
             if current != base:
-                text = f"the change is based on version {base}, but the current version is {current}: edit that version"
+                text = (
+                    f"the change is based on version {base}, but the current version is {current}: "
+                    "fetch the configuration again and redo the change"
+                )
                 raise Refused("precondition_failed", text) from None
         raise
     call.set_etag(outcome.version)
