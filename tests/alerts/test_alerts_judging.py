@@ -83,7 +83,7 @@ def test_a_partition_is_one_alert_on_each_side(cluster):
 @pytest.mark.parametrize("away_s", [0.0, 40.0])
 def test_a_rescued_file_alerts_once_even_after_a_partition(cluster, away_s, monkeypatch):
     monkeypatch.setattr("totemd.diagnosis.incidents.RECENT_S", 30.0)
-    text = "node 3 could not commit /f (no quorum); its content is saved in /rescued/f"
+    text = "node 3 could not commit /f (no quorum); the unwritten data is saved in /rescued/f"
     if away_s:
         NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
         cluster.watch(20.0)

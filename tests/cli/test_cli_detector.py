@@ -239,7 +239,7 @@ def test_readmit_ends_the_wait(run, daemon):
     daemon.handlers["readmit"] = lambda connection, ident, given: node.readmissions.request(given["nodeid"]) or {}
     status, out, _ = run("cluster readmit n3", node)
     assert status == 0
-    assert out.startswith("Ended the quarantine wait of node n3 (3).")
+    assert out.startswith("Node n3 (3) may leave quarantine now.")
     assert json.loads(run("cluster readmit 3 --json")[1]) == {"nodeid": 3, "name": "n3", "changed": True}
     cluster.run(0.5)
     assert [cluster.seen(nodeid)[0].quarantined[0].state for nodeid in (1, 2)] == ["probation"] * 2

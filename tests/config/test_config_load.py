@@ -392,7 +392,7 @@ WARNINGS = [
     (
         "crypto_type: aes256",
         "totem.crypto_type",
-        "has no effect since corosync 3",
+        "has had no effect since corosync 3",
         {"totem": "transport: udpu\ncrypto_type: aes256"},
     ),
     ("broadcast: on", "totem.interface.0.broadcast", "read as no", {"interface": "broadcast: on"}),

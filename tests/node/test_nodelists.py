@@ -43,7 +43,7 @@ def test_differences_name_who_lacks_which_node():
     assert list(found) == [Difference(4, (2, 3), False)]
     found = differences((1, 2, 3), {1: list_of(2)}, ring=(1, 2, 3), in_force=(1, 2, 3))
     assert list(found) == [Difference(3, (1,), True)]
-    assert "it stays in the ring" in str(Difference(3, (1,), True))
+    assert "node 3 stays in the ring" in str(Difference(3, (1,), True))
 
 
 def test_a_node_that_nobody_lists_any_more_is_no_difference():

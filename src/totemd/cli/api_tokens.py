@@ -47,6 +47,6 @@ def revoke(arguments: Namespace) -> int:
     text = f"Revoked token {arguments.name}."
     if absent:
         nodeids = ", ".join(str(node.nodeid) for node in absent)
-        text += f" These absent nodes accept the token until they rejoin or you revoke it on each: {nodeids}."
+        text += f" The token still works on absent nodes ({nodeids}) until they rejoin or you run this command on them."
     print_result(arguments, text, name=arguments.name, absent=[node.nodeid for node in absent], changed=True)
     return EXIT_OK

@@ -7,10 +7,11 @@
             async for event in group:
                 print(event)
 
-Each subscription's queue is bounded (see totemd.client._connection). With `reconnect=True`, the client retries a lost
-connection indefinitely, rejoins its groups and renews its subscriptions, and every subscription receives a
-`DaemonRestarted` event. Requests that were in flight raise ConnectionLost, because only the caller knows whether they
-are safe to retry.
+Each subscription's queue is bounded (see totemd.client._connection).
+
+With `reconnect=True`, the client retries a lost connection indefinitely. After reconnecting, it rejoins its groups and
+renews its subscriptions. Every subscription receives a `DaemonRestarted` event. Requests that were in flight raise
+ConnectionLost, because only the caller knows whether they are safe to retry.
 
 The client uses anyio to support both event loops, so trio's rules apply: an `async with` block must be exited by the
 task that entered it. Under asyncio, another task may exit the block once the first has finished, as in a fixture of
@@ -87,7 +88,10 @@ class Subscription(Generic[E]):
             self.put(event, EVENT_COST_BYTES)
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """Queue a received event for the application, or pass it to the application's callback if one is registered."""
+        """Queue a received event for the application, or pass the event to a callback set with `listen`.
+
+        A queued event counts as `cost_bytes` towards the connection's memory limit.
+        """
         if self._callback is not None:
             self._callback(event)
             return
@@ -208,10 +212,7 @@ class Group(Subscription[GroupEvent]):
 
 
 class MergedSubscription(Subscription[E]):
-    """A subscription to daemon events that puts them into another subscription's queue instead of its own.
-
-    The application then reads the events of both as one ordered stream.
-    """
+    """A subscription that shares another subscription's queue, so that their events form one ordered stream."""
 
     def __init__(self, backlog: Backlog, begin: Request[Any], other: Subscription[Any]) -> None:
         super().__init__(backlog, begin)
@@ -388,8 +389,10 @@ class Client(BaseClient):
             await group.multicast(data, safe=safe)
 
     def post_now(self, group: Group, data: bytes, only: int | None) -> bool:
-        """Send `data` to `group` if that is possible without waiting, else return False. This implements
-        `Group.post_now`."""
+        """Send `data` to `group` without waiting. Return False if nothing could be sent.
+
+        This implements `Group.post_now`. If `only` is given, it is the id of the one node that needs the message.
+        """
         connection = self._connection
         if connection is None or not connection.may_post:
             return False

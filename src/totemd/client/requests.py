@@ -142,9 +142,9 @@ def cpg_multicast(group: str | bytes, data: bytes, *, safe: bool) -> Request[Non
 
 
 def cpg_post(group: str | bytes, data: bytes, *, safe: bool) -> Request[None]:
-    """Multicast `data` to a process group, with a reply only if the daemon rejects it.
+    """Multicast `data` to a process group. The daemon replies only if it rejects the message.
 
-    If the daemon's send queue is full, it holds the message until there is room.
+    If the send queue is full, the daemon holds the message until there is room.
     """
     arguments = {**cpg_multicast(group, data, safe=safe).arguments, "quiet": True}
     return Request("cpg_multicast", arguments, records.nothing)
@@ -168,8 +168,8 @@ def cpg_groups() -> Request[tuple[GroupInfo, ...]]:
     return Request("cpg_groups", {}, records.decode_groups)
 
 
-def _of_map(arguments: dict[str, object], map_name: str) -> dict[str, object]:
-    """Return the `arguments` of a cmap request, extended to say which map it addresses ("icmap" or "stats")."""
+def _with_map_name(arguments: dict[str, object], map_name: str) -> dict[str, object]:
+    """Return the `arguments` of a cmap request, with the choice of map ("icmap" or "stats") added."""
     # The name of the default map, "icmap", is left out, because older daemons do not accept the argument.
     return arguments if map_name == "icmap" else {**arguments, "map": map_name}
 
@@ -179,7 +179,9 @@ def cmap_get(key: str, map_name: str = "icmap") -> Request[CmapValue]:
 
     Raises Refused ("not_exist") if the key does not exist.
     """
-    return Request("cmap_get", _of_map({"key": key}, map_name), lambda value: records.decode_cmap_value(value, key))
+    return Request(
+        "cmap_get", _with_map_name({"key": key}, map_name), lambda value: records.decode_cmap_value(value, key)
+    )
 
 
 def cmap_set(key: str, value: Scalar, type_name: str | None = None) -> Request[None]:
@@ -202,11 +204,11 @@ def cmap_adjust(key: str, step: int) -> Request[None]:
 
 def cmap_list(prefix: str = "", map_name: str = "icmap") -> Request[tuple[CmapValue, ...]]:
     """Return all cmap keys that start with `prefix`, with their values."""
-    return Request("cmap_list", _of_map({"prefix": prefix}, map_name), records.decode_cmap_list)
+    return Request("cmap_list", _with_map_name({"prefix": prefix}, map_name), records.decode_cmap_list)
 
 
 def cmap_track(prefix: str, *, exact: bool = False, map_name: str = "icmap") -> Request[None]:
-    return Request("cmap_track", _of_map({"prefix": prefix, "exact": exact}, map_name), records.nothing)
+    return Request("cmap_track", _with_map_name({"prefix": prefix, "exact": exact}, map_name), records.nothing)
 
 
 def kill(nodeid: NodeId, reason: str = "") -> Request[None]:
@@ -249,12 +251,13 @@ def presence_watch(timeout_s: float) -> Request[None]:
 def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
     """Ask whether nodes with a majority of the votes still count this node as a member. Return (term, nodes).
 
-    `nodes` are the nodes that do so now. `term` is a number that identifies an unbroken period with such a majority: if
-    two calls return the same term, the majority never lapsed in between. It is 0 if the daemon cannot confirm that the
-    calling process is part of a majority now.
+    - `term` is a number that changes whenever the majority is lost. If two calls return the same nonzero term, this
+      node had a majority for the whole time in between. A term of 0 means that the daemon cannot confirm a majority for
+      the caller now.
+    - `nodes` lists the nodes that currently count this node as a member.
 
-    The request is also a heartbeat. A client that has called `presence_watch`, as totemd-files does, must send it
-    regularly or be disconnected.
+    The request also serves as a heartbeat. A client that has called `presence_watch`, as totemd-files does, is
+    disconnected if its heartbeats stop.
     """
     # A node confirms the membership by granting this node a quorum lease.
 
@@ -266,13 +269,14 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
 
 
 def lease_poll(prefix: bytes, instance: str, timeout_s: float) -> Request[LeaseState]:
-    """Ask whether a majority still counts this node as a member, and list the candidates in a leader election.
+    """Poll the state of a leader election: who the candidates are, and whether this node is in a majority.
 
-    Highly available services use the same request to choose the node that runs them.
+    Highly available services also use this request, to choose the node that runs them.
 
-    `instance` is the caller's unique id. Before polling, each candidate must join the cpg group named `prefix` +
-    `instance`. The daemon closes the connection unless the next poll arrives within `timeout_s`. The daemon must have
-    the feature "lease_poll".
+    `prefix` names the election, and `instance` is the caller's unique id. Before polling, the caller must join the cpg
+    group named `prefix` + `instance`. The daemon closes the connection unless the next poll arrives within `timeout_s`.
+
+    Requires a daemon with the feature "lease_poll".
     """
     arguments = {"prefix": prefix, "instance": instance, "timeout_ms": round(timeout_s * 1000)}
     return Request("lease_poll", arguments, lambda value: _decoding.decode(LeaseState, value))
@@ -341,7 +345,10 @@ def cluster_tickets() -> Request[dict[str, Any]]:
 
 
 def cluster_revoke(ticket: str) -> Request[dict[str, Any]]:
-    """Revoke one of this node's join tickets by id, or every unused ticket with "all". Returns a map with `tickets`."""
+    """Revoke a join ticket that this node issued. `ticket` is the ticket's id, or "all" for all unused tickets.
+
+    Returns a map whose key `tickets` lists the revoked tickets.
+    """
     return Request("cluster_revoke", {"ticket": ticket}, records.as_map)
 
 
@@ -372,11 +379,18 @@ def cluster_set_node(
     votes: int | None = None,
     force: bool = False,
 ) -> Request[dict[str, Any]]:
-    """Change the address on `link`, the name or the votes of the node with the name or id `node`.
+    """Change a node's address, name or votes. `node` is the node's current name or id.
 
-    `force` sets an address that fails the network test. Returns a map with the node's `nodeid`, `name`, `link`,
-    `address` and `votes`, whether it is a `member`, whether anything `changed`, the configuration `version`, and the
-    test's `problems`. The daemon must have the feature "node_set".
+    `link` is the number of the link to which `address` applies. With `force`, the address is set even if it fails the
+    network test. Requires a daemon with the feature "node_set".
+
+    Returns a map with these keys:
+
+    - `nodeid`, `name`, `link`, `address`, `votes`: the node's settings
+    - `member`: whether the node is in the ring
+    - `changed`: whether anything was changed
+    - `version`: the configuration version
+    - `problems`: the findings of the network test
     """
     given = {"node": node, "address": address, "link": link, "name": name, "votes": votes, "force": force}
     return Request("cluster_set_node", given, records.as_map)
@@ -419,10 +433,13 @@ def config_validate(text: str) -> Request[ChangeOutcome]:
 def config_propose(
     text: str, *, base_version: int | None = None, what: str = "", rollback_after_s: int | None = None
 ) -> Request[ChangeOutcome]:
-    """Propose `text` as the cluster's next configuration. Wait until it is active on this node or rejected.
+    """Propose `text` as the cluster's next corosync.conf. Wait until it is rejected, or active on this node.
 
-    `base_version` is the version that the text was derived from; None means the active one. If the change leaves the
-    cluster without quorum for `rollback_after_s` seconds (default 30), nodes roll back on their own where that is safe.
+    `base_version` is the version that the text was derived from (default: the active version). `what` describes the
+    change for the configuration history.
+
+    If the change leaves the cluster without quorum for `rollback_after_s` seconds (default: 30), the nodes roll back
+    automatically, provided that a rollback is safe.
     """
     arguments = {"text": text, "base_version": base_version, "what": what, "rollback_after_s": rollback_after_s}
     return Request("config_propose", arguments, config_records.decode_outcome)

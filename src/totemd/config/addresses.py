@@ -94,8 +94,9 @@ def nodeid_of(address: str, clear_high_bit: bool) -> NodeId:
 
 
 def may_be_network_of(network: str, address: str) -> bool:
-    """Return whether the bindnetaddr value `network` matches the IP `address`: it equals that address, or is its
-    network address under some netmask.
+    """Return whether the bindnetaddr value `network` matches the IP `address`.
+
+    They match if they are equal, or if applying some netmask to `address` gives `network`.
     """
     base, own = numeric(network), numeric(address)
     if base is None or own is None or base.version != own.version:

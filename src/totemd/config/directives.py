@@ -5,10 +5,12 @@ from totemd.config.schema import INTEGER_RANGES, Directive, Reload, Schema, Stat
 from totemd.limits import LINKS_MAX
 from totemd.record import replace
 
-_KNET_NOTE = "only transport knet uses it; remove it"
-_HASH_NOTE = "every supported cipher also authenticates (AES-GCM, ChaCha20-Poly1305); remove it"
-_NOZZLE_NOTE = "totemd does not create a nozzle interface; remove it. With transport knet it is an error"
-_OLD_NOTE = "has no effect since corosync 3; remove it"
+_KNET_NOTE = "only transport knet uses this setting; remove it"
+_HASH_NOTE = (
+    "no hash is needed: every supported cipher also authenticates (AES-GCM, ChaCha20-Poly1305); remove this setting"
+)
+_NOZZLE_NOTE = "totemd does not create a nozzle interface; remove the nozzle section (an error with transport knet)"
+_OLD_NOTE = "this setting has had no effect since corosync 3; remove it"
 _YES_NO = ("yes", "no")
 _PRIORITIES = ("alert", "crit", "debug", "emerg", "err", "info", "notice", "warning")
 _PRIORITY_ALIASES = (("error", "err"), *((word, word) for word in _PRIORITIES))
@@ -155,7 +157,7 @@ _TOTEM = (
     # corosync treats anything but "on" as off. Reject yes, true and 1, whose authors expect encryption.
     _text("totem", "secauth", "off", _TOGETHER, ("on", "off", "no"), aliases=(("false", "off"), ("0", "off"))),
     _text("totem", "keyfile", "/etc/corosync/authkey", _RESTART),
-    _knet("totem", "key", "none", note="the key is read only from totem.keyfile; remove it"),
+    _knet("totem", "key", "none", note="the key must be in the file named by totem.keyfile; remove totem.key"),
     _text("totem", "cluster_id", "none: configured by hand", _TOGETHER, by_commands=True),
     _text("totem", "cluster_uuid", "none; only the pcs tool uses this setting", _EFFECTIVE, by_commands=True),
     _integer("totem", "join_port", "5406", _EFFECTIVE, CmapType.U16, (1, 65535)),
@@ -167,12 +169,12 @@ _TOTEM = (
         aliases_text="a name: cs0 to cs7, af11 to af43, ef",
     ),
     _integer("totem", "netmtu", "1500 bytes; 1497 over IPv6; 65536 with knet", _RESTART),
-    _ignored("totem", "threads", "0", "has no effect since corosync 3; remove it", CmapType.U32, harmless=("0",)),
+    _ignored("totem", "threads", "0", _OLD_NOTE, CmapType.U32, harmless=("0",)),
     _ignored(
         "totem",
         "rrp_mode",
         "none",
-        "has no effect since corosync 3; for several networks use transport knet and link_mode",
+        "this setting has had no effect since corosync 3; for redundant networks, use transport knet and link_mode",
         harmless=("none",),
     ),
     *(
@@ -219,7 +221,7 @@ _INTERFACE = (
         "totem.interface",
         "ringnumber",
         "0",
-        "has no effect since corosync 3; linknumber says which link the section is about",
+        "this setting has had no effect since corosync 3; use linknumber instead",
         harmless=("0",),
     ),
     _text("totem.interface", "bindnetaddr", "this node's ring0_addr", _RESTART, transports=_UDP),
@@ -262,7 +264,7 @@ _REMOVED = (
 
 _QUORUM = (
     _text("quorum", "provider", "none, which disables vote counting", _RESTART, ("corosync_votequorum",)),
-    _integer("quorum", "expected_votes", "0: the sum of the nodelist's votes", _EFFECTIVE),
+    _integer("quorum", "expected_votes", "0, which means the sum of the votes in the nodelist", _EFFECTIVE),
     _ignored("quorum", "votes", "1", "the nodelist decides the votes; set quorum_votes in nodelist.node", CmapType.U32),
     _flag("two_node", _EFFECTIVE),
     _flag("wait_for_all", _RESTART, "two_node"),
@@ -332,7 +334,7 @@ _SYSTEM = (
         "system",
         "allow_knet_handle_fallback",
         "no",
-        "it configures libknet, which totemd does not use; remove it",
+        "totemd does not use libknet; remove this setting",
         choices=_YES_NO,
         harmless=_YES_NO,
     ),

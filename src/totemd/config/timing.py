@@ -67,10 +67,10 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return the default time for which a node may be unreachable before it is declared failed.
+    """Return how long a node may be unreachable before it is declared failed, if totem.silence is not set.
 
-    The result is (seconds, where that value comes from). `raw` holds the totem settings as written in corosync.conf,
-    and `values` the effective ones.
+    The result is (seconds, the source of that value). `raw` holds the totem settings as written in corosync.conf, and
+    `values` holds the settings with defaults filled in.
     """
     # Used if totem.silence is unset. The default is normally the token timeout, as in corosync. A managed cluster that
     # does not set totem.token gets the built-in timeout that `default` selects.
@@ -87,9 +87,9 @@ def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tupl
     """Yield (key, error message) for each invalid value among the ring's effective timeouts and constants."""
     for key in _WITH_MINIMUM:
         if values[key] < TIMEOUT_MIN_MS:
-            yield key, _too_small(key, values[key], TIMEOUT_MIN_MS, raw)
+            yield key, _too_short_message(key, values[key], TIMEOUT_MIN_MS, raw)
     if values["hold"] < HOLD_MIN_MS:
-        yield "hold", _too_small("hold", values["hold"], HOLD_MIN_MS, raw)
+        yield "hold", _too_short_message("hold", values["hold"], HOLD_MIN_MS, raw)
     if values["consensus"] < values["join"]:
         yield "consensus", f"{values['consensus']} ms is less than join ({values['join']} ms); raise consensus"
     for key in ("token", "consensus"):
@@ -109,7 +109,7 @@ def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tupl
         )
 
 
-def _too_small(key: str, value: int, minimum: int, raw: Mapping[str, int]) -> str:
+def _too_short_message(key: str, value: int, minimum: int, raw: Mapping[str, int]) -> str:
     if raw.get(key):
         return f"{value} ms is too short; at least {minimum} ms are required"
     return f"{value} ms, derived from token, is too short (at least {minimum} ms); raise token"
@@ -146,8 +146,10 @@ def parameters(
     silence_s: float = 0.0,
     silence_source: TimeoutSource = TimeoutSource.SILENCE,
 ) -> TotemParameters:
-    """Build `TotemParameters` from the effective totem settings, converting milliseconds to seconds. `netmtu` is in
-    bytes, or 0 for the default.
+    """Build `TotemParameters` from the effective totem settings, converting milliseconds to seconds.
+
+    `netmtu` is in bytes; 0 selects the default. `silence_s` is how long a node may be unreachable before it is declared
+    failed.
     """
     return TotemParameters(
         token_timeout_s=values["token"] / 1000,

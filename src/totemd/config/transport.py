@@ -40,8 +40,9 @@ def transport_kind(document: Document) -> TransportKind:
 
 
 def is_example_configuration(document: Document) -> bool:
-    """Return whether the file is a placeholder corosync.conf like the one that Debian installs, with at most one
-    node, at a loopback address.
+    """Return whether the file is a placeholder corosync.conf, like the one that Debian installs.
+
+    A placeholder lists either no nodes, or a single node with a loopback address.
     """
     addresses = [numeric(table.text("ring0_addr") or "") for table in document.nodes]
     alone = len(addresses) < 2 and all(address is not None and address.is_loopback for address in addresses)
@@ -171,8 +172,8 @@ def _multicast_address(document: Document, interface: Table, broadcast: bool, ip
         name = totem.octets("cluster_name")
         if not name:
             text = (
-                "missing: without mcastaddr in totem.interface, the multicast address is derived from the cluster's "
-                "name; set cluster_name"
+                "missing; the multicast address is derived from the cluster's name, so set either cluster_name or "
+                "totem.interface.mcastaddr"
             )
             raise totem.error("cluster_name", text)
         return multicast_address(name, ipv6=ipv6)

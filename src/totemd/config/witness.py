@@ -50,7 +50,9 @@ def _check_options(document: Document) -> None:
         raise quorum.error("provider", "missing; a witness requires provider: corosync_votequorum")
     for key in EXCLUDED_OPTIONS:
         if quorum.number(key):
-            raise quorum.error(key, "this option cannot be used together with a witness; remove one of the two")
+            raise quorum.error(
+                key, "this option cannot be used together with a witness; remove the option or the witness"
+            )
     if device.text("model"):
         raise device.error("model", "a quorum device cannot be used together with a witness; remove one of the two")
 
@@ -75,6 +77,9 @@ def check_witness_ring(document: Document, totem: TotemParameters) -> None:
     """
     section = document.table("totem")
     if section.text("cluster_id") is None:
-        raise section.error("cluster_id", "missing; a witness requires a managed cluster (totemctl cluster adopt)")
+        raise section.error(
+            "cluster_id",
+            "missing; a witness requires a managed cluster; to convert this one, run: totemctl cluster adopt",
+        )
     if not totem.silence_s:
         raise section.error("silence", f"0 turns off heartbeat failure detection, which a witness requires; {_REMOVE}")

@@ -90,7 +90,7 @@ def _bind(sender: socket, source: tuple[object, ...]) -> int | None:
 def act_as_init(daemon: int) -> list[int]:
     """Act as a container's init process: forward signals to the daemon and reap orphans.
 
-    Returns an initially empty list, which receives the daemon's exit status when the daemon exits.
+    Return an empty list at once. When the daemon exits, a signal handler appends the exit status to that list.
     """
     import signal
 
@@ -119,7 +119,8 @@ def act_as_init(daemon: int) -> list[int]:
 def main(channel: str, daemon: str = "") -> int:
     """Run the crash notifier process and return its exit status.
 
-    As PID 1 of a container, return the daemon's exit status, or 128 plus the number of the signal that killed it.
+    As PID 1 of a container, the notifier returns the daemon's exit status. If a signal killed the daemon, the status is
+    128 plus the signal number.
     """
     exit_statuses = act_as_init(int(daemon)) if daemon else [0]
     will = wait(socket(fileno=int(channel)))

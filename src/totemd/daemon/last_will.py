@@ -89,9 +89,9 @@ class CrashNotifier:
                 )
 
     def respawn(self) -> None:
-        """Restart the helper process that tells the other nodes if the daemon crashes, after that helper has exited.
+        """Replace the crash notifier process after it has exited.
 
-        The new helper does not know which packets to send, so the caller must supply them again with `hand_over`.
+        Call `hand_over` afterwards, to give the new process the packets to send if the daemon crashes.
         """
         self.channel.close()
         if self._pid:

@@ -12,7 +12,7 @@ _PR_SET_DUMPABLE: Final = 4
 
 
 def disable_core_dumps() -> None:
-    """Disable core dumps, and memory inspection by other processes of the same user (prctl(2))."""
+    """Disable core dumps, and stop the same user's other processes from reading this one's memory (prctl(2))."""
     # RLIMIT_CORE would not be enough: it is ignored when cores are piped to a program (core(5)).
     # The call cannot fail with this argument.
     ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)

@@ -30,7 +30,10 @@ class Compression(Protocol):
         """Compress `data`. The result is usually, but not always, shorter."""
 
     def expand(self, data: bytes, /) -> bytes:
-        """Decompress `data`. May raise any exception if it is corrupt or expands beyond PACKET_SIZE_MAX."""
+        """Decompress a packet.
+
+        If the data is corrupt or expands beyond PACKET_SIZE_MAX, an exception of any type may be raised.
+        """
 
 
 class _Decompressor(Protocol):

@@ -77,9 +77,10 @@ class Peer:
         return self._window.take(counter)
 
     def add_fragment(self, number: int, count: int, position: int, data: bytes) -> bytes | None:
-        """Add a fragment (numbered from 1), and return the message if it is now complete.
+        """Add a fragment of the message with sequence number `number`. Return the message once it is complete.
 
-        Raise ValueError if the message is too long.
+        `position` is the fragment's place in the message, from 1 to `count`. Raise ValueError if the message is too
+        long.
         """
         counter = self._counter(number)
         key = counter, count
@@ -119,7 +120,10 @@ class Unfinished:
         self._size = 0
 
     def add(self, position: int, data: bytes) -> bytes | None:
-        """Add a fragment (numbered from 1), and return the message if complete. Raise ValueError if it is too long."""
+        """Store the fragment at `position`, counted from 1. Return the whole packet once all fragments are there.
+
+        Raise ValueError if the reassembled packet would be too long.
+        """
         parts = self._parts
         if not 0 < position <= len(parts) or parts[position - 1] is not None:
             return None

@@ -1,7 +1,7 @@
 """Monitors all links of a node, for knet and for encrypted rings with redundant networks.
 
 A retransmitted token indicates packet loss. The monitor then pings the links to the token's receiver, and packets are
-briefly sent over all links at once. If a ping goes unanswered, it tests the other links too.
+briefly sent over all links at once. If a ping goes unanswered, the monitor pings all other links too.
 """
 
 from collections.abc import Callable, Iterable
@@ -63,7 +63,8 @@ class LinkMonitor:
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
         """Inspect an outgoing packet for signs of packet loss, such as a retransmitted token.
 
-        If loss is suspected, the links to its receivers are pinged. Call this before sending each packet.
+        Call this before sending each packet. If loss is suspected, the monitor pings the links to the packet's
+        destination: node `nodeid`, or all nodes for None.
         """
         kind = packet[_TYPE]
         if nodeid is None:
@@ -76,9 +77,9 @@ class LinkMonitor:
                 self._suspect_loss(now, nodeid)
 
     def _test_links(self, now: float, nodeid: NodeId | None) -> None:
-        """Ping the links to node `nodeid`, or all links if it is None, because packet loss is suspected.
+        """Ping the links to a node because packet loss is suspected. If `nodeid` is None, ping all links.
 
-        A link is pinged only once for as long as the suspicion lasts.
+        Each link is pinged only once per period of suspected loss.
         """
         # A token that is only slow is retransmitted by every member. If each then pinged all others, the pings would
         # slow the token further.

@@ -1,11 +1,11 @@
-"""Finishes adding nodes to the cluster and removing them, which takes several changes to corosync.conf.
+"""Finishes adding and removing cluster nodes. Both take several changes to corosync.conf.
 
-A new node starts in the nodelist with no votes. It gets its votes once it is in the ring, or is dropped if it never
-appears. A leaving node starts by giving up its votes. Once it is out of the ring, it is removed permanently and the
-others get a new key. Votes change one at a time, so that old and new majorities always overlap.
+A new node enters the nodelist with no votes. It gets its votes once it is in the ring, or is dropped if it never
+appears. A leaving node first gives up its votes. Once it is out of the ring, it is removed permanently and the
+remaining nodes get a new key. Votes change one at a time, so that old and new majorities always overlap.
 
-Every node plans these changes, so no particular node has to stay up. Only one proposes them, and retries those that
-have no effect: the member of the quorate partition with the lowest id, not counting new and leaving nodes.
+Every node plans these changes, so no particular node has to stay up. The quorate member with the lowest id proposes
+each change, and retries until the change takes effect. New and leaving nodes never propose these changes.
 
 Call `update` whenever corosync.conf, the membership or quorum changes. Call `decide` at `next_deadline`.
 """
@@ -40,15 +40,12 @@ RETRY_MAX_S: Final = 60.0
 
 
 class AlreadyCompleted(OperatorError):
-    """Raised when a planned edit of corosync.conf is no longer needed, because another change has already made it.
-
-    The edit was to give a newly added node its votes, or to remove a node.
-    """
+    """A planned edit of corosync.conf, such as giving a new node its votes, has already been made."""
 
 
 @record
 class Completion:
-    """An edit of corosync.conf that continues adding or removing a node. `kind` is one of:
+    """An edit of corosync.conf that is one step in adding or removing a node. `kind` is one of:
 
     - "count": give a new node one more vote.
     - "abort-join": drop a new node that never entered the ring.
@@ -159,10 +156,10 @@ class CompletionPlanner:
         return max(self._due[0][0], self._not_before) if self._due else inf
 
     def decide(self, now: float) -> Completion | None:
-        """Return the next edit of corosync.conf for a joining or leaving node, or None if none is due.
+        """Return the next edit of corosync.conf for a joining or leaving node, or None if no edit is due.
 
-        The caller proposes the edit to the cluster. It is returned again, with exponential backoff, until it has taken
-        effect.
+        The caller must propose the edit to the cluster. Until the edit takes effect, later calls return it again, with
+        exponential backoff.
         """
         # The delay is capped at RETRY_MAX_S.
         if now < self.next_deadline():

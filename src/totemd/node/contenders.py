@@ -47,8 +47,8 @@ class Contenders:
     def poll(self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]) -> dict[str, object]:
         """Answer a client that asks whether it may keep running its service or acting as leader (`lease_poll`).
 
-        The client and its competitors are in cpg groups whose names begin with `prefix`. If it does not poll again
-        within `timeout_s`, `evict` is called to disconnect it.
+        All candidates for that role are in cpg groups whose names begin with `prefix`. The client must poll again
+        within `timeout_s`; otherwise `evict` is called to disconnect it.
         """
         context, presence = self._context, self._presence
         serial = self._watch(endpoint, timeout_s, evict)

@@ -11,8 +11,9 @@ The caller is either the daemon or the simulator. It repeats these steps:
 2. Write each session's output to its client.
 3. Sleep until more input arrives, or until `next_deadline()`.
 
-The node passes each effect to the callback `emit`, and the caller must perform them in that order. It may do so at once
-or after the input has been handled. Doing so at once forwards the token before messages are delivered locally.
+The node passes each effect to the callback `emit`. The caller must perform the effects in order, either at once or
+after the input has been handled. If effects are performed at once, the token is forwarded before messages are delivered
+locally.
 
 Some effects must wait until the ring sequence number is on disk. `emit` returns True while that write is unfinished.
 When the write and the waiting effects are done, the caller must call `effects_performed`.
@@ -154,7 +155,7 @@ class Node:
         - `emit` receives the node's IO requests. It must not call back into the node.
         - `seal` enables encryption for udp and udpu. The caller must then pass each received datagram through
           `sealing.open`, and the data of each Broadcast and Unicast through `sealing.wrap`.
-        - `knet` is required for the knet transport. The caller then uses `Node.knet` in both directions.
+        - `knet` is required for the knet transport. The caller must then pass all datagrams through `Node.knet`.
         - `stored_changes` holds the state files of a replicated corosync.conf, if there is one. It must include
           "committed", whose text matches `configuration`. Corrupt files raise BadPacket.
         - `open_box` decrypts the cluster keys that arrive with a change to corosync.conf.
@@ -542,7 +543,7 @@ class Node:
         self.context.now = now
         opened = self.envelope.open_from_side_port(data, source, now)
         if opened is None or len(opened[0]) < HEADER_SIZE or opened[0][3] != PacketType.ECHO:
-            self.gate.dropped["not an echo on the side port"] += 1
+            self.gate.dropped["packet on the diagnostic port is not a ping or reply"] += 1
             return
         try:
             self.gate.admit(opened[0], opened[1])
@@ -560,9 +561,9 @@ class Node:
         return True
 
     def use_token(self, now: float) -> None:
-        """Get queued messages sent without waiting for the token's next rotation. Call after each batch of inputs.
+        """Send queued messages without waiting for the token's next rotation. Call after each batch of inputs.
 
-        If this node holds the token, it sends them now. Otherwise it asks the holder for the token.
+        If another node has the idle token, this node first asks that node for the token.
         """
         if self.ring.core.lending.wanted:
             self.context.now = now
@@ -669,9 +670,9 @@ class Node:
 
     @property
     def witness(self) -> "WitnessService | None":
-        """The component that asks the witness for its tie-breaking vote.
+        """The service that asks the witness of a two-node cluster for its tie-breaking vote.
 
-        It is None if the administrator distributes corosync.conf by hand.
+        None unless totemd manages corosync.conf, because only such clusters can have a witness.
         """
         return self.voting.witness
 
@@ -734,8 +735,10 @@ class Node:
         self.kept_out.interface_carries(name, mtu_bytes)
 
     def stood_still(self, seconds: float, what: str, pressure: Mapping[str, float], now: float) -> None:
-        """Record in the cluster history that the daemon was stalled for `seconds`. `what` describes the stall, and
-        `pressure` gives the percentage of that time for which the host was short of each resource (Linux PSI).
+        """Record in the cluster history that the daemon was stalled for `seconds`.
+
+        `what` describes the stall. `pressure` maps each resource, such as the CPU, to the percentage of the stall
+        during which the host was short of that resource (Linux PSI).
         """
         self.context.now = now
         self.paths.stalled(seconds)
@@ -743,9 +746,7 @@ class Node:
             self.reporter.stalled(seconds, what, pressure)
 
     def disk_looked_at(self, problem: str | None, now: float) -> None:
-        """Record the result of checking whether the disk is writable. `problem` says why it is not, or is None if it
-        is.
-        """
+        """Record the result of a disk check. `problem` says why the disk is not writable; None means no problem."""
         self.context.now = now
         if self.reporter is not None:
             self.reporter.disk("room", problem)
@@ -789,16 +790,19 @@ class Node:
 
     @property
     def has_quorum(self) -> bool:
-        """Whether this node's ring has quorum. Without a quorum provider, a majority of the listed votes decides."""
+        """Whether this node's ring has quorum.
+
+        If no quorum provider is configured, quorum means a majority of the votes in the nodelist.
+        """
         if self.votequorum is not None:
             return self.votequorum.quorate
         return self.voting.claims_quorum()
 
     def use_nodelist(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
-        """Restrict ring membership to the nodes listed in `configuration`.
+        """Restrict ring membership to the nodes listed in `configuration`, which replaces `before`.
 
-        Packets from a current member that is no longer listed are still accepted until the next ring forms, unless
-        `at_once` is true.
+        If `at_once` is true, packets from removed nodes are rejected immediately. Otherwise, current members are still
+        accepted until the next ring forms.
         """
         self.nodelists.apply(configuration, before, at_once=at_once)
 

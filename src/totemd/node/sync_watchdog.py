@@ -1,7 +1,7 @@
-"""A watchdog that forms a new ring when the services' synchronization after a membership change stalls.
+"""A watchdog that forms a new ring if service synchronization stalls after a membership change.
 
-If a message was corrupted or a member does not answer, synchronization would never complete although the token
-circulates.
+Without the watchdog, a corrupted message or an unresponsive member could block synchronization forever, even though the
+token circulates.
 """
 
 from typing import Final

@@ -172,7 +172,10 @@ class Peers:
         self._peers.pop(nodeid, None)
 
     def _make_room(self) -> bool:
-        """Free a table entry by dropping the oldest peer that is not admitted to the ring. Return False if all are."""
+        """Free a table entry by dropping the oldest peer that is not admitted to the ring.
+
+        Return False if there is no such peer.
+        """
         for nodeid, peer in self._peers.items():
             if peer.full is None:
                 del self._peers[nodeid]

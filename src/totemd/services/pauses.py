@@ -1,5 +1,7 @@
-"""Announced pauses: a node warns that its host will stall, and the others wait for it (protocol/, chapter "Failure
-detection")."""
+"""Lets a node announce a planned stall, such as a VM snapshot, so that it is not declared failed.
+
+See protocol/, chapter "Failure detection".
+"""
 
 from collections.abc import Callable
 from struct import Struct
@@ -66,7 +68,8 @@ class Pauses:
 
         `done` is called when all members have the announcement. The pause starts at that moment.
 
-        ServiceError: NOT_SUPPORTED (not all members support pauses), TRY_AGAIN (the announcement cannot be sent now).
+        Raise ServiceError with the code NOT_SUPPORTED unless all members support pauses, or with TRY_AGAIN if the
+        announcement cannot be sent now.
         """
         if not self._ring.notices_silence:
             raise ServiceError(
@@ -84,7 +87,7 @@ class Pauses:
         self._callers.append(done)
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a member's warning that its host is about to stall: do not declare it failed for the time it gives."""
+        """Handle a member's announcement of a planned stall, by extending the failure timeout for that member."""
         if len(message) < SERVICE_HEADER_SIZE + _SECONDS.size:
             raise BadPacket("pause truncated", f"{len(message)} bytes")
         (seconds,) = _SECONDS.unpack_from(message, SERVICE_HEADER_SIZE)

@@ -121,7 +121,7 @@ class GroupChanged:
 
 @record
 class QuorumChanged:
-    """The node reported a new quorum state."""
+    """An event: a daemon reported a new quorum state."""
 
     time: float
     node: NodeId
@@ -186,10 +186,10 @@ class Stopping:
 
 @record
 class LinksStay:
-    """An event: the network faults will not change before the time `until`.
+    """An event: the same network paths stay broken from now to the time `until`.
 
-    Packets are blocked for each (sender, receiver) pair in `cuts`. All `nodes` keep running, and no other fault occurs.
-    The ring membership must adapt to this within `within_s` seconds.
+    `cuts` lists the broken paths as (sender, receiver). All `nodes` keep running, and no other fault occurs. The ring
+    membership must settle within `within_s` seconds.
     """
 
     time: float
@@ -305,7 +305,7 @@ class Health:
 
 @record
 class Limits:
-    """The deadlines, votes and known faults of a test run, which tell the checkers what to require of its events."""
+    """The settings that the checkers need to judge a test run, such as deadlines, votes and known faults."""
 
     quorum_gives_up: str = ""
     """The configured quorum options that give up the guarantee of a single quorate partition; empty if none do."""

@@ -62,7 +62,7 @@ class Network:
         self.path = replace(self.path, loss=share or self._usual.loss)
 
     def delay(self, seconds: float) -> None:
-        """Set the latency."""
+        """Set the packet latency of the simulated network."""
         self._usual = replace(self._usual, delay_s=seconds)
         self.path = replace(self.path, delay_s=seconds)
 

@@ -13,7 +13,7 @@ from totemd.totem.causes import Cause, Departure
 
 
 class MembershipKind(Enum):
-    """The kind of a configuration. Each membership change delivers a transitional one, then a regular one."""
+    """Whether a Totem configuration is transitional or regular. A membership change delivers both, in that order."""
 
     TRANSITIONAL = "transitional"
     REGULAR = "regular"
@@ -60,7 +60,7 @@ class Upper(Protocol):
         """Called when this node has finished with the token. Run the next step of service synchronization, if any."""
 
     def waits_for_token(self) -> bool:
-        """Return whether the layer above needs the token, to send buffered messages or to advance service sync."""
+        """Return whether the layer above the ring needs the token, to send messages or to synchronize services."""
 
     def switch_reassembly(self) -> None:
         """Set partly reassembled messages aside, and use separate buffers until service synchronization completes.

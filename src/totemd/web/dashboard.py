@@ -37,7 +37,10 @@ class NodeRow:
 
 
 def problem_cards(seen: ClusterSnapshot) -> list[Card]:
-    """Return a card for each problem that `totemctl why` reports: the cause first, then the others by severity."""
+    """Return a dashboard card for each problem that `totemctl why` reports.
+
+    The root cause comes first, followed by the other problems in order of severity.
+    """
     cards = []
     for problem in seen.found:
         result = next((each for each in concerns(seen.results) if each.observation.evidence in problem.sentence), None)

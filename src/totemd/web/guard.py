@@ -1,9 +1,11 @@
-"""Checks for every request: the Host and Origin headers, plus security headers on the response.
+"""Checks the Host and Origin headers of every HTTP request, and adds security headers to the response.
 
-Any page open in the same browser can send requests to this port (CSRF), and can point its own host name at this host's
-address (DNS rebinding). So the host name must be one of ours, and POST requests must come from our own pages.
-Programs send no Origin header. The API accepts that, because a browser always sends one with a request that changes
-anything, and never adds a bearer token by itself.
+A hostile page in the user's browser can send requests to this server (CSRF). It can also point its own host name at
+this server's address (DNS rebinding). The Host header must therefore name this server, and POST requests must come from
+this server's pages.
+
+The API also accepts requests without an Origin header, as sent by scripts. This is safe: browsers send Origin with
+every request that changes anything, and never add a bearer token automatically.
 """
 
 from collections.abc import Collection
@@ -65,7 +67,7 @@ class Guard:
         host = headers.get("host", "")
         if scope["path"] in PROBES:
             return None
-        if not self._is_ours(host):
+        if not self._is_allowed_host(host):
             return (
                 "Unknown host name. Use this host's address or name; to allow another name, run: totemctl web serve "
                 "--name NAME"
@@ -76,7 +78,7 @@ class Guard:
             return "This request was refused because it does not come from a page of this server."
         return None
 
-    def _is_ours(self, host: str) -> bool:
+    def _is_allowed_host(self, host: str) -> bool:
         """Return whether an HTTP Host header is one of this server's names or any IP address."""
         # The check guards against DNS rebinding. That attack needs a host name, so IP addresses are safe to accept.
         try:

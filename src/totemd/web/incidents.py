@@ -21,9 +21,10 @@ _GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_ove
 
 @record
 class Incident:
-    """Related events, oldest first. `severity` is "critical" if a node lost quorum, else "warning" or "info".
+    """A group of related events from the cluster history, oldest first.
 
-    An incident is `ongoing` while a node that left the ring during it has not returned.
+    `severity` is "critical" if a node lost quorum, else "warning" or "info". `ongoing` is true until all nodes that
+    left the ring during the incident have returned.
     """
 
     title: str

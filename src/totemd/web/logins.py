@@ -47,7 +47,10 @@ class Secrets:
         """The issued login links or browser sessions, keyed by the hash of their secret, oldest first."""
 
     def give(self, user: str, now: float, agent: Agent | None = None, token: str = "") -> str:
-        """Create and return a random secret that identifies a new login link or browser session of `user`."""
+        """Create and return a random secret for a new login link or browser session of `user`.
+
+        If the user already has PER_USER_MAX secrets, the oldest is revoked.
+        """
         self._issued = {hashed: issued for hashed, issued in self._issued.items() if issued.until > now}
         theirs = [hashed for hashed, issued in self._issued.items() if issued.user == user]
         if len(theirs) >= PER_USER_MAX:
@@ -76,8 +79,8 @@ class Logins:
     def link(self, user: str, now: float, agent: Agent | None = None, token: str = "") -> str:
         """Create a single-use link that logs `user` in to the web UI, and return the link's secret.
 
-        The login gets the rights of the API `token`, if given. `agent` is an optional helper process that runs commands
-        for the user, started by `totemctl web login --act`.
+        If an API `token` is given, the session gets that token's rights. If an `agent` is given, the web UI runs the
+        user's commands through that helper process (see `totemctl web login --act`).
         """
         return self._links.give(user, now, agent, token)
 

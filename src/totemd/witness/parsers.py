@@ -45,7 +45,7 @@ def add_host_commands(witness: argparse.ArgumentParser) -> None:
         "run the witness server until Ctrl-C",
         "Run the witness server. totemd-witness.service runs this command.",
         "Never copy the state directory or restore it from a backup: an old record could let a node with stale data "
-        "take over. If it is lost, remove the witness from each cluster and add it again.",
+        "take over. If the directory is lost, remove and re-add the witness in each cluster.",
     )
     serve.add_argument("--listen", metavar="A", type=_address, help="IP address to listen on (default: all)")
     serve.add_argument(
@@ -109,7 +109,8 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
         "witness.node_commands:remove",
         "remove the witness from the cluster",
         "Remove the witness from the cluster's configuration. Afterwards, quorum needs both nodes.",
-        f"Both nodes must be running; the witness need not be. Adding a third node also removes it.\n{_QUORUM_EXIT}",
+        "Both nodes must be running, but the witness may be down.\n"
+        f"The witness is also removed automatically when a third node joins.\n{_QUORUM_EXIT}",
     )
     _add_timeout(remove)
     takeover = actions.add(

@@ -34,7 +34,7 @@ examples:
         "show the links, their addresses and their state",
         "Show each link, the nodes' addresses on it and whether this node reaches them, with latency and loss.",
         """\
-Run it on another node to see that node's view.
+To see the links from another node, run this command on that node.
 
 Exit status: 0 done, 1 error (no daemon ...), 64 usage error.""",
     )
@@ -48,11 +48,13 @@ def _add_changes(actions: Commands) -> None:
         "add a link to the cluster",
         "Add a link while the cluster is running. Give every node's address on the new link.",
         f"""\
-The members first test the link in all directions, by unicast and multicast, on the ports that it will use (two more per
-link: by default, link 1 receives on UDP 5407, and with transport udp sends from 5406).
-If a test fails, nothing is changed and each failing pair is listed with the direction.
---force adds the link anyway; it is then used where it works. A node that is not currently a member cannot be
-tested, which also requires --force.
+The members first test the new link in all directions, by unicast and multicast.
+If a test fails, nothing is changed, and each failing direction is listed.
+With --force, the link is added anyway and used wherever it works.
+--force is also required if a node is not in the ring and so cannot be tested.
+
+Each link needs two more UDP ports, which the test uses too. By default, link 1
+receives on port 5407, and with transport udp it sends from port 5406.
 
 {_EXIT}
 
@@ -70,8 +72,8 @@ example:
         "remove",
         "cli.cluster.link:remove",
         "remove a link from the cluster",
-        "Remove a link while the cluster is running. The last link cannot be removed, nor can link 0, but "
-        "`totemctl cluster node set` can move it to other addresses.",
+        "Remove a link while the cluster is running. Link 0 and the only remaining link cannot be removed. "
+        "To change a link's addresses, use `totemctl cluster node set`.",
         f"""\
 Without --force, this is refused while the link is this node's only path to another node.
 

@@ -35,8 +35,6 @@ def readmit(arguments: Namespace) -> int:
                     "cannot readmit the node: the running daemon is an older totemd, which never quarantines nodes"
                 ) from None
             raise
-    text = (
-        f"Ended the quarantine wait of node {label}. It rejoins if its links pass a test, which takes about a second."
-    )
+    text = f"Node {label} may leave quarantine now. It rejoins if its links pass a test, which takes about a second."
     print_result(arguments, text, nodeid=node.nodeid, name=node.name, changed=True)
     return EXIT_OK

@@ -13,9 +13,10 @@ from totemd.knet.link import MTU_MIN
 def each_link(
     configuration: Configuration, status: Status | None
 ) -> Iterator[tuple[int, Configuration, Status | None]]:
-    """Yield (link number, configuration, status) for each link, so that single-link checks can run on every link.
+    """Yield (link number, configuration, status) for each link, so that the links can be checked one by one.
 
-    Each configuration has only that link's addresses and port. Each status has only the members reachable over it.
+    The configuration is reduced to the link's addresses and port. The status lists only the members that are reachable
+    over the link.
     """
     transport = configuration.transport
     knet = transport.knet

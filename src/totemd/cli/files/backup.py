@@ -105,11 +105,11 @@ def _why_not_current(files: Files) -> str:
 def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file: str) -> None:
     """Check that this node's replica of the shared files is fit to be backed up to the archive `file`.
 
-    Raise CommandError if the backup would be useless or would destroy a better one. `outdated` says why the replica may
-    lack recent writes, or is "" if the replica is current.
+    Raise CommandError if the replica is both empty and outdated. Also refuse to overwrite a non-empty archive with a
+    replica that is empty, damaged or from another cluster.
+
+    `outdated` says why the replica may lack recent writes, or is "" if the replica is current.
     """
-    # A replica that is both empty and outdated is never worth a backup. One that is empty, damaged or from another
-    # cluster may be saved to a new file, but must not overwrite an existing non-empty archive.
     is_empty = status["entries"] <= 2 and all(entry.path == f"/{PRIVATE}" for entry in files.list(whole=True))
     if is_empty and outdated:
         raise CommandError(f"no backup was written, because this node's replica is empty and not current: {outdated}")
@@ -249,7 +249,7 @@ def import_(arguments: Namespace) -> int:
             items = [item for item in items if path_of("/", item.names[:1]) != SERVICES]
         is_atomic = upload_tree(uploader, items, "/", replaces=arguments.replace) and not services
         if services:
-            progress.note(f"updating {SERVICES} in a separate step; services that are not in the import are kept")
+            progress.note(f"merging the imported service definitions into {SERVICES}; other services are kept")
             merge(uploader, services, "/")
     text = f"Imported {count} entries from {source}."
     refused = report_refused(arguments, uploader, "/")

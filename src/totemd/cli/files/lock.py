@@ -3,11 +3,11 @@
 Three processes are involved, each the parent of the next:
 
     totemctl             waits for its child to exit
-      holder             holds and renews the lock, even while the terminal has suspended the job
+      holder             holds and renews the lock, even while totemctl is suspended (Ctrl-Z)
         supervisor       stops the command if the lock is about to expire (`supervisor.py`)
           COMMAND ...
 
-If one or two of them are killed, a survivor kills the command and everything that the command started.
+If one or two of the three are killed, a surviving process kills COMMAND and everything that COMMAND started.
 """
 
 import json
@@ -85,7 +85,7 @@ def lock(arguments: Namespace) -> int:
 
 
 def _command(arguments: Namespace) -> list[str]:
-    """Return the command to run, after parsing any options between the lock's name and `--`."""
+    """Return the COMMAND of `totemctl lock NAME [OPTIONS] -- COMMAND`, and parse the OPTIONS into `arguments`."""
     words: list[str] = arguments.command
     if words and words[0] != "--" and words[0].startswith("-"):
         if "--" not in words:
@@ -137,10 +137,10 @@ def _hold_lock(arguments: Namespace, command: list[str], parent: int) -> int:
 
 
 class _SupervisorHandle:
-    """A handle on the supervisor, a child process through which `totemctl lock` runs a command under a cluster lock.
+    """A handle on the supervisor, the child process that runs the user's command for `totemctl lock`.
 
-    Creating the handle starts the supervisor, but it is given the command only after the lock is acquired. It stops the
-    command if the lock is about to expire.
+    Creating the handle starts the supervisor. The supervisor receives the command only after the lock is acquired, and
+    stops the command if the lock is about to expire.
     """
 
     def __init__(self, command: list[str], parent: int, *, pid_namespace: bool) -> None:
@@ -178,10 +178,10 @@ class _SupervisorHandle:
         return status
 
     def _wait(self, lease: Lease) -> int | None:
-        """Have the supervisor process run the command given to `totemctl lock`, and return the exit status.
+        """Send the user's command to the supervisor process, wait for that process to exit, and return its status.
 
-        While waiting, tell the supervisor about each renewal of the cluster lock (`lease`). Return None if the lock is
-        about to expire and the supervisor is still running.
+        Meanwhile, tell the supervisor about each renewal of the cluster lock (`lease`). If the lock is about to expire,
+        stop waiting and return None.
         """
         until = lease.until
         self._send(

@@ -144,9 +144,10 @@ class PastTree:
                 self.uncertain[path] = gap
 
     def _gap_affecting(self, image: EntryState) -> HistoryGap | None:
-        """Find a gap in this node's history of file changes that makes restoring a file unreliable, or return None.
+        """Return a period in which a file may have changed without this node logging the change, or None.
 
-        `image` is the recorded state of the file. During the gap, the file may have changed without this node noticing.
+        `image` is the file's recorded state. If there is such a period, restoring that state may give the wrong
+        version.
         """
         for gap in self._gaps:
             if self._version < image.version <= gap.version:
@@ -180,9 +181,9 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Fill gaps in the history of file changes from the copies of old files that earlier totemd releases kept.
+        """Add the old file versions that earlier totemd releases saved, so that they can be restored too.
 
-        `totemctl files restore` needs these copies because those releases did not log every change.
+        Those releases did not log every change, but kept a copy of each file that was replaced or removed.
         """
         # Earlier releases saved a file on replacement or removal, but did not record the time of
         # creation. Such a file may not have existed yet at the requested time, so its path is marked as uncertain.
@@ -254,13 +255,13 @@ def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
 
 
 def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], dict[int, PastEntry]]:
-    """Read this node's history of changes to the replicated file system, from the time `time_ns` until now.
+    """Read this node's log of changes to the shared files, from the time `time_ns` until now.
 
     Return a tuple of:
 
-    - the sequence number of the last known change before that time
-    - the periods for which the history is missing
-    - the state at that time of each file that has changed since, by file id
+    - the sequence number of the last known change before `time_ns`
+    - the periods that the log does not cover
+    - a map from the id of each changed file to the file's state at `time_ns`
     """
     try:
         part = first = files.call(requests.history(time_ns))

@@ -3,9 +3,9 @@
 The supervisor has its own Unix process group, so it keeps running if totemctl is killed or suspended. It stops the
 command's descendants too, and exits with the command's status.
 
-It reads JSON lines from totemctl through a pipe. Line one describes the command. Each later line is either the lock's
-new expiry time (CLOCK_BOOTTIME), or null to stop the command. If the pipe closes, it kills the command at once. It
-reports failures through a second pipe.
+totemctl sends JSON lines to the supervisor through a pipe. The first line describes the command. Each later line is
+either the lock's new expiry time (CLOCK_BOOTTIME), or null to stop the command. If the pipe closes, the supervisor
+kills the command at once. Failures are reported to totemctl through a second pipe.
 """
 
 import fcntl

@@ -51,9 +51,10 @@ class _NotReady(Exception):
 
 
 def _caught_up(socket: str | None, answer_s: float) -> int:
-    """Wait until the local replica has every write acknowledged on any node before this call.
+    """Wait until the local replica has every write that any node acknowledged before this call.
 
-    Return the replica's change counter. Raise _NotReady if it is not writable or the other replicas do not answer.
+    Return the replica's change counter. Raise _NotReady if the replica is not writable, or if the other replicas do not
+    answer within `answer_s` seconds.
     """
     with open_files(socket, name="totemctl", timeout_s=answer_s) as files:
         status = files.status()

@@ -145,8 +145,8 @@ class MemoryChannel:
     ) -> None:
         """Create the channel on a client's stream socket and shared memory.
 
-        `unannounced` is a set shared by all channels. A channel adds itself when it has written events that it has not
-        yet signalled to its client.
+        `unannounced` is the daemon's set of channels whose clients must still be notified of new events. This channel
+        adds itself to the set after writing an event.
         """
         self._stream = stream
         self._memory = memory
@@ -216,7 +216,7 @@ class MemoryChannel:
         self._watch(self._stream.fileno(), events)
 
     def listen(self, *, at_once: bool) -> None:
-        """Start watching the client's socket for requests if `at_once` is true; otherwise stop watching it."""
+        """Set whether a new request from this client wakes the event loop."""
         self._listens = at_once
         self._watch_stream()
 

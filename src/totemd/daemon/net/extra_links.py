@@ -93,7 +93,10 @@ class ExtraLinks:
         del self.outlets[number]
 
     def receive(self, errors: Counter[str]) -> tuple[list[tuple[bytes, str]], bool]:
-        """Read the sockets without blocking. Return the (datagram, source address) pairs, and True if none remain."""
+        """Read a batch of datagrams without blocking, and count socket errors in `errors`.
+
+        Return a list of (datagram, source address), and whether all sockets are now empty.
+        """
         datagrams: list[tuple[bytes, str]] = []
         exhausted = True
         for descriptor, _ in self._ready.poll(0) if self._receivers else ():

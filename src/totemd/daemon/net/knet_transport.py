@@ -57,9 +57,9 @@ class KnetTransport:
             raise
 
     def use_links(self, links: KnetLinks, clock: Callable[[], float]) -> None:
-        """Attach the knet protocol layer (`links`), which decrypts and routes datagrams.
+        """Connect these sockets to `links`, the knet protocol layer that decrypts and routes their datagrams.
 
-        `clock` returns the current time.
+        `clock` is a function that returns the current time.
         """
         self._links = links
         self._clock = clock
@@ -166,7 +166,10 @@ class KnetTransport:
     def receive(
         self, has_all_up_to: Callable[[int], bool], *, tokens: bool = True, data: bool = True
     ) -> tuple[list[Datagram], bool]:
-        """Read a batch of datagrams from each knet link. Return (the datagrams, whether all sockets are now empty)."""
+        """Read a batch of datagrams from each knet link. Return (the datagrams, whether all sockets are now empty).
+
+        The arguments are ignored. They exist only to match the interface of the udp/udpu transport.
+        """
         links = self._links
         assert links is not None
         datagrams: list[Datagram] = []
@@ -241,7 +244,7 @@ class KnetTransport:
 
 
 def _prepare(opened: socket.socket) -> None:
-    """Set a knet socket's options: no fragmentation, and binding to an address that the host does not have yet."""
+    """Disable IP fragmentation on a knet socket, and let it bind to an address that the host does not have yet."""
     if opened.family == socket.AF_INET6:
         opened.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
     else:

@@ -42,7 +42,9 @@ class StandbySockets:
                     self._keep(endpoint, open_socket(*endpoint, dscp))
 
     def open_link(self, settings: TransportSettings, *, may_be_away: bool = False) -> RingSockets:
-        """Open a link's sockets. If a socket already listens at its address, reuse it so that no queued datagram is
+        """Open a link's sockets.
+
+        If a standby socket is already bound to the link's address, that socket is reused so that no queued datagram is
         lost.
         """
         endpoint = settings.local_address, settings.port
@@ -50,7 +52,10 @@ class StandbySockets:
         return RingSockets(settings, may_be_away=may_be_away, receiver=receiver)
 
     def close_link(self, sockets: RingSockets) -> None:
-        """Close a link's sockets, but keep receiving unicasts at its address if an address change still needs that."""
+        """Close a link's sockets.
+
+        During a change of this node's address, the unicast socket stays open if peers may still send to it.
+        """
         endpoint = sockets.settings.local_address, sockets.settings.port
         if endpoint in self._wanted and sockets.is_open:
             self._keep(endpoint, sockets.detach_receiver())

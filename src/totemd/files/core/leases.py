@@ -38,7 +38,7 @@ SHARED_MAX: Final = 1000
 
 @record
 class Countdown:
-    """The time at which a lock's lease runs out, and the operation to submit then to expire the lock."""
+    """A lock's expiry timer. At the time `end`, this node submits the operation `expire` to free the lock."""
 
     end: float
     expire: Expire
@@ -88,7 +88,8 @@ class Leases:
     def set_watched(self, members: Collection[Member]) -> None:
         """Record which totemd-files processes may renew locks locally, without asking the other nodes.
 
-        These are the members of the cpg group `totemd.locks`. Each is monitored for hangs by the daemon on its node.
+        These processes are the members of the cpg group `totemd.locks`. Their local totemd daemons monitor them for
+        hangs.
         """
         self._watched = frozenset(members)
 
@@ -135,7 +136,7 @@ class Leases:
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Resume expiring cluster locks, which was suspended during a change of membership or quorum.
+        """Let cluster locks expire again. Expiry is suspended during each change of membership or quorum.
 
         Call this only when file replication has resumed and the local replica is up to date.
         """

@@ -1,12 +1,14 @@
-"""The replication protocol: which replica has the newest state, which must catch up, and when a change is committed.
+"""The replication protocol of the shared files.
 
-The members of a process group receive messages and membership changes in the same total order. Each change of
-membership or quorum starts a *round*: all members report their state (`Hello`), promise never to return to an earlier
-epoch (`Promised`), and continue from the newest state among them. Operations take effect from then until the next round
-begins.
+The replicas form a cpg group, so they receive messages and membership changes in the same total order. Each change of
+membership or quorum starts a *round*, with these steps:
 
-A majority of the replicas takes part in each round, and a majority has each change on disk before it is acknowledged.
-Some member of every later round therefore has the change: no acknowledged write is lost, and there is no split brain.
+1. Every replica reports its state (`Hello`).
+2. Every replica promises never to return to an earlier epoch (`Promised`). An epoch is like a Paxos ballot number.
+3. All replicas continue from the newest reported state, and apply operations until the next round begins.
+
+Each round needs a majority of the replicas, and a write is acknowledged only when a majority has it on disk. Any two
+majorities overlap, so no acknowledged write is lost, and there is no split brain.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -282,7 +284,7 @@ class Replica:
         return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
 
     def counts(self, message: Send) -> bool:
-        """Return whether a queued file replication message should still be multicast, or has become obsolete.
+        """Return True if a queued file replication message should still be sent, and False if it is obsolete.
 
         Most messages become obsolete when the membership or quorum changes.
         """
@@ -350,7 +352,7 @@ class Replica:
     def set_without_votes(self, nodeids: Collection[int], now: float) -> None:
         """Record which nodes have no quorum vote.
 
-        In a cluster with a witness (an external tie-breaker), their file replicas do not count towards a write
+        If the cluster has a witness (an external tie-breaker), the replicas on these nodes do not count towards a write
         majority.
         """
         self.now = now
@@ -364,9 +366,9 @@ class Replica:
         self._report_to_witness()
 
     def witness_replied(self, reply: StoreView, now: float) -> None:
-        """Handle totemd's reply to whether this replica may accept writes without the other node.
+        """Handle totemd's report on the witness, the tie-breaker of a two-node cluster.
 
-        That needs the vote of the witness, the tie-breaker of a two-node cluster.
+        This replica may accept writes without the other node only while this node has the witness's vote.
         """
         self.now = now
         before = self.witness.view
@@ -411,10 +413,10 @@ class Replica:
             self._on_round_message(sender, message)
 
     def whispered(self, sender: Member, data: bytes, now: float) -> None:
-        """Handle a unicast ("whisper") in which another replica acknowledges writes.
+        """Handle a unicast in which another replica acknowledges writes. Raise BadPacket if it is malformed.
 
-        Unicasts bypass the total order, so one may predate the last resynchronization. It is then ignored. Raise
-        BadPacket if the message is malformed.
+        Unicasts are not totally ordered and can arrive late. Any that were sent before the replicas last resynchronized
+        are ignored.
         """
         self.now = now
         message = decode_message(only_part(data))
@@ -534,9 +536,9 @@ class Replica:
     # Rounds
 
     def _end_round(self, reason: str) -> None:
-        """End the current period of replication (a round), and block writes for `reason`.
+        """Suspend replication and block writes. `reason` is the cause to report to clients.
 
-        Incoming operations are ignored until the replicas have agreed again on which has the newest state.
+        Incoming operations are ignored until the replicas have compared their states and agreed on the newest.
         """
         self._is_replicating = False
         self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
@@ -555,14 +557,14 @@ class Replica:
         self._pending.round_ended()
 
     def _coordinator(self) -> Member:
-        """Return the totemd-files process whose job is to make all replicas compare states before writes resume.
+        """Return the replica that is responsible for starting the resynchronization of all replicas.
 
-        It is the responsive member of the cpg group with the lowest node id.
+        Of the responsive replicas, the one with the lowest node id is chosen.
         """
         return next((member for member in self._members if member not in self._excluded), self._me)
 
     def _request_round(self) -> None:
-        """Ask all replicas to resynchronize: to report their state, and resume replication from the newest one."""
+        """Ask all replicas to compare their states, so that replication can resume from the newest state."""
         self._send(RoundRequest())
         self._arm_round_timer()
 
@@ -702,8 +704,8 @@ class Replica:
     def _compare_marks(self) -> None:
         """Find and log the replicas that have lost writes.
 
-        Replicas remember the newest file system version that each has stored (its mark). One that now reports less than
-        its mark has lost writes.
+        The cluster keeps a high-water mark for each replica: the newest file system version that the replica has
+        stored. A replica that now reports a version below its mark has lost writes.
         """
         hellos = {member: peer.hello for member, peer in self._peers.items()}
         was_damaged = self.is_damaged
@@ -715,7 +717,9 @@ class Replica:
             if hello.copy in self.damaged - known and hello.copy != self.identity.copy:
                 self._emit(LogMessage("warning", f"the replica of node {nodeid} has lost writes, and has to catch up"))
         if self.is_damaged and not was_damaged:
-            self.report_damage("another node saw newer data on this replica earlier: was its disk rolled back?")
+            self.report_damage(
+                "another node reports that this replica once had newer data: was this node's disk rolled back?"
+            )
 
     def report_damage(self, evidence: str) -> None:
         """Report in the local log and the cluster log that this replica has lost writes."""
@@ -785,10 +789,12 @@ class Replica:
         return any(isinstance(step, SetRights) and step.in_private for step in operation.steps)
 
     def _send_pending(self) -> None:
-        """Multicast this node's unanswered file and lock operations when replication resumes after an interruption.
+        """Multicast this node's unanswered file and lock operations when replication resumes.
 
-        Those that turn out to have been applied already are not resent. An operation fails instead if it is too old to
-        tell whether it was applied, or if some node's release does not support it.
+        Operations that were already applied are not resent. Two kinds of operation fail instead of being sent:
+
+        - those sent so long ago that their outcome is no longer recorded
+        - those that some node's totemd release does not support
         """
         unsent = []
         for number, pending in self._pending:
@@ -798,7 +804,9 @@ class Replica:
             elif pending.was_sent and self.state.count - pending.count > OUTCOMES_MAX:
                 self._pending.end(
                     number,
-                    Outcome(0, "open", "the outcome of the change is unknown: the change is too old to look up"),
+                    Outcome(
+                        0, "open", "the change may or may not have been applied: its outcome is no longer recorded"
+                    ),
                 )
             elif self._lacks_feature(pending.operation):
                 self._pending.end(number, Outcome(0, "not_supported", REASONS["upgrade"]))
@@ -846,9 +854,9 @@ class Replica:
     def _is_in_write_majority_of(self, sender: Member) -> bool:
         """Return whether this replica must acknowledge the writes of `sender` as soon as they are on disk.
 
-        A write commits when a majority of the replicas has saved it, so only that many acknowledge at once: the sender
-        and the next replicas in node id order, wrapping around and skipping those with a lagging disk. The rest may
-        delay their acknowledgements.
+        A write commits when a majority of the replicas has saved it, so the remaining replicas may delay their
+        acknowledgements. The majority consists of the sender and the replicas that follow it in circular node id order.
+        Replicas with a lagging disk are skipped.
         """
         replicas, those = self.state.copies, (sender, self._me)
         eligible = [

@@ -74,13 +74,14 @@ class Rescue:
         with self._lock:
             try:
                 target = self._write(PRIVATE if is_private else path.rpartition("/")[2], data)
-                outcome = f"its content is saved in {printable(str(target))}"
+                outcome = f"the unwritten data is saved in {printable(str(target))}"
             except OSError as error:
-                outcome = f"its content is lost: cannot write to {self._directory}: {error.strerror}"
+                outcome = f"the unwritten data is lost: cannot write to {self._directory}: {error.strerror}"
             self._log("error", f"cannot commit {printable(path)} ({printable(reason)}); {outcome}")
             if not self._unreported:
                 what = f"{printable(path)[-_SHOWN_MAX:]} ({printable(reason)[:_SHOWN_MAX]})"
-                self._first = f"could not commit {f'a file in /{PRIVATE}' if is_private else what}; {outcome}"
+                file = f"a file in /{PRIVATE}" if is_private else what
+                self._first = f"could not commit {file}; {outcome}"
             self._unreported += 1
             if not self._is_reporting:
                 self._is_reporting = True
@@ -121,7 +122,7 @@ class Rescue:
         self._is_reporting = False
 
     def report(self) -> None:
-        """Report failed file commits to the cluster's event history. If that fails, keep them for the next attempt."""
+        """Record the failed file writes in the cluster's event history. An unsent report is kept for a retry."""
         with self._sending:
             self._send()
 

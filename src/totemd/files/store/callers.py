@@ -1,4 +1,7 @@
-"""Identifies the peer of a local connection by an API token, or by user and group names, which all nodes share."""
+"""Identifies a local client of totemd-files, either by an API token or by its user and group names.
+
+Names are used because numeric ids may differ between nodes.
+"""
 
 import grp
 import os
@@ -91,10 +94,10 @@ async def follow_token(
 ) -> None:
     """Verify a client's API token with totemd, then wait until the token becomes invalid and call `close`.
 
-    The verified token is passed to `task_status.started`. Raise FileError if verification fails. Each token gets its
-    own connection to totemd, which totemd closes when the token becomes invalid.
+    The verified token is passed to `task_status.started`. Raise FileError if verification fails.
     """
-    # The store's main connection blocks while the ring is stalled.
+    # Each token gets its own connection, which totemd closes when the token becomes invalid. The main connection of
+    # totemd-files would not do, because it blocks while the ring is stalled.
     try:
         async with Daemon(daemon_socket, readiness, lambda event: None, lambda: None) as daemon:
             check_support(daemon.welcome)

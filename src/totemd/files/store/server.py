@@ -224,9 +224,7 @@ class _Connection:
             return 0
 
     async def handshake(self, welcome: Frame) -> bool:
-        """Read the client's handshake message and reply to it. Return False if it is invalid or does not arrive in
-        time.
-        """
+        """Perform the handshake with a client. Return False if the client's hello is invalid or too late."""
         with trio.move_on_after(HELLO_S):
             while (frame := await self._receive()) is not None:
                 hello = frame.get("hello")
@@ -352,7 +350,10 @@ class _Connection:
                 self._unanswered.release()
 
     def _parse_request(self, frame: Frame) -> tuple[int, Request, Mapping[object, object]] | None:
-        """Return a frame's request id, request type and arguments. If it is invalid, send an error and return None."""
+        """Return a frame's request id, request type and arguments.
+
+        If the request is invalid, send the client an error and return None.
+        """
         ident, given = frame.get("id"), frame.get("with")
         try:
             if type(ident) is not int:
@@ -365,8 +366,9 @@ class _Connection:
             return None
 
     def _answer_now(self, interface: Interface, ident: int, request: Request, given: Mapping[object, object]) -> bool:
-        """Try to handle a client's request without starting a trio task. Return False, with no effect, if it needs
-        one.
+        """Try to handle a client's request at once, without starting a trio task.
+
+        If the request needs a task, do nothing and return False.
         """
         if request.waits:
             return request.name == CHANGE and interface.change_on_fast_path(given, partial(self._reply, ident))

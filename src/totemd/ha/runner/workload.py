@@ -80,9 +80,9 @@ class SystemdWorkload:
 
     @property
     def deadline(self) -> float:
-        """The time at which systemd must kill the service, in case this process fails to stop it.
+        """The time at which systemd must kill the service, as a fallback if totemd-services fails to stop it.
 
-        It is inf if the service has already stopped or is being killed.
+        The value is infinite if the service has already stopped or is being killed.
         """
         return inf if self.condition is Condition.STOPPED or self._killer else self._deadline
 
@@ -150,7 +150,7 @@ class SystemdWorkload:
         found = await self._systemd.show(self.resources.units)
         return [found[name] for name in self.resources.units]
 
-    def _remains(self, units: list[Unit]) -> str:
+    def _why_not_stopped(self, units: list[Unit]) -> str:
         if self._killer is not None and self._killer.poll() is None:
             return "systemd has not yet killed the service's units"
         return _first(unit.remains() for unit in units) or _first(address.remains() for address in self.addresses)
@@ -162,9 +162,10 @@ class SystemdWorkload:
                 address.remove()
 
     async def _examine(self) -> list[Unit]:
-        """Check the service's systemd units, install or repair their drop-in files, and return their states.
+        """Check the service's systemd units, and return the state of each unit.
 
-        Any findings are stored in `problem` and `warning`.
+        Missing or outdated drop-in files are rewritten. Any findings are stored in the attributes `problem` and
+        `warning`.
         """
         units, problem = await self._units(), ""
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -187,7 +188,7 @@ class SystemdWorkload:
         if self.condition in (Condition.RUNNING, Condition.FAILED):
             failure = _first(map(Unit.failure, units)) or await self._check_health(units)
             await self._enter(Condition.FAILED if failure else Condition.RUNNING, failure)
-        elif not (remains := self._remains(units)):
+        elif not (remains := self._why_not_stopped(units)):
             await self._enter(Condition.STOPPED)
         elif self.condition is Condition.BLOCKED:
             await self._enter(Condition.BLOCKED, remains)
@@ -243,7 +244,7 @@ class SystemdWorkload:
                     await systemctl("kill", "--signal=KILL", unit.name)
         self._remove_addresses()
         give_up_at = inf
-        while (remains := self._remains(await self._units())) and clock() < give_up_at:
+        while (remains := self._why_not_stopped(await self._units())) and clock() < give_up_at:
             self.kill()
             assert self._killer is not None
             if self._killer.poll() is not None:

@@ -1,5 +1,5 @@
-"""The libqb front end, which serves corosync's own client libraries.
+"""The libqb front end, which serves corosync's own client libraries (protocol/, chapter "libqb sockets").
 
-It offers the same services as totemd's own socket (`totemd.ipc.native`). Files, sockets, memory maps and semaphores are
-left to `totemd.daemon.clients` (protocol/, chapter "libqb sockets").
+This package offers the same services as totemd's own socket (`totemd.ipc.native`). It does no IO:
+`totemd.daemon.clients` manages the files, sockets, memory maps and semaphores.
 """

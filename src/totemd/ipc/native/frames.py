@@ -1,8 +1,9 @@
 """Frames of the native socket: a u32 big-endian length, then one msgpack map (protocol/, chapter "Native socket").
 
-Both ends use this module. `FrameDecoder` accepts bytes in arbitrary pieces, and buffers at most one incomplete frame
-plus the last input. Container sizes are bounded and extension types are rejected, so a frame cannot make it allocate
-much more than the frame's size. The stream cannot be resynchronized after invalid data, so `BadFrame` is fatal.
+Clients and servers both use this module. `FrameDecoder` accepts bytes in arbitrary pieces, and buffers at most one
+incomplete frame plus the last input. Decoding a frame cannot take much more memory than the frame's size, because
+container sizes are limited and extension types are rejected. The stream cannot be resynchronized after invalid data, so
+`BadFrame` is fatal.
 """
 
 from collections.abc import Mapping
@@ -28,7 +29,7 @@ _unpack: Final = msgpack.unpackb
 
 @record
 class FrameBounds:
-    """The maximum number of entries that any msgpack array or map in a received frame may have."""
+    """Limits on the number of entries in each msgpack array and map of a received frame."""
 
     array_entries_max: int
     map_entries_max: int

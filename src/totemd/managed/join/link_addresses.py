@@ -27,8 +27,9 @@ def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tupl
         own = [address for address, prefix in machine if _shares_subnet(address, prefix, members)]
         if len(own) != 1:
             raise OperatorError(
-                f"this host has {len(own)} addresses in the members' subnet of link {further.link}, expected exactly "
-                f"one; give --link ADDRESS once per link, in link order: {_describe_links(networks, machine)}"
+                f"cannot choose an address: this host has {len(own)} addresses in the members' subnet of link "
+                f"{further.link}; give --link ADDRESS once per link, in link order: "
+                f"{_describe_links(networks, machine)}"
             )
         found.append((further.link, own[0]))
     return tuple(found)

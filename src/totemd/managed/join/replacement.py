@@ -35,13 +35,15 @@ def plan_replacement(
     """
     name = node.name or f"node {node.nodeid}"
     if node.nodeid == configuration.local.nodeid:
-        raise OperatorError(f"cannot replace {name}: it is this node. Power it off, and run this on another node")
+        raise OperatorError(
+            f"cannot replace {name}: it is this node. Power this host off, and run the command on another node"
+        )
     if node.nodeid in running:
         raise OperatorError(f"cannot replace {name}: it is running. Power it off first")
     if is_leaving(configuration, node):
         raise OperatorError(f"cannot replace {name}: it is leaving the cluster. Invite a new node instead")
     if configuration.seal is None or node.uuid is None:
-        cause = "the ring is not encrypted" if configuration.seal is None else "it has no uuid in the nodelist"
+        cause = "the ring is not encrypted" if configuration.seal is None else "the node has no uuid in the nodelist"
         raise OperatorError(
             f"cannot replace {name}: {cause}, so nothing would stop the old host from rejoining. Remove the node "
             f"(totemctl cluster remove {node.nodeid}) and invite a new node"

@@ -1,11 +1,19 @@
 """Tickets: the credentials with which a new node joins a cluster (protocol/, chapter "Joining").
 
-    totemd1- and, in base64url without padding, msgpack of
-    {c: [[address, port], ...], f: SHA-256 of the member's certificate, s: secret, n: cluster name, e: expiry, v: votes}
+A ticket is the prefix "totemd1-", followed by a msgpack map in base64url without padding. The map's keys are:
 
-The optional keys are i (the cluster id), u (the number of uses) and r (the name of the node to replace).
+    c  the issuing node's addresses, as [[address, port], ...]
+    f  the SHA-256 of the issuing node's certificate
+    s  the secret
+    n  the cluster's name
+    e  the expiry time
+    v  the maximum votes of the new node
+    i  the cluster's id (optional)
+    u  the number of uses (optional)
+    r  the name of the node to replace (optional)
 
-Anyone who has the text may join, until it is used up or expires. The member stores only a hash of the secret.
+Anyone who has a ticket may join until the ticket is used up or expires. The issuing node stores only a hash of the
+secret.
 """
 
 import base64
@@ -91,7 +99,7 @@ class Ticket:
 
 
 def secret_digest(secret: bytes, *, witness: bool = False) -> bytes:
-    """Return the hash that is stored in place of a ticket's secret."""
+    """Return the hash that is stored in place of a join ticket's secret. Set `witness` for a witness's ticket."""
     # The labels differ so that no version of totemd accepts a witness's secret from a node, which would get the key.
     return sha256((b"totemd witness ticket 1" if witness else b"totemd ticket 1") + secret).digest()
 
@@ -102,10 +110,10 @@ def ticket_ident(digest: bytes) -> str:
 
 
 def parse_ticket(text: str, *, witness: bool = False) -> Ticket:
-    """Parse the join ticket in `text`, which may be line-wrapped or surrounded by other text.
+    """Parse the join ticket in `text`. The ticket may be line-wrapped or surrounded by other text.
 
-    It must be a witness's ticket if `witness` is true, and a node's otherwise. Raise BadTicket if not, or if it is
-    invalid.
+    `witness` says whether to expect a ticket for a witness rather than for a node. Raise BadTicket if the ticket is
+    invalid or of the wrong kind.
     """
     ticket = parse_any_ticket(text, WITNESS_PREFIX if witness else PREFIX)
     if ticket.witness and not witness:
@@ -116,7 +124,10 @@ def parse_ticket(text: str, *, witness: bool = False) -> Ticket:
 
 
 def parse_any_ticket(text: str, expected_prefix: str = PREFIX) -> Ticket:
-    """Parse the join ticket of a new node or witness. Raise BadTicket if `text` has no valid ticket."""
+    """Parse a join ticket, whether it is for a node or a witness. Raise BadTicket if `text` has none.
+
+    `expected_prefix` is the ticket prefix to try first, and to name in the error message.
+    """
     if len(text) > 2 * TICKET_SIZE_MAX:
         raise BadTicket(f"invalid ticket: it has {len(text)} characters, but the maximum is {TICKET_SIZE_MAX}")
     prefix = next((known for known in (expected_prefix, PREFIX, WITNESS_PREFIX) if known in text), None)

@@ -106,7 +106,10 @@ class Gate:
         self._listed = frozenset(senders.values())
 
     def node_of(self, sender: Sender) -> NodeId | None:
-        """Return the node that a source address or authenticated id belongs to; None if its packets are rejected."""
+        """Return the node id of a packet's sender, or None if packets from that sender are rejected.
+
+        `sender` is a source address or an authenticated node id.
+        """
         return self.senders.get(sender)
 
     def admit(self, data: bytes, sender: Sender) -> Packet | None:

@@ -27,9 +27,9 @@ class Difference:
     def __str__(self) -> str:
         """Describe which members' nodelists lack the node, whether it may still be in the ring, and the remedy."""
         state = (
-            "it stays in the ring until all nodelists agree"
+            f"node {self.nodeid} stays in the ring until all nodelists agree"
             if self.in_force
-            else "it is excluded until all nodes list it"
+            else f"node {self.nodeid} cannot join the ring until it is in every nodelist"
         )
         files = ", ".join(map(str, self.without))
         return (
@@ -45,9 +45,8 @@ def differences(
 ) -> Iterator[Difference]:
     """Yield a `Difference` for each node that is missing from the corosync.conf of some ring members.
 
-    - `told`: the nodelist that each member has reported from its file.
-    - `ring`: the node ids to assume for a member that has reported none.
-    - `in_force`: the node ids in the nodelist that this node currently uses.
+    `told` maps members to the nodelists that they have reported. A member that has not reported is assumed to list the
+    nodes in `ring`. `in_force` is the nodelist that this node currently uses.
     """
     lists = {
         member: {node.nodeid for node in told[member].nodes} if member in told else set(ring) for member in members
@@ -61,10 +60,13 @@ def differences(
 
 
 def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that this node cannot join the quorate ring, because some members' nodelists lack it."""
+    """Return the warning that this node cannot join the quorate ring, because some members do not list it.
+
+    `nodeid` is this node's id, and `listed` is that ring's nodelist.
+    """
     nodes = ", ".join(map(str, listed))
     text = (
-        f"the ring of node {nodes} continues without this node ({nodeid}), which is missing from some members' "
+        f"this node ({nodeid}) cannot join the ring of node {nodes}, because this node is missing from some members' "
         "nodelists; add this node to the nodelist on all nodes, and reload"
     )
     return RingWarning("nodelist", (nodeid,), text)
@@ -94,8 +96,8 @@ def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     """Return the warning that a removed quorum device still counts towards expected votes.
 
-    `waits_for` lists the nodes that have yet to remove the device from their configuration, and so may still have
-    quorum through its votes.
+    `waits_for` lists the nodes that still have the device in their configuration. The device's votes could still give
+    those nodes quorum.
     """
     text = (
         "the votes removed from the quorum device still count towards expected votes "

@@ -69,7 +69,7 @@ class Rounds:
         return bool(self._rounds and self._rounds[-1].answered & SMALL)
 
     def shows_fault(self, now: float) -> bool:
-        """Return whether any recent ping to the node's ring port is still unanswered."""
+        """Return whether a recent diagnostic ping to the peer is unanswered. Only pings to the ring's port count."""
         latest = [*self._rounds][-VERDICT_ROUNDS:]
         return any(each.sent_at < now and not each.answered >= each.sent - SIDE_PORT for each in latest)
 

@@ -22,7 +22,7 @@ LATENT = "link"
 The warning's node ids are (that member, *the nodes that it cannot hear).
 """
 
-LOOK_AT = "check the cables, switches and firewalls between them"
+LOOK_AT = "check the cables, switches and firewalls between these nodes"
 
 
 def link_warnings(
@@ -30,13 +30,16 @@ def link_warnings(
 ) -> Iterator[RingWarning]:
     """Yield a status warning for each node that a broken network path keeps out of the ring.
 
-    `cuts` lists the broken paths as (sender, receiver). Only paths between a node in `members` and a node outside it
-    are considered. If `here` is true, the outside node is reported as excluded. Otherwise the member is.
+    `cuts` lists the broken paths as (sender, receiver). Only paths between one of the `members` and a non-member are
+    considered.
+
+    `here` says whether the members form the cluster's main ring. If they do, the warnings call the non-members
+    excluded. If not, the warnings call the members excluded.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):
-        who = "this node" if nodeid == me else "it"
+        who = "this node" if nodeid == me else f"node {nodeid}"
         stays = f"{who} is excluded from the ring until the link works: {LOOK_AT}"
         if unheard := sorted(sender for sender, receiver in crossing if receiver == nodeid):
             text = f"node {nodeid} does not hear node {_listed(unheard)}"

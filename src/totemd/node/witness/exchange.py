@@ -37,9 +37,9 @@ class Exchange:
 
     @property
     def is_recorded_holder(self) -> bool:
-        """Whether the witness last reported that this node has its vote.
+        """Whether the witness has given its vote to this node, according to the witness's latest reply.
 
-        That is not enough to count the vote: a request to give it back may be in flight.
+        This alone does not allow counting the vote, because this node may since have asked to release the vote.
         """
         return self.record is not None and self.record.holder == self._own_key
 
@@ -56,23 +56,27 @@ class Exchange:
 
     @property
     def peer_revoked_at(self) -> int:
-        """The version number of the witness's state, for proving to the other node that it lacks the witness's vote.
+        """A version number of the witness's state in which the other node does not have the witness's vote.
 
-        0 if the other node has that vote, or if the witness has not reported its state yet.
+        This node sends the number to make the other node stop counting that vote. The value is 0 if the other node does
+        have the vote, or if the witness has not replied yet.
         """
         return 0 if self.record is None or self.peer_holds else self.record.number
 
     def revoked(self, number: int) -> None:
         """Handle the other node's notice that this node has lost the witness's vote, as after a forced takeover.
 
-        `number` is the version of the witness's state on which the notice is based. If it is newer than the version
-        known here, stop counting the vote.
+        `number` is the version of the witness's state that the other node has seen. This node stops counting the vote
+        only if `number` is newer than the version that this node has seen.
         """
         if self.record is not None and number > self.record.number:
             self.holds = False
 
     def begin(self, request: Request, now: float) -> Request | None:
-        """Prepare `request` for sending to the witness, and return it. Return None if it cannot be sent yet."""
+        """Give a request to the witness a serial number, record the request as pending, and return it for sending.
+
+        Return None if the request must wait for an earlier request or for the poll interval.
+        """
         # A repeated request waits for the poll interval. A pending poll is abandoned for any other kind of request.
         purpose = request.action, request.config_version, request.store, request.files_alone
         if self.pending is not None:

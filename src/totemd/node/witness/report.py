@@ -36,10 +36,7 @@ def describe(
     if suspended:
         return "retiring", _RETIRING
     if exchange.holds:
-        return (
-            "holding",
-            f"this node holds the witness's vote until {_release_condition(context, exchange, peer, other)}",
-        )
+        return "holding", _holding_message(context, exchange, peer, other)
     if exchange.error:
         return (
             "unreachable",
@@ -59,22 +56,22 @@ def describe(
             f"but the witness has recorded version {record.config_version}"
         )
         return "stale", (
-            f"this node is stale: {cause}. Start or reconnect {other}. If it is lost for good, "
-            "`totemctl cluster witness takeover --yes` continues without its latest writes"
+            f"this node is stale: {cause}. Start or reconnect {other}. If {other} is lost for good, "
+            "`totemctl cluster witness takeover --yes` lets this node continue without the latest writes"
         )
     if not record.config_version:
         return "enrolling", "the witness cannot vote until both nodes have stored the configuration that adds it"
     return "ready", "both nodes are up to date, and the witness lets either one continue if the other fails"
 
 
-def _release_condition(context: NodeContext, exchange: Exchange, peer: NodeId, other: str) -> str:
+def _holding_message(context: NodeContext, exchange: Exchange, peer: NodeId, other: str) -> str:
     if not context.in_ring(peer):
-        return f"{other} has joined the ring and caught up"
+        return f"this node holds the witness's vote until {other} has joined the ring and caught up"
     if not exchange.is_usable:
-        return f"the witness can be told that {other} is back"
+        return f"this node holds the witness's vote until it can tell the witness that {other} is back"
     if exchange.record is not None and exchange.record.files_alone:
-        return f"{other} has caught up, which needs totemd-files running on both nodes"
-    return f"{other} has caught up"
+        return f"this node holds the witness's vote until {other} has caught up; totemd-files must run on both nodes"
+    return f"this node holds the witness's vote until {other} has caught up"
 
 
 def status(configuration: Configuration, exchange: Exchange, state: str, message: str) -> dict[str, object]:

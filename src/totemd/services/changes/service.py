@@ -4,13 +4,14 @@ A change to corosync.conf is a two-phase commit:
 
 1. A node multicasts the change in a PROPOSE message.
 2. Every member validates the change and saves it to disk. It answers PREPARED, or else REJECTED.
-3. The member with the lowest id sends COMMIT or WITHDRAW. After WITHDRAW, the decision to change nothing is itself
-   prepared and committed.
+3. The member with the lowest id sends COMMIT or WITHDRAW. After WITHDRAW, the members run another two-phase commit
+   to agree that nothing changes.
 4. All members activate the new version when COMMIT is delivered.
 5. CONFIRM is sent once a quorate ring works with the new version.
 
-All decisions are made on message delivery, at the same point in the total order on every member. Durable state outlives
-rings: during synchronization, the next quorate ring finds any change that may already have been decided.
+All decisions are made on message delivery, at the same point in the total order on every member. Votes are kept on
+disk. If the ring breaks up during a change, the next quorate ring can therefore find any change that may already have
+been decided.
 """
 
 from collections.abc import Callable, Mapping
@@ -187,16 +188,17 @@ class ReplicatedConfiguration:
 
     @property
     def stored_version(self) -> int:
-        """The config_version of the latest committed corosync.conf.
+        """The config_version of the latest committed corosync.conf, or 0 in any of these cases:
 
-        It is 0 during synchronization, while a later change is undecided, or if the file is not on this node's disk
-        yet.
+        - The services are synchronizing.
+        - The members have yet to decide on a later change.
+        - The file is not on this node's disk yet.
         """
         undecided = self._attempts.current is not None or self._synchronization.in_doubt is not None
         return self.current().version if self._store.is_stored and not (undecided or self._host.sync_in_progress) else 0
 
     def pending(self) -> dict[str, object] | None:
-        """Return the corosync.conf change that the members are voting on, with their progress, or None."""
+        """Describe the corosync.conf change that is being voted on, and who has voted. None if no vote is running."""
         return self._attempts.pending()
 
     def record_for(self, nodeid: NodeId) -> bytes:
@@ -208,14 +210,15 @@ class ReplicatedConfiguration:
         return encode_record(self._store.ledger, self._store.history)
 
     def catch_up(self, data: bytes, key_ring: bytes | None, done: OutcomeDone) -> int:
-        """Bring this node up to date with a newer corosync.conf that it has downloaded from another node.
+        """Adopt a newer corosync.conf that was downloaded from another node.
 
-        `data` is the download, as encoded by that node's `record_for`; invalid data raises BadPacket. `key_ring` holds
-        any new encryption keys. The callback `done` learns whether the update succeeded. An update forms a new ring. If
-        the new nodelist omits this node, the daemon stops.
+        This forms a new ring. If the new nodelist omits this node, the daemon stops.
 
-        Return the config_version that the other node runs with, whether or not this node adopts it. That is the newest
-        version in the download, or the one before it if the other node has rolled back.
+        `data` is the download, as encoded by `record_for`; invalid data raises BadPacket. `key_ring` holds any new
+        encryption keys. `done` is called with the outcome.
+
+        Always return the config_version that the other node is running. If that node has rolled back, this is the
+        version before the newest one in the download.
         """
         record, entries = decode_record(data)
         own = self._store.ledger
@@ -236,12 +239,11 @@ class ReplicatedConfiguration:
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
         """Return whether to apply a downloaded corosync.conf although this node already has the same version.
 
-        `record` and `key_ring` are the other node's configuration state and encryption keys. They are applied in any of
-        these cases:
+        The download is still useful in any of these cases:
 
-        - This node has stored the version, but is not running with it yet.
-        - This node does not use those keys yet.
-        - The other node's state shows that the version need not be rolled back.
+        - This node has stored the version, but has not activated it.
+        - This node does not use the downloaded encryption keys (`key_ring`) yet.
+        - The other node's state (`record`) shows that the version need not be rolled back.
         """
         # Adopting forms a new ring, which is disruptive, so it needs a reason.
         own = self._store.ledger
@@ -352,7 +354,7 @@ class ReplicatedConfiguration:
     def _discard_superseded_vote(self) -> None:
         """Withdraw this node's vote for a corosync.conf change that can no longer be committed.
 
-        This applies only to a cluster with a witness, while both voting nodes are in the ring.
+        Do nothing unless the cluster has a witness (an external tie-breaker) and both voting nodes are in the ring.
         """
         # This node may later decide alone, without the node whose higher ballot has superseded the change.
         configuration = self._environment.configuration()
@@ -443,7 +445,7 @@ class ReplicatedConfiguration:
         change = attempt.subject
         if attempt.change is None:
             self._store.refuse(change, attempt.why, attempt.reasons)
-            self._host.log("warning", f"configuration version {change.version} was refused: {_why(attempt)}")
+            self._host.log("warning", f"configuration version {change.version} was refused: {_failure_reason(attempt)}")
             outcome = Outcome(False, reasons=dict(attempt.reasons), why=attempt.why)
             self._proposals.settle(change, outcome, forgettable=attempt.forgettable, remembered=attempt.remembered)
             return
@@ -490,10 +492,13 @@ class ReplicatedConfiguration:
         return not settled or bool(self._proposals) or self._checks.waiting or bool(self._outbox)
 
     def _next_proposal(self) -> None:
-        """Multicast the next configuration change for the members to decide on, unless they are still deciding on one.
+        """Propose the next configuration change to the members, unless a vote is already running.
 
-        A change that an earlier ring left undecided goes first. Next is the rollback of a configuration that lost
-        quorum. Local clients' requests come last.
+        The order of priority is:
+
+        1. a change that an earlier ring left undecided
+        2. the rollback of a change that cost the cluster its quorum
+        3. changes requested by local clients
         """
         if self._attempts.current is not None:
             self._expire_proposals(self._attempts.current)
@@ -513,7 +518,7 @@ class ReplicatedConfiguration:
     def _expire_proposals(self, attempt: Attempt) -> None:
         """Fail the queued configuration changes that have waited too long for a two-phase commit to finish."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
-        waits = f"version {attempt.subject.version} is waiting for node {', '.join(map(str, missing))}"
+        waits = f"waiting for node {', '.join(map(str, missing))} to vote on version {attempt.subject.version}"
         # By then the reasons for the rejection are known, although not all members have stored it.
         late = (
             attempt.change is None and self._host.now >= attempt.deadline - PREPARE_TIMEOUT_S + REPORT_REJECTION_AFTER_S
@@ -522,16 +527,16 @@ class ReplicatedConfiguration:
             own = proposal.change.ident == attempt.subject.ident
             if self._host.now >= proposal.deadline or (own and late):
                 reasons = {**attempt.unable, **attempt.reasons}
-                why = f"the outcome is not known yet: {waits}" if own else f"another change is being decided: {waits}"
+                why = f"the outcome is not known yet: {waits}" if own else f"another change is in progress: {waits}"
                 self._proposals.finish(proposal, Outcome(False, reasons=reasons, why=why, undecided=own))
 
     def _must_repropose(self, holders: tuple[NodeId, ...]) -> bool:
         return self._host.nodeid == holders[0] and not self._environment.obstacle()
 
     def _advance_proposal(self, proposal: Proposal) -> bool:
-        """Process the first queued configuration change: multicast it if possible, or fail it if it cannot proceed.
+        """Multicast the first queued configuration change, let it wait, or report its failure to the client.
 
-        Return True if it has been removed from the queue.
+        Return True if the change was removed from the queue.
         """
         now, ledger, change = self._host.now, self._store.ledger, proposal.change
         in_doubt = self._synchronization.in_doubt
@@ -582,9 +587,7 @@ class ReplicatedConfiguration:
         return True
 
     def _finish_decided_proposals(self) -> None:
-        """Reply to clients that still wait for a change which the configuration history shows as accepted or
-        rejected.
-        """
+        """Answer the waiting clients whose configuration changes have meanwhile been accepted or rejected."""
         # Called after service synchronization.
         for proposal in self._proposals.all():
             entry = self._store.history.outcome(proposal.change.ident)
@@ -618,6 +621,6 @@ class ReplicatedConfiguration:
         self._store.examine(ident, text, examined)
 
 
-def _why(attempt: Attempt) -> str:
+def _failure_reason(attempt: Attempt) -> str:
     reasons = [f"node {nodeid}: {reason}" for nodeid, reason in sorted(attempt.reasons.items())[:4]]
     return "; ".join([attempt.why, *reasons] if attempt.why else reasons)

@@ -1,8 +1,9 @@
-"""Brings all members of a new ring to the same configuration version during service synchronization.
+"""Brings all members of a new ring to the same version of corosync.conf during service synchronization.
 
-Each member multicasts its version (STATE). If any member lacks the latest one, a member that has it sends it (RECORD),
-and synchronization waits until the receivers have parsed it. The exchange also finds any change that an earlier ring
-left undecided, which must be voted on again.
+Each member multicasts its version number in a STATE message. If any member is out of date, an up-to-date member sends
+the file in a RECORD message. Synchronization then waits until the receivers have parsed the file.
+
+The exchange also finds any change that an earlier ring left undecided. The members must vote on that change again.
 """
 
 from collections.abc import Callable
@@ -34,10 +35,10 @@ from totemd.wire.changes import (
 
 @dataclass(slots=True, eq=False)
 class InDoubt:
-    """A corosync.conf change whose outcome is unknown, because the ring broke up during its two-phase commit.
+    """A corosync.conf change that may or may not be committed, because the ring broke up during the vote.
 
-    That ring may already have committed it. `holders` are the members that have a copy. The one with the lowest node id
-    proposes it again.
+    `holders` are the members that have a copy of the change. The holder with the lowest node id proposes the change
+    again.
     """
 
     ident: bytes
@@ -117,8 +118,8 @@ class Synchronization:
     def process(self) -> bool:
         """Advance the synchronization of corosync.conf, and return True when it is done.
 
-        Each member announces which version of the file it has. One member then sends the newest, if any member lacks
-        it.
+        Each member announces its version number. If any member is out of date, an up-to-date member then sends the
+        file.
         """
         sync = self._sync
         if sync is None:
@@ -218,7 +219,7 @@ class Synchronization:
         return sync.conclusion
 
     def _parse_target(self, sync: _SyncState, conclusion: Conclusion) -> None:
-        """Start parsing the corosync.conf that the new ring will use. If it does not list this node, stop the node."""
+        """Start parsing the corosync.conf that the new ring will use. Stop this node if the nodelist omits it."""
         if self._host.nodeid not in conclusion.lacking:
             ledger = self._store.ledger
         elif sync.target is not None:

@@ -2,32 +2,34 @@
 
 Let E be the expected votes and S the sum of all nodes' votes. Quorum is E/2 + 1 (integer division), or a majority of
 the votes present if that is more. Without options, and with the same E >= S on every node, two partitions can never be
-quorate at once, whatever splits, merges, crashes and restarts occur. The table shows when other setups risk split
-brain:
+quorate at once, whatever splits, merges, crashes and restarts occur.
 
-    setup                    two partitions may both be quorate when
-    E < S                    nodes that have not met since they started form partitions of E/2 + 1 (total votes raise
-                             E only in memory; with expected_votes_tracking the raised E survives a restart)
-    expected votes or        the operator lowers E, or changes a node's votes, in one partition while another one
-    votes set at run time    exists: the other does not learn of it until they merge
-    two_node                 there are two partitions of one or two nodes each: each is quorate with a single vote, and
-                             fencing must decide. wait_for_all (the default with two_node) requires all votes to have
-                             been present once since the start, so nodes that start separately stay inquorate
-    auto_tie_breaker         wait_for_all is off and the membership has changed more than once: a node that was cut off
-                             earlier remembers an older tie breaker (after a restart it has none, and with a list of
-                             nodes each half may rely on its own), and may join other nodes to form a half. A single
-                             split of a quorate partition is safe: only one of two equal halves has the tie breaker,
-                             and a half short of E/2 (odd E) stays inquorate if the absent nodes could be quorate. With
-                             wait_for_all it is safe as long as no votes change: a node that lost quorum waits for all
-    last_man_standing        nodes that were cut off before E was lowered (and still use the old E) merge with nodes
-                             lost later to form an old majority, even with wait_for_all. It is safe as long as
-                             partitions only shrink and cut-off nodes return to the quorate partition
-    allow_downscale          as for last_man_standing; a node that was cut off while another left cleanly is no longer
-                             expected, nor is one that left and returns in another partition. Clean exits lower E,
-                             based on the number of nodes, and never below the configured value
-    expected_votes_tracking  never
-    wait_for_all             never, unless the operator cancels it
-    quorum device            the device wrongly votes for both partitions at once; the same holds with master_wins
+Other setups can lead to split brain:
+
+- E < S: nodes that have not met since they started can form separate partitions of E/2 + 1 votes. Seeing more votes
+  raises E, but the raised E survives a restart only with expected_votes_tracking.
+- Changes at run time: the operator lowers E, or changes a node's votes, in one partition. Other partitions do not learn
+  of the change until they merge.
+- two_node: a single vote makes a partition of one or two nodes quorate, so fencing must decide. Nodes that start
+  separately stay inquorate, because two_node enables wait_for_all by default.
+- auto_tie_breaker without wait_for_all, after several membership changes: a node that was cut off earlier remembers an
+  older tie breaker, and may join other nodes to form a half. A restarted node remembers no tie breaker. If several tie
+  breaker nodes are listed, each half may rely on a different one.
+- last_man_standing, even with wait_for_all: nodes that were cut off before E was lowered still use the old E. They can
+  merge with nodes that were lost later, and form a majority of the old E.
+- allow_downscale: the risk is the same as with last_man_standing. Clean exits lower E according to the number of nodes,
+  but never below the configured value. E then omits nodes that were cut off at the time, and nodes that left and return
+  in another partition.
+- A quorum device, with or without master_wins: the device wrongly votes for both partitions at once.
+
+These cases are safe:
+
+- auto_tie_breaker, if a quorate partition splits once. Only one of two equal halves has the tie breaker. If E is odd,
+  the smaller half stays inquorate whenever the absent nodes could be quorate.
+- auto_tie_breaker with wait_for_all, as long as no votes change. A node that has lost quorum waits for all nodes.
+- last_man_standing, as long as partitions only shrink and cut-off nodes return to the quorate partition.
+- expected_votes_tracking.
+- wait_for_all, unless the operator cancels the wait.
 
 Eight rules are stricter than in corosync 3.1. Their only visible effect is that a node may stay inquorate for longer:
 
@@ -105,8 +107,11 @@ def _count_nonvoting(electorate: Electorate) -> int:
 
 
 def recalculate(electorate: Electorate, *, allow_decrease: bool = False, by_current_nodes: bool = False) -> Electorate:
-    """Recompute the expected votes, the quorum and whether this node is quorate. With `by_current_nodes`, the expected
-    votes become the number of voting nodes present."""
+    """Recompute the expected votes, the quorum threshold and whether this node is quorate.
+
+    `allow_decrease` lets the threshold drop. With `by_current_nodes`, the expected votes become the number of voting
+    nodes present.
+    """
     present = electorate.present()
     votes = electorate.voters.votes + electorate.device_votes
     if votes > electorate.own.expected_votes:

@@ -9,9 +9,9 @@ from totemd.sim.history import Ended, Exemption, LifeId, Limits, QuorumChanged
 
 
 def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a node has stopped claiming quorum by the time that a ring without that node claims quorum.
+    """Check for split brain: a node must give up quorum before a ring that excludes the node becomes quorate.
 
-    The check is skipped if quorum leases are off, or if a quorum option allows split brain.
+    The check runs only if `limits.leases` enables it and no quorum option allows split brain.
     """
     # Merges are allowed: a member of the new ring may briefly still claim quorum for its previous ring. Without leases,
     # only the weaker `quorum.one_quorate` applies.
@@ -33,9 +33,9 @@ def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether the quorum report `claim` makes another node's quorum report, `other`, outdated.
+    """Return whether the quorum report `claim` makes the quorum report `other` outdated.
 
-    This is the case if the ring in `claim` excludes that node, and is at least as new as that node's ring.
+    This is so if `claim.ring` is at least as new as `other.ring` and does not include `other.node`.
     """
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 

@@ -14,12 +14,12 @@ printed, stored, edited, shrunk and replayed. Its text has one statement per lin
     calm 3.5
     stop 2,3 0.001 0.5 1
 
-With `links` the ring runs on knet. Each node has that many links, numbered from 0. Each link is a separate network,
-which initially behaves as `link` says. A fault of "the network" affects all links.
+The statement `links` makes the ring run on knet, with that many links per node, numbered from 0. Each link is a
+separate network. The statement `link` sets the initial behaviour of each. A fault of "the network" affects all links.
 
-`calm` is the time at which all faults end. The last line says what follows once the cluster has settled: nodes 2 and 3
-are told to stop, one after the other within 0.001 s; half of the others miss their first leave message; and every node
-multicasts one message just before.
+`calm` is the time at which all faults end. `stop` shuts nodes down once the cluster has settled. In the example, nodes
+2 and 3 stop within 0.001 s of each other. Half of the other nodes (0.5) miss the first leave message. Just before the
+shutdown, every node multicasts 1 message.
 
 A line `at TIME ACTION` runs a fault or a workload action. Faults are described in `faults.py`. The workload actions
 follow. N is a node id, and "the process" is the test client on that node, which uses one cpg group.
@@ -166,8 +166,7 @@ class Schedule:
     def has_witness(self) -> bool:
         """Whether the simulation includes a witness, the tie-breaker of a two-node cluster.
 
-        This is also true for the schedule line `quorum witness 0`, which means that the cluster has not added the
-        witness yet.
+        A witness counts even if the cluster has not added it yet (the schedule line `quorum witness 0`).
         """
         return "witness" in dict(self.quorum)
 

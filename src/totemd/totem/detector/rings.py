@@ -21,7 +21,7 @@ def node_starts(core: Core) -> None:
 
 
 def gather_begins(core: Core) -> None:
-    """Schedule the failure detector when this node enters GATHER, so that it notices if forming the new ring stalls."""
+    """On entering GATHER, start the failure detector's timer, to detect a stall while the new ring forms."""
     detector = core.detector
     if detector.enabled and not detector.guards and core.membership.state is State.OPERATIONAL:
         # A node that is alone has no token to show progress.
@@ -42,8 +42,8 @@ def join_received(core: Core, join: Join) -> None:
 def recovery_begins(core: Core) -> None:
     """Prepare the failure detector for the new ring when this node enters RECOVERY.
 
-    A member's vote counts towards quorum only as long as it is regularly confirmed. From now on, each rotation of the
-    new ring's token provides that confirmation. This applies only if all members run totemd's failure detector.
+    If all members run totemd's failure detector, quorum votes expire unless they are renewed regularly. From now on,
+    each rotation of the new ring's token renews the members' votes.
     """
     membership = core.membership
     members = membership.new_memb if membership.recovery.timeouts else ()
@@ -52,10 +52,10 @@ def recovery_begins(core: Core) -> None:
 
 
 def exclude_failed(core: Core) -> dict[NodeId, Departure]:
-    """At a membership change, temporarily bar failed nodes from rejoining (quarantine), and return why nodes left.
+    """Quarantine failed nodes at a membership change, so that they cannot rejoin for a while.
 
-    A failed node is barred if it stalled the old ring, or if another member already bars it. The result maps node ids
-    to the kind of departure to show in the membership change report.
+    A failed node is quarantined if it stalled the old ring, or if another member has already quarantined it. Return a
+    map from node id to the reason to report for that node's departure.
     """
     membership, detector, now = core.membership, core.detector, core.now
     quarantine = detector.quarantine
@@ -91,7 +91,10 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
 
 
 def _start_quarantine(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Create the quarantine record (a "case") that keeps a node from rejoining, and return the diagnosed fault."""
+    """Temporarily bar a failed node from rejoining the ring, and return the diagnosed fault.
+
+    The diagnosis uses `measured`, the measurements of the network paths between the nodes.
+    """
     detector, ring = core.detector, core.membership.new_memb
     # A fault between two excluded nodes is no evidence against either.
     links = {cut: path for cut, path in measured.items() if nodeid in cut and (cut[0] in ring or cut[1] in ring)}

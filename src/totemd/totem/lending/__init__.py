@@ -1,3 +1,4 @@
-"""Token lending: the token of an idle ring stops rotating, and is passed directly to a node that wants to send
-(protocol/, "The direct token").
+"""Token lending: on an idle ring, the token stops rotating and goes directly to a node that wants to send.
+
+See protocol/, "The direct token".
 """

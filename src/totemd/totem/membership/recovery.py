@@ -1,4 +1,7 @@
-"""RECOVERY: members of the same old ring exchange its missing messages (protocol/, chapter "Recovery")."""
+"""The RECOVERY state: nodes from the same old ring resend the messages that some of them have missed.
+
+See protocol/, chapter "Recovery".
+"""
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
@@ -114,7 +117,7 @@ def next_to_recover(core: Core) -> Mcast | None:
 
 
 def unwrap(message: Mcast) -> Mcast | None:
-    """Return the old ring's message that is encapsulated in a recovery message, or None if the payload is not one."""
+    """Extract the old ring's message from a recovery message. Return None if the payload is not a valid message."""
     try:
         inner = decode_packet(message.payload)
     except BadPacket:

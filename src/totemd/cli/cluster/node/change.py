@@ -76,6 +76,6 @@ def _report(arguments: Namespace, found: dict[str, Any]) -> list[str]:
         lines += ["The network test found these problems:", *(f"  {problem}" for problem in found["problems"])]
     elif arguments.address is not None and not found["member"]:
         lines.append(
-            "The node is not in the ring now. It rejoins when its daemon starts or restarts with that address."
+            "The node is not in the ring now. It rejoins when its daemon starts or restarts with the new address."
         )
     return lines

@@ -54,7 +54,10 @@ def report_existing_node(arguments: Namespace, files: NodeFiles, cluster: str, c
 
 
 def _check_cluster(document: Document, cluster: str, cluster_id: bytes | None) -> bytes:
-    """Return the cluster id in this host's configuration. Raise NotInCluster if it is not the requested cluster."""
+    """Check that this host is configured for the requested cluster, and return the cluster's id.
+
+    Raise NotInCluster if the check fails.
+    """
     name, own_id = document.table("totem").text("cluster_name"), read_cluster_id(document)
     if own_id is None:
         raise NotInCluster(
@@ -71,7 +74,10 @@ def _check_cluster(document: Document, cluster: str, cluster_id: bytes | None) -
 
 
 def _own_entry(document: Document, files: NodeFiles, cluster: str) -> Table:
-    """Return this host's nodelist entry. Raise CommandError if the host has left, is still joining, or lacks a file."""
+    """Return this host's nodelist entry.
+
+    Raise CommandError if the host has left the cluster, is still joining, or has no identity file or key file.
+    """
     identity = load_identity(files.state_dir)
     if identity is None:
         raise NotInCluster(f'this host has the configuration of cluster "{cluster}", but {files.identity} is missing')
@@ -114,4 +120,4 @@ def _ignored_options(arguments: Namespace, name: str, links: list[str]) -> list[
     ]
     if arguments.node_name not in (None, name):
         found.append(f"this node is named {name}, not {arguments.node_name} as given with --node-name")
-    return [f"{difference}; to change that, run: totemctl cluster node set" for difference in found]
+    return [f"{difference}; to change a node's name or address, run: totemctl cluster node set" for difference in found]
