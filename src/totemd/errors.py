@@ -16,7 +16,7 @@ from enum import IntEnum
 
 
 def printable(text: str) -> str:
-    """Escape `text` into one line without terminal control characters: text quoted from a file may hold anything."""
+    """Escape newlines and other unprintable characters in untrusted `text`, so that it is safe to print on one line."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
@@ -107,7 +107,10 @@ class ConfigError(OperatorError):
 
 
 class AddressAway(ConfigError):
-    """The error that this node's configured address is not on any local interface: not up yet, or misconfigured."""
+    """Raised when no local interface has this node's configured address.
+
+    Either the interface is not up yet, or the address is wrong.
+    """
 
     def __init__(self, error: ConfigError, address: str) -> None:
         super().__init__(error.text, file=error.file, line=error.line, key=error.key)

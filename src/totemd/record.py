@@ -45,8 +45,9 @@ if TYPE_CHECKING:
 else:
 
     def replace(one, **changes):
-        """Return a copy of record `one` with the fields in `changes` replaced. The record must have more than one
-        field.
+        """Return a copy of a record with the fields in `changes` replaced.
+
+        Only records with at least two fields are supported.
         """
         # Three times as fast as `dataclasses.replace`.
         kind = one.__class__
@@ -61,7 +62,7 @@ def _getter(names: tuple[str, ...]) -> Callable[[object], object]:
 
 
 def _constructor(made: Any) -> Callable[..., None]:
-    """Build an `__init__` that takes the fields as parameters, in order."""
+    """Generate an `__init__` method for the dataclass `made`, with one parameter per field."""
     parameters, lines, defaults = ["self"], [], {}
     for field in fields(made):
         default = ""

@@ -198,7 +198,7 @@ def test_a_broken_link_excludes_only_the_minority():
     NETWORK_ACTIONS["oneway"](cluster.network, "3>1")
     cluster.run(20.0)
     assert [cluster.seen(nodeid)[0].excluded_by for nodeid in (1, 2)] == [(), ()]
-    assert "node 3 is quarantined; it is on probation" in cluster.explained(2)[0].remedy
+    assert "node 3 is quarantined; the node is on probation" in cluster.explained(2)[0].remedy
 
 
 @pytest.mark.parametrize("line", ["status", "cluster status", "why"])

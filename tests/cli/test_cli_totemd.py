@@ -375,7 +375,7 @@ def test_reload_under_a_name_that_no_longer_resolves_to_us(make: MakeTotemd) -> 
     daemon.wait_quorate()
     daemon.configure(address=f"{NETWORK}.77")
     daemon.signal(signal.SIGHUP)
-    daemon.wait_logged("which cannot change while the ring runs")
+    daemon.wait_logged("while the ring runs; remove the")
     assert daemon.running()
 
 

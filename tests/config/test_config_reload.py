@@ -93,7 +93,7 @@ def test_startup_only_settings_are_kept(load_conf: Load, conf: Conf) -> None:
     assert "system.state_dir" not in now.entries
     (transport,) = [warning for warning in plan.warnings if warning.key == "totem.transport"]
     assert transport.line == 3
-    assert "udp stays in effect until all nodes change it at once: stop the daemons of all nodes" in transport.text
+    assert "udp stays in effect until all nodes restart together. Stop the daemons of all nodes" in transport.text
 
 
 def test_pending_restart_keys_are_tracked_until_the_file_is_reverted(load_conf: Load, conf: Conf) -> None:
@@ -127,7 +127,7 @@ def test_an_address_may_be_written_differently_but_not_change(load_conf: Load, c
     (error,) = plan.errors
     assert error.key == "nodelist.node.1.ring0_addr"
     assert text.split("\n")[error.line - 1] == "ring0_addr: 10.0.0.2"
-    assert "10.0.0.2 and now has 10.0.0.9" in error.text
+    assert "from 10.0.0.2 to 10.0.0.9" in error.text
 
 
 def test_a_running_node_cannot_change_its_id(load_conf: Load, conf: Conf) -> None:

@@ -28,12 +28,13 @@ Open = Callable[..., BlockingConnection]
 def open_files(
     path: str | os.PathLike[str] | None = None, *, name: str = "python", timeout_s: float = ANSWER_S
 ) -> "Files":
-    """Connect to the local replica of the shared files.
+    """Connect to the local replica of the shared files, or raise CannotConnect.
 
     `path` defaults to TOTEMD_FILES_SOCKET or /run/totemd-files/files.sock. `name` identifies this client to
-    totemd-files. A request raises ConnectionLost if no reply arrives within its own timeout plus `timeout_s`.
+    totemd-files.
 
-    Raises CannotConnect.
+    `timeout_s` is how long to wait for each reply, on top of any timeout in the request itself. When that time is up,
+    the request raises ConnectionLost.
     """
     found = files_at(path, name, timeout_s)
     found.open()
@@ -53,7 +54,8 @@ def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = 
 def run_plan(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable[[float], object] = time.sleep) -> T:
     """Run an operation that needs several requests, such as a paged listing, and return its result.
 
-    `plan` is a generator that yields either a request to send or a number of seconds to sleep.
+    The operation is the generator `plan`. Each request that it yields is sent with `call`, and the reply is passed back
+    into the generator. If it yields a number instead, sleep for that many seconds.
     """
     try:
         step = next(plan)
@@ -70,10 +72,10 @@ def run_plan(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable
 
 
 class Files(Closing):
-    """A client for the shared files, created by `open_files`. Rejected requests raise Refused.
+    """A client for the shared files, created by `open_files`. It is not thread-safe.
 
-    Use it from one thread only. A lost connection raises ConnectionLost, in which case a write may or may not have been
-    applied. The next request reconnects.
+    A rejected request raises Refused. A lost connection raises ConnectionLost, in which case a write may or may not
+    have been applied. The next request reconnects.
     """
 
     def __init__(self, connect: Open, timeout_s: float) -> None:

@@ -244,7 +244,10 @@ class Document:
             raise ConfigError(text, file=self.file, line=setting.line, key=key) from None
         if directive.choices:
             if entry.value != directive.canonical(setting.value):
-                text = f'found "{setting.value}", which corosync and totemd read as {entry.value!s}; write that instead'
+                text = (
+                    f'found "{setting.value}", which corosync and totemd read as {entry.value!s}; '
+                    f"write {entry.value!s} instead"
+                )
                 self.warn(ConfigWarning(self.file, setting.line, key, text))
         elif directive.type is CmapType.STRING and (comment := remark(setting.value)):
             self.warn(ConfigWarning(self.file, setting.line, key, f'found "{printable(setting.value)}"{comment}'))

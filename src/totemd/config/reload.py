@@ -1,8 +1,8 @@
 """Configuration reload: which changes a running daemon applies, defers or rejects (corosync.conf(5), votequorum(5)).
 
 Some keys are read only at startup. They keep their old values, and a warning says whether this node or all nodes must
-restart. The rest of the file is still applied. corosync does the same, so rejecting the file would leave totemd and
-corosync nodes with different nodelists. A restarted node would use the file anyway.
+restart. The rest of the file is still applied, as in corosync. Rejecting the whole file would leave totemd and corosync
+nodes with different nodelists, and would not stop the file from taking effect at the next restart.
 
 A change that contradicts the running ring, such as a new id for a running node, fails the whole reload.
 """
@@ -151,16 +151,17 @@ def _may_change_addresses(old: Configuration, new: Configuration) -> bool:
 
 
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
-    """Merge the knet settings of a reloaded corosync.conf (`new`) into the running transport settings (`old`).
+    """Return the transport settings to use after a reload, given the running (`old`) and reloaded (`new`) settings.
 
-    The links and the encryption key come from `new`, but existing links keep their UDP ports. The transport's main
-    address and port are those of the first link. Return `old` unchanged unless both use knet.
+    If both use knet, the links and the encryption key come from `new`, but existing links keep their UDP ports.
+    Otherwise the result is `old`.
     """
     if old.knet is None or new.knet is None:
         return old
     ports = {link.number: link.port for link in old.knet.links}
     links = tuple(replace(link, port=ports.get(link.number, link.port)) for link in new.knet.links)
     knet = replace(new.knet, links=links)
+    # The transport's main address and port are those of the first link.
     return replace(old, knet=knet, local_address=new.local_address, ipv6=new.ipv6, port=links[0].port)
 
 
@@ -173,8 +174,10 @@ def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[Lin
 def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, ...]:
     """Return the prefixes of cmap keys that normally need a restart, but that a reload from `old` to `new` may change.
 
-    These are the totem.interface keys of a link that is being added or removed, the encryption settings if both
-    configurations use knet, and bindnetaddr if this node's address may change.
+    The prefixes cover:
+    - the totem.interface keys of a link that is being added or removed
+    - the encryption settings, if both configurations use knet
+    - bindnetaddr, if the reload is allowed to change node addresses
     """
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
@@ -214,10 +217,11 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
     errors: list[ConfigError] = []
     renumbered = _renumbered(old, new, members)
     for before, after in renumbered:
-        node_label, where = (f"node {describe(before)}", "there") if before != old.local else ("this node", "here")
+        node_label = f"node {describe(before)}" if before != old.local else "this node"
         text = (
-            f"the id of {node_label} is {before.nodeid} and would become {after.nodeid}, but a running node keeps "
-            f"its id; stop the daemon {where}, reload the others (totemctl reload), and start it again"
+            f"the id of {node_label} is {before.nodeid} and would become {after.nodeid}, but a running node's id "
+            f"cannot change; stop the daemon on {node_label}, reload the other nodes (totemctl reload), then start "
+            "the daemon again"
         )
         errors.append(_error(new, f"nodelist.node.{after.position}.nodeid", text))
     reported = {before.nodeid for before, _ in renumbered}
@@ -227,8 +231,8 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
             errors += _address_errors(new, earlier, node)
     if old.local.uuid is not None and new.local.uuid != old.local.uuid:
         text = (
-            f"this node has the uuid {old.local.uuid}, which cannot change while it runs; leave it as it is, or remove "
-            "the node and have it join again"
+            f"this node has the uuid {old.local.uuid}, which cannot change while the daemon runs; restore that uuid "
+            "in the file, or remove the node from the cluster and join it again"
         )
         errors.append(_error(new, f"nodelist.node.{new.local.position}.uuid", text))
     return errors
@@ -245,8 +249,8 @@ def _address_errors(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> 
         before = addresses.get(number, address)
         if before != address:
             text = (
-                f"node {node.nodeid} had the address {before} and now has {address}, which cannot change while the "
-                f"ring runs; {remedy}"
+                f"the address of node {node.nodeid} cannot change from {before} to {address} while the ring runs; "
+                f"{remedy}"
             )
             yield _error(new, f"nodelist.node.{node.position}.ring{number}_addr", text)
 
@@ -308,11 +312,14 @@ def _deferral_text(change: Change) -> str:
     old_value = _shown(change.old)
     if _reload_policy(change.key) is not Reload.TOGETHER:
         return f"cannot be changed at run time: {old_value} stays in effect until the daemon is restarted"
-    risk = "could cause two partitions to have quorum" if change.key.startswith("quorum.") else "would be isolated"
+    if change.key.startswith("quorum."):
+        risk = "Two partitions could then have quorum at the same time"
+    else:
+        risk = "That node would then be isolated from the ring"
     return (
-        f"cannot be changed at run time: {old_value} stays in effect until all nodes change it at once: stop the "
+        f"cannot be changed at run time: {old_value} stays in effect until all nodes restart together. Stop the "
         "daemons of all nodes, then start them. A node that is restarted alone, even after a crash, uses the new "
-        f"value and {risk}"
+        f"value. {risk}"
     )
 
 
@@ -320,5 +327,5 @@ def _version_warnings(old: Configuration, new: Configuration) -> list[ConfigWarn
     if new.config_version >= old.config_version:
         return []
     key = "totem.config_version"
-    text = f"went back from {old.config_version} to {new.config_version}; make sure that this is not an old file"
+    text = f"the version decreased from {old.config_version} to {new.config_version}; check that the file is up to date"
     return [ConfigWarning(new.file, dict(new.lines).get(key, 0), key, text)]

@@ -31,9 +31,9 @@ CLIENTS_TURN_S: Final = 0.0003
 
 
 class Driver:
-    """The inner event loop of one node, which feeds it packets, timers and client requests.
+    """The daemon's inner event loop, which passes packets, timers and client requests to the `Node`.
 
-    Other code that calls into the node must then call `pump`, which sends the resulting output.
+    Any other code that calls the `Node` must call `pump` afterwards, to send the resulting output.
     """
 
     def __init__(
@@ -50,11 +50,13 @@ class Driver:
         waited_s: Callable[[], float],
         idle_s: Callable[[], float] = float,
     ) -> None:
-        """Create the inner loop for `node`.
+        """Create the event loop for `node`.
 
-        `epoll` holds the descriptors of the transport and the clients. `clock` returns the current time for the node.
-        `busy_poll_s` is how long to keep polling after an event instead of sleeping. `waited_s` returns the total time
-        that this process has waited for a CPU, and `idle_s` the total idle time of the host's CPUs.
+        - `epoll` watches the file descriptors of the transport and the clients.
+        - `clock()` returns the node's current time.
+        - `busy_poll_s` is how long to keep polling after an event instead of sleeping.
+        - `waited_s()` returns the total time that this process has waited for a CPU.
+        - `idle_s()` returns the total idle time of the host's CPUs.
         """
         self._node = node
         self._transport = transport

@@ -24,7 +24,7 @@ def next_attempt_text(node: QuarantinedNode) -> str:
     """Return a phrase that says when a node that was excluded for bad links may rejoin the ring."""
     if node.state == "waiting":
         return f"next attempt in {ceil(node.next_attempt_in_s)} s"
-    return f"it is on probation, and returns when its links have been clean for {node.probation_s:g} s"
+    return f"the node is on probation, and rejoins once its links have been healthy for {node.probation_s:g} s"
 
 
 def exclusion_text(status: Status) -> str:
@@ -60,14 +60,13 @@ def quorum_blocker(status: Status) -> str:
     if status.quorate or not status.votes.total >= status.votes.quorum > 0:
         return ""
     waits = "WaitForAll" in status.flags if status.vitals is None else status.vitals.waiting_for_all
-    return forming_text(status) or ("wait_for_all requires all nodes to be present once" if waits else "")
+    return forming_text(status) or (
+        "wait_for_all withholds quorum until all nodes have joined the ring" if waits else ""
+    )
 
 
 def warning_texts(status: Status) -> Iterator[str]:
-    """Yield the text of each warning in `status`.
-
-    The daemon's brief warnings about nodes excluded for bad links are replaced with one detailed warning per node.
-    """
+    """Yield the warnings in the daemon's `status` as text, with full details for each node excluded for bad links."""
     yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:

@@ -1,13 +1,13 @@
-"""The sending half of the groups layer, which packs messages into packets (protocol/, chapter "Groups").
+"""Packs outgoing messages into ring packets (protocol/, chapter "Groups").
 
-Small messages share a packet, and large ones are fragmented. The packer follows two rules beyond what receivers
-require. They waste some space in packets, but ensure that no message is lost because of how it was packed:
+Small messages share a packet, and large ones are fragmented. Two extra rules waste some space in packets, but ensure
+that packing never causes the loss of a message:
 
-- Between calls, the packer holds only whole messages: `add` returns all fragments of a large message. So a message is
-  never split between two send queues when the ring switches queues.
-- A message that fits into one packet is never fragmented, and fragments never share a packet. A corosync node that
-  joins in the middle of a message discards the whole packet with the message's tail. And a message that was only partly
-  sent when a ring ended can be resent from its first packet.
+- All fragments of a message are produced at once, by one call of `add`. A message is therefore never split between two
+  send queues when the ring switches queues.
+- Each fragment gets its own packet, and a message that fits into one packet is never fragmented. This matters because a
+  corosync node that joins in mid-message discards the whole packet that holds the last fragment. It also allows a
+  partly sent message to be resent from the start on a new ring.
 """
 
 from typing import Final
@@ -105,7 +105,7 @@ class Packer:
         return payload
 
     def _cut(self, head: bytes, data: Buffer, safe: bool, complete: list[Payload]) -> None:
-        """Fragment a message into packets, copying each byte only once."""
+        """Fragment the message `head` + `data` and append the packets to `complete`, copying each byte only once."""
         room = self.payload_size - PART_OVERHEAD
         if len(head) >= room:
             head, data = b"", head + data

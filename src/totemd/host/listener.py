@@ -34,10 +34,10 @@ class Listener:
     # Other users cannot open the lock file.
 
     def __init__(self, path: Path, mode: int = 0o666, option: str = "--run-dir") -> None:
-        """Take the lock file and listen on the Unix socket `path`, or raise MachineError.
+        """Listen on the Unix socket `path` after acquiring its lock file. Raise MachineError on failure.
 
-        The default `mode` lets everyone connect; authorization uses the peer credentials that the kernel reports.
-        `option` is the command-line option that moves the socket, for error messages.
+        The default `mode` lets everyone connect; authorization uses the peer credentials that the kernel reports. Error
+        messages suggest the command-line option `option` for choosing another path.
         """
         self.path = path
         self._mode = mode
@@ -93,10 +93,10 @@ def _lock_file(path: Path, opened: ExitStack) -> bool:
 
 
 def _lock_directory(path: Path, opened: ExitStack) -> bool:
-    """Lock the directory of the Unix socket `path`, and return False if another daemon is using the socket.
+    """Lock the directory of the Unix socket `path`, for mutual exclusion with older totemd releases.
 
-    Older totemd releases lock the directory instead of a lock file. If some process holds that lock but nothing listens
-    on the socket, wait briefly and then continue without the lock.
+    Return False if another daemon is using the socket. If the directory stays locked but nothing listens on the socket,
+    return True after a short wait, without the lock.
     """
     # Older versions have no lock file: they lock the directory, and detect this daemon only by that lock. Anyone who
     # can read a directory can lock it, so the holder counts as a daemon only if it also listens.

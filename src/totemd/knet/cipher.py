@@ -26,13 +26,13 @@ class Cipher(Protocol):
     """The interface for encrypting and authenticating knet datagrams."""
 
     def close(self, data: bytes, /) -> bytes:
-        """Encrypt and authenticate `data` for sending."""
+        """Return the datagram to send for the plaintext `data`, encrypted and authenticated. `open` is the inverse."""
 
     def open(self, data: bytes, /) -> bytes | None:
         """Verify and decrypt a datagram. Return None if it is not authentic."""
 
     def room(self, size: int, /) -> int:
-        """Return the largest plaintext size whose datagram fits into `size` bytes."""
+        """Return how many bytes of plaintext fit into a datagram of `size` bytes, after the encryption overhead."""
 
 
 class Clear:

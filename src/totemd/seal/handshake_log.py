@@ -26,9 +26,10 @@ class HandshakeLog:
             self._log("info", f"{who(session)} is admitted")
 
     def refused(self, peer: Peer, verdict: Verdict, what: str, now: float, *, here: bool) -> None:
-        """Log a failed handshake, unless the same reason was logged recently for this peer.
+        """Log a rejected handshake, unless the same reason was logged recently for this peer.
 
-        `here` says who refused: True for this node, False for the peer.
+        The log line starts with `what`. `here` is true if this node rejected the peer, and false if the peer rejected
+        this node.
         """
         assert verdict.reason is not None
         last_s = peer.told.get((verdict.reason, here), -inf)

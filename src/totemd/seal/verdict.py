@@ -37,7 +37,7 @@ class Reason(StrEnum):
 
     @property
     def may_catch_up(self) -> bool:
-        """Whether the rejection is due to a different config_version, so that the outdated node can catch up."""
+        """Whether the peer was rejected for a config_version mismatch, which a configuration download can fix."""
         # Such a peer may still exchange configuration updates with this node.
         return self in (Reason.STALE, Reason.NEWER)
 

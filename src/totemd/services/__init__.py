@@ -1,8 +1,9 @@
 """The replicated services that run on the ring's total order, one module or package each.
 
-Every service is registered in the node's `ServiceRegistry`, which dispatches messages and membership changes to it. The
-node constructs the services that depend on other parts of it. To add a service that needs only its host
-(`services.base.ServiceMaker`), list its class in `FURTHER_SERVICES`.
+The node's `ServiceRegistry` dispatches messages and membership changes to every service.
+
+To add a service whose constructor matches `services.base.ServiceMaker`, list its class in `FURTHER_SERVICES`. A service
+with more dependencies must be constructed explicitly by the node.
 """
 
 from typing import TYPE_CHECKING, Final

@@ -1,4 +1,4 @@
-"""Compares the roles of API tokens, for the daemon, the file store and the web service."""
+"""Checks whether an API token's role is sufficient for a request. Used by totemd, totemd-files and the web server."""
 
 from totemd.limits import API_ROLES
 

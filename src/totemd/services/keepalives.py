@@ -23,7 +23,7 @@ class Keepalive:
 
 
 class Keepalives:
-    """Sends keepalives to the clients that have asked for them. No timer runs while there are none."""
+    """Sends periodic keepalives to subscribed clients. The timer runs only while there are subscribers."""
 
     def __init__(self, host: Host, failure_timeout_s: Callable[[], float]) -> None:
         self._host = host

@@ -126,14 +126,17 @@ class Cluster(Simulation):
         self.files.set_totem(nodeid, key, value)
 
     def set_nodelist(self, nodeid: NodeId, listed: tuple[NodeId, ...], version: int) -> None:
-        """Edit the corosync.conf of node `nodeid`: list that node and the nodes `listed`, and set config_version."""
+        """Set the nodelist and config_version in the corosync.conf of the simulated node `nodeid`.
+
+        The new nodelist consists of `nodeid` and the nodes in `listed`.
+        """
         self.files.set_nodelist(nodeid, listed, version)
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes that are not required to be in the common ring at the end of the simulation.
+        """The nodes that mismatched nodelists may keep out of the ring permanently.
 
-        A simulation may give the nodes different nodelists, which can keep these nodes out permanently.
+        They are not required to be ring members at the end of the simulation.
         """
         return self.files.apart
 
@@ -281,7 +284,7 @@ class Cluster(Simulation):
         """Return whether the running nodes form one ring, have synchronized their services, and have no work left.
 
         Every CPG client must have completed its joins and leaves and received its own messages. No override of
-        expected_votes may be in effect. Nodes in `apart` are ignored.
+        expected_votes may be in effect. Nodes that mismatched nodelists may keep out of the ring are ignored.
         """
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]

@@ -1,8 +1,7 @@
-"""The record of which simulated nodes were really healthy at each time, against which quorum decisions are checked.
+"""Records which simulated nodes were healthy at each time, as the ground truth for checking quorum decisions.
 
-It also records when a stall or a clock fault kept a node from giving up quorum in time.
-
-Everything here is read from the simulated hosts, networks and faults, never from a node's failure detector.
+This module also records when a stall or a clock fault kept a node from giving up quorum in time. All of its data comes
+from the simulator, never from a node's failure detector.
 """
 
 from collections.abc import Mapping

@@ -94,7 +94,7 @@ class Host:
         return now < max(self.choke_until, self.full_until, self.rejects_config_until)
 
     def free_at(self, now: float) -> float:
-        """Return when the simulator should next try to run this host's daemon, which is busy or paused at `now`."""
+        """Return the time at which to check again whether this busy or paused host can run its daemon."""
         # Poll a long pause at short intervals, because it may end sooner than planned.
         return min(self.busy_until, now + LOOK_AGAIN_S)
 

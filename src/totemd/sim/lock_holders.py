@@ -88,13 +88,13 @@ class Holder:
 
 
 def expect_failover(sim: Simulation, witness: FileChecker, seconds: float) -> None:
-    """Fail the test if the lock still has the same holder after `seconds`. Call this when the holder fails."""
+    """Fail the simulation unless the current holder loses the cluster lock within `seconds`.
+
+    Call this when the holder fails. The lock's state is read from the replicas that the checker `witness` observes.
+    """
 
     def tokens() -> list[tuple[int, int]]:
-        """Return (file system version, fencing token of the test's lock) for each running replica.
-
-        The fencing token identifies one acquisition of the lock. It is 0 if the lock is free.
-        """
+        """Return (file system version, fencing token) for each running replica. The token is 0 if the lock is free."""
         states = [store.replica.state for store in witness.current_stores()]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
 

@@ -1,6 +1,6 @@
 """The simulation of the replicated file system, and a checker of its guarantees.
 
-Each node has a store, the process that keeps its replica, with a simulated disk and clients. The store receives the
+Each node runs a simulated totemd-files process (a "store"), which has its own disk and clients. The store receives the
 daemon's events with a small delay, and occasionally stalls while the daemon keeps running.
 """
 
@@ -105,7 +105,7 @@ class Disk:
                     self.items[name] = value
 
     def state(self) -> State:
-        """Load the state of the shared files from the simulated database, as a store does at startup."""
+        """Load the state of the shared files from the simulated database, as totemd-files does at startup."""
         buckets: dict[int, list[Entry]] = {}
         for data in self.entries.values():
             entry = entry_from(unpack(data))
@@ -151,10 +151,10 @@ class FileChecker:
         return self.disks.setdefault(host.nodeid, Disk(host.nodeid.to_bytes(16, "big")))
 
     def applied(self, version: int, life: bytes, number: int) -> None:
-        """Check that all simulated replicas apply the same operation to reach the file system version `version`.
+        """Record that a replica has applied an operation, and check that all replicas apply operations in one order.
 
-        Call this whenever a replica applies one. `life` is the id of the process that submitted the operation, and
-        `number` is that process's sequence number for it.
+        `version` is the resulting file system version. The operation is identified by the submitting process's id
+        (`life`) and a sequence number (`number`).
         """
         if self._applied.setdefault(version, (life, number)) != (life, number):
             self._sim.violated(
@@ -164,7 +164,8 @@ class FileChecker:
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
         """Record a file replica's reply to a client, and check that an acknowledged write is replicated and on disk.
 
-        `number` identifies the operation. `version` is the resulting file system version or 0, and `code` is any error.
+        `number` identifies the operation. `version` is the resulting file system version, or 0 if there is none. `code`
+        is the error code of a failed operation.
         """
         # If the operation got a `version`, all synchronized replicas must have applied it, and a majority must have it
         # on disk.
@@ -259,7 +260,7 @@ class FileChecker:
             self._held[name] = token, 0.0
 
     def put_aside(self, effect: SaveConflictCopies) -> None:
-        """Count the diverged files that a simulated replica backs up before the majority's data replaces them."""
+        """Count the backups that a diverged replica makes of its files before it adopts the majority's data."""
         self.aside += len(effect.files)
 
     def check(self) -> None:
@@ -435,9 +436,7 @@ class SimulatedStore:
         return self._stalled_until > self._sim.now
 
     def when_running(self, time: float, action: Callable[[], None]) -> None:
-        """Schedule `action` for `time`. It is delayed while this simulated process is stalled, and dropped if it
-        dies.
-        """
+        """Run `action` at `time`, or later if this simulated process is stalled then. Skip it if the process dies."""
 
         def run() -> None:
             if self._stalled_until > self._sim.now:
@@ -564,10 +563,9 @@ class SimulatedStore:
             self._sim.at(self._sim.now, self._report, effect, self.replica.witness)
 
     def _report(self, report: StoreReport, sender: WitnessVote) -> None:
-        """Report this simulated replica's state to its daemon, which requests or returns the witness's vote.
+        """Send this simulated replica's state to its daemon, which then requests or releases the witness's vote.
 
-        `sender` is the object that created the report. It is used to detect and drop reports from an earlier connection
-        to the daemon.
+        Drop the report if its creator, `sender`, belongs to an earlier connection to the daemon.
         """
         life, service = self.life, self.life.node.witness
 
@@ -654,9 +652,9 @@ class SimulatedStore:
         self._set_timer()
 
     def ended(self, *, survives: bool) -> None:
-        """Handle the death of this simulated totemd-files process.
+        """Complete or discard the pending disk write when this simulated totemd-files process dies.
 
-        Its unfinished disk write completes only if `survives` is true and the process had not been killed earlier.
+        `survives` says whether the write reaches the disk. It has no effect if the process was already killed.
         """
         if survives and not self._is_killed:
             self._disk.write(self._writing)
@@ -803,7 +801,7 @@ class SimulatedStore:
 
 
 class SimulatedPresence:
-    """The keepalive exchange between a simulated file store and its daemon, for the duration of one connection."""
+    """The keepalive exchange on one connection between a simulated totemd-files process and its daemon."""
 
     # While the daemon confirms the keepalives, the store may renew its clients' locks locally, without a replicated
     # write. In production, this logic is in `files.store.presence` and `files.store.lock_requests`.
@@ -839,9 +837,9 @@ class SimulatedPresence:
         store.confirm(extensions.timeout_s, answered)
 
     def hold(self, operation: Acquire | Renew, lease_s: float, granted: Callable[[int], None]) -> None:
-        """Try to acquire or renew a lock for a client.
+        """Try to acquire or renew a cluster lock for a simulated client.
 
-        On success, `granted` is called once with the fencing token. On failure, nothing is called.
+        On success, call `granted` once with the lock's fencing token. Failures are not reported.
         """
         sim, store, extensions, asked_at = self._sim, self._store, self._extensions, self._sim.now
         done = False

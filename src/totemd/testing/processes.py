@@ -15,7 +15,7 @@ LOG_TAIL_LINES: Final = 25
 
 
 class Process:
-    """A daemon or file store that can be stopped and started again. Its output is appended to the file `log`."""
+    """A totemd or totemd-files subprocess that can be stopped and restarted. Output is appended to the file `log`."""
 
     def __init__(self, name: str, arguments: Sequence[str | Path], log: Path, group: int = 0) -> None:
         """Prepare to run `python -m` with `arguments` in the Unix process group `group`, by default a new one."""

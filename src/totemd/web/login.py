@@ -29,7 +29,7 @@ def login(arguments: Namespace) -> int:
             # With --act this command keeps running, and a pipe would get the link only when it ends.
             sys.stdout.flush()
         if arguments.act:
-            _act(service, arguments)
+            _run_ui_commands(service, arguments)
     return 0
 
 
@@ -59,7 +59,7 @@ def _print_link(reply: dict[str, Any]) -> None:
         )
 
 
-def _act(service: "_Service", arguments: Namespace) -> None:
+def _run_ui_commands(service: "_Service", arguments: Namespace) -> None:
     """Run the commands that the user selects in the web UI, with this process's privileges.
 
     Continue until Ctrl-C, or until the web server stops.

@@ -1,10 +1,10 @@
-"""The special file system version that lets one node of a two-node cluster take over from the other.
+"""The file system version that marks a manual takeover by one node of a two-node cluster.
 
 The witness, the cluster's tie-breaker, stores the lowest version that a replica needs in order to continue alone.
-`totemctl cluster witness takeover` replaces that version with a special one.
+`totemctl cluster witness takeover` overwrites the stored version with a marker.
 
-A version consists of an epoch and a counter. The special one has the maximum counter, and an epoch higher than any that
-the absent node can have used. totemd-files recognizes it, and continues in the next epoch.
+Like any version, the marker consists of an epoch and a counter. Its counter is the maximum, and its epoch is higher
+than any that the other node can have used. When totemd-files sees the marker, it continues in the next epoch.
 """
 
 from typing import Final
@@ -15,9 +15,10 @@ _FLOOR_MAX: Final = 2**63 - 1
 
 
 def takeover_floor(floor: int) -> int:
-    """Return a version number for the shared files that is higher than any that the absent node can have written.
+    """Return the file system version that `totemctl cluster witness takeover` stores on the witness server.
 
-    `totemctl cluster witness takeover` stores this number on the witness server, in place of the version `floor`.
+    `floor` is the version stored there now. The result is higher than any version that the other node of the two-node
+    cluster can have written.
     """
     return min(_FLOOR_MAX, (floor | _COUNTER_MAX) + _SKIPPED_EPOCHS * (_COUNTER_MAX + 1))
 

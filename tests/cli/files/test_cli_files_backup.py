@@ -333,7 +333,7 @@ def test_an_archive_of_tar_with_hard_links_and_without_directories(store, tmp_pa
     [
         ([{"name": "../x"}], "invalid name '..'"),
         ([{"name": "d/" * DEPTH_MAX + "x"}], "the limits are 100"),
-        ([{"name": "a"}, {"name": "a/b"}], "below something that is not a directory"),
+        ([{"name": "a"}, {"name": "a/b"}], "has a parent that is not a directory"),
         ([{"name": "a", "uname": "u" * 65}], "invalid owner or group"),
         ([{"name": "a", "type": tarfile.SYMTYPE, "linkname": "\udcff"}], "not UTF-8"),
     ],

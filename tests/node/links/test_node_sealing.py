@@ -193,7 +193,7 @@ def test_two_clusters_of_one_name_notice_each_other():
         assert node.node.quorum.get_quorate()
         (warning,) = node.node.unlisted_peers.warnings()
         assert f"packets of another ring come from {other.address}; another cluster " in warning.text
-        assert "totemctl cluster join --replace there" in warning.text
+        assert "totemctl cluster join --replace on the sender" in warning.text
         told = {"kind": "neighbour", "nodes": [], "text": warning.text}
         assert node.node.status()["warnings"] == [told]
 

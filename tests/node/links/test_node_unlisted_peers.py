@@ -42,7 +42,7 @@ def test_a_neighbour_costs_one_line_an_hour(here):
     here.hear("10.0.0.9", seconds=3 * 3600 + 10)
     assert len(here.lines) == 4
     assert here.lines[0].startswith(f"datagram from 10.0.0.9 dropped: {UNLISTED_SOURCE}; the sender ")
-    assert here.lines[1].startswith("datagrams from 10.0.0.9 dropped 14400 times in the last hour: ")
+    assert here.lines[1].startswith("dropped 14400 datagrams from 10.0.0.9 in the last hour: ")
 
 
 def test_status_names_a_neighbour_while_it_is_heard(here):

@@ -65,20 +65,20 @@ example:
         "compare a file with the current configuration",
         "Show how this node's corosync.conf, or FILE, differs from the current version (or from version N).",
         """\
-Exit status: 0 equivalent, 1 different or error, 64 usage error.""",
+Exit status: 0 the configurations are equivalent, 1 they differ or an error occurred, 64 usage error.""",
     )
     diff.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     diff.add_argument(
         "--version",
         metavar="N",
         type=number(0, "version"),
-        help="compare the file with version N of the cluster's configuration",
+        help="compare with configuration version N instead of the current version",
     )
     validate = actions.add(
         "validate",
         "cli.cluster.config:validate",
-        "validate a file on all present nodes",
-        "Check a file on every node that is present, as if it were a change. Nothing is stored or changed.",
+        "validate a configuration file on all online nodes",
+        "Ask every online node whether it would accept a configuration file. Nothing is stored or changed.",
         f"""\
 Each node resolves the names, finds itself in the nodelist and compares the votes with the current ones. Syntax errors
 are reported with file and line before any node is asked. (`totemd -t -c FILE` checks a file on this host only.)
@@ -120,8 +120,8 @@ example:
         "set one key on all nodes",
         "Set KEY to VALUE on all nodes. If it already has that value, succeed without creating a new version.",
         f"""\
-Comments and other keys are preserved, including keys that someone else changes at the same time. Nodes and links have
-their own commands, as does adding or removing a witness.
+Comments and other keys are preserved, including keys that someone else changes at the same time. There are separate
+commands for changing nodes and links, and for adding or removing a witness.
 
 {_EXIT}
 
@@ -158,8 +158,8 @@ def _add_changes(actions: Commands) -> None:
         "Open a copy of the current configuration in $VISUAL or $EDITOR (default: vi). The result is checked by all "
         "nodes, shown as a diff and applied after you confirm.",
         f"""\
-config_version is incremented once, automatically. If the check fails, you can edit again. Edits that are not applied
-are saved, and the command prints where.
+config_version is incremented for you. If validation fails, you can edit the file again. If your edits are not applied,
+the command saves them to a file and prints its path.
 
 {_EXIT}""",
     )
@@ -241,21 +241,23 @@ def _add_keys(commands: Commands) -> None:
         "Generate a new key, send it to every node encrypted for that node only, and switch all nodes to it at once. "
         "Messages keep flowing: packets in transit under the old key are still accepted briefly.",
         f"""\
-Shows each node's progress. If a node cannot accept the key, nothing changes. Absent nodes receive it when they return,
-provided they are still in the nodelist. After that, the old key can be used neither to read nor to send.
+The command shows each node's progress. If a node cannot accept the new key, nothing changes. Absent nodes receive the
+new key when they return, provided they are still in the nodelist. Once all nodes have switched, the old key can no
+longer be used to read or send packets.
 
 {_EXIT}""",
     )
     commands.add(
         "renew-session",
         "cli.cluster.change:renew_session",
-        "for hooks: renew encryption after a VM clone or restore",
+        "renew encryption after a VM is cloned or restored",
         "Start a new encryption session on this node. A virtual machine that was cloned or restored with its memory "
-        "would reuse packet counters, and anyone who recorded both streams could decrypt and forge packets.",
+        "would otherwise reuse packet counters. Anyone who recorded traffic from both the original and the copy could "
+        "then decrypt and forge packets.",
         """\
-Run this inside the virtual machine as soon as it resumes, from a hypervisor or backup hook. It is not needed after a
-restart, or with a vmclock device (/dev/vmclock0), which lets the node detect the event itself. The other nodes accept
-the new session within a second.
+Run this inside the virtual machine as soon as it resumes, from a hypervisor or backup hook. The other nodes accept
+the new encryption session within a second. The command is not needed after a restart. Nor is it needed in a VM with
+/dev/vmclock0, where the daemon detects a clone or restore by itself.
 
 Exit status: 0 done, 1 error, 64 usage error.""",
     )

@@ -90,11 +90,11 @@ class NodeFiles:
             # The identity is from a join that was killed before it received anything from the cluster.
             existing = []
         found = [f"found {what}: {file}" for what, file in existing]
-        found += [f"found a configuration history: {path}" for path in self._histories()]
+        found += [f"found a configuration history: {path}" for path in self._history_directories()]
         return found
 
     def check_unused(self, command: str) -> None:
-        """Raise CommandError, listing all existing files, if this host is already a node."""
+        """Raise CommandError if this host is already a node, listing the files that `command` would overwrite."""
         found = self.leftovers()
         if found:
             raise CommandError(
@@ -168,10 +168,10 @@ class NodeFiles:
         if configuration.seal is not None and self.keyfile_setting is None:
             keyfile = configuration.seal.keyfile
             if keyfile != DEFAULT_KEYFILE:
-                found.append(f"The key would be stored in {keyfile}; to allow that, use --keyfile {keyfile}")
+                found.append(f"The cluster key would be stored in {keyfile}; to allow that, use --keyfile {keyfile}")
         state_dir = configuration.system.state_dir
         if state_dir is not None and Path(state_dir) != self.state_dir and not state_dir_given:
-            found.append(f"The state would be stored in {state_dir}; to allow that, use --state-dir {state_dir}")
+            found.append(f"The state directory would be {state_dir}; to allow that, use --state-dir {state_dir}")
         found += [
             f"The daemon would write its log in {path}, but log files must be under {LOG_DIRECTORY}"
             for path in log_files(configuration)
@@ -186,7 +186,7 @@ class NodeFiles:
         """Save the keys and configuration that this host received on joining a cluster. May raise MachineError."""
         if keys:
             write_file(self.key, keys, SECRET)
-        for path in self._histories():
+        for path in self._history_directories():
             # These are left from an earlier attempt.
             remove(path)
         write_file(self.state_dir / CHANGES_DIRECTORY / COMMITTED, record, SECRET)
@@ -276,6 +276,6 @@ class NodeFiles:
             if file.exists() and not (file == self.config and describes_no_cluster(file))
         ]
 
-    def _histories(self) -> list[Path]:
+    def _history_directories(self) -> list[Path]:
         """Return the directory of past corosync.conf versions as a one-item list, or [] if it does not exist."""
         return [path for path in (self.state_dir / CHANGES_DIRECTORY,) if path.exists()]

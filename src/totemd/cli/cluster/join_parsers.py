@@ -56,7 +56,7 @@ examples:
         metavar="M",
         type=number(100, "timeout"),
         help="token timeout (totem.token) in ms, which also determines when an unreachable node is declared failed "
-        "(default: declare it failed after 1 s, or 5 s in virtual machines)",
+        "(by default, a node is declared failed after 1 s, or 5 s in virtual machines)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")
@@ -134,9 +134,9 @@ examples:
 
 
 class _ExactTimeout(argparse.Action):
-    """The argparse action for `totemctl cluster join --timeout`, which makes the given timeout exact.
+    """The argparse action for `totemctl cluster join --timeout`, which sets a fixed timeout.
 
-    The default timeout, by contrast, grows with the number of nodes that may join with the same ticket.
+    Without the option, the timeout grows with the number of nodes that may join with the same ticket.
     """
 
     def __call__(
@@ -290,7 +290,7 @@ def _add_leave(commands: Commands) -> None:
         "permanently and, if the ring is encrypted, rotate the key. It can return only as a new node, with a new "
         "ticket.",
         f"""\
-Its highly available services move first; if one cannot, the node stays.
+This node's highly available services are moved to other nodes first. If a service cannot move, the node is not removed.
 To leave temporarily, just stop the daemon. If the other nodes are unreachable, use totemctl cluster separate.
 {_QUORUM_EXIT}""",
     )
@@ -306,8 +306,8 @@ def _add_remove(commands: Commands) -> None:
         "encrypted ring get a new key in the same change, so the removed host cannot use its old files to reach the "
         "cluster.",
         f"""\
-The node must be stopped. A running node is refused unless --force is given, which moves its highly available services
-if possible, and stops its daemon.
+Stop the node first, or use --force. With --force, a running node's highly available services are moved to other nodes
+if possible, and its daemon is stopped.
 {_QUORUM_EXIT}
 
 example:

@@ -121,7 +121,7 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
         waits = f", waiting for node {', '.join(map(str, change.waiting))}" if change.waiting else ""
         yield "", f"version {change.version} {doing}{waits}: {printable(change.what)} ({printable(change.who)})"
     if version.committed_version > version.version:
-        yield "", f"version {version.committed_version} had no quorum: this node has rolled back"
+        yield "", f"the ring had no quorum with version {version.committed_version}, so this node rolled back"
     elif not version.confirmed and not quorate:
         yield "", "the ring has not had quorum with this configuration version yet"
     if version.edited:

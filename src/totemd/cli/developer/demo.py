@@ -194,7 +194,7 @@ def _kill(narrator: Narrator, victim: Daemon, survivors: list[Daemon]) -> float:
 
 
 def _show_status(narrator: Narrator, daemon: Daemon, *, expected: int) -> None:
-    """Run `totemctl status` and show its output."""
+    """Run `totemctl status` and show its output. Raise DemoFailed unless the exit status is `expected`."""
     output = io.StringIO()
     with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
         status = ctl.main(["--socket", str(daemon.socket), "status"])
@@ -288,7 +288,10 @@ class MembershipWatcher(Worker):
 
 
 class Sender(Worker):
-    """A demo client thread that multicasts messages and hashes all deliveries, so that their order can be compared."""
+    """A demo client thread that multicasts messages and hashes the messages that it receives.
+
+    Equal hashes on all nodes show that the delivery order was the same.
+    """
 
     def __init__(self, daemon: Daemon, nodes: int, limit_s: float) -> None:
         super().__init__(daemon, limit_s)

@@ -23,7 +23,11 @@ def listed(texts: Sequence[str], separator: str = ", ") -> str:
 
 
 def check_items(items: Sequence[Item], path: str, status: Mapping[str, Any]) -> None:
-    """Raise CommandError if an item to upload below `path` has an invalid name, type, size, owner or link target."""
+    """Validate the files, links and directories that are about to be uploaded to the directory `path`.
+
+    Raise CommandError for an invalid name, type, size, owner or link target. The size limit is taken from `status`, the
+    status report of the replicated file system.
+    """
     found = list(_problems(items, path, status["limits"]["file_bytes"]))
     if found:
         raise CommandError(f"nothing was changed because some entries are invalid: {listed(found, '; ')}")
@@ -53,7 +57,7 @@ def _problems(items: Sequence[Item], path: str, file_bytes: int) -> Iterator[str
         elif not all(_is_text(one) and len(one) <= NAME_MAX for one in (item.owner, item.group)):
             yield f"{name} has an invalid owner or group: expected 1 to {NAME_MAX} characters of UTF-8"
         elif kinds.get(item.names[:-1], DIRECTORY) != DIRECTORY:
-            yield f"{name} is below something that is not a directory"
+            yield f"{name} has a parent that is not a directory"
         elif item.names in seen:
             yield f"{name} occurs twice"
         seen.add(item.names)
@@ -83,16 +87,16 @@ class Usage:
         return Usage(self.entries - other.entries, self.size - other.size)
 
     def fits(self, status: Mapping[str, Any]) -> bool:
-        """Return whether the replicated file system has room for this many more entries and bytes.
+        """Return whether the shared files have room for another `self.entries` entries and `self.size` bytes.
 
-        `status` is the file system's status report, which gives its limits and the space already used.
+        `status` is the file system's status report, which gives the limits and the space already used.
         """
         limits = status["limits"]
         has_entries = status["entries"] + self.entries <= limits["entries"]
         return bool(has_entries and status["bytes"] + self.size <= limits["total_bytes"])
 
     def check(self, status: Mapping[str, Any]) -> None:
-        """Raise CommandError if adding this usage would exceed the entry or size limit of the shared files."""
+        """Raise CommandError unless the shared files have room for these additional entries and bytes."""
         if not self.fits(status):
             limits = status["limits"]
             raise CommandError(

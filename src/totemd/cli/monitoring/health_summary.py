@@ -21,9 +21,9 @@ def verdict_text(results: Sequence[Result]) -> str:
 
 
 def service_texts(results: Sequence[Result]) -> list[str]:
-    """Return a status line that says where the highly available services run.
+    """Return the status lines that say where the highly available services run.
 
-    The list is empty if no service is defined, or if a service has a problem.
+    Return an empty list if no service is defined, or if a service has a problem.
     """
     found = [each.observation for each in results if each.id == SERVICES.id]
     return [each.evidence for each in found if each.outcome is Outcome.PASSED]
@@ -51,8 +51,8 @@ def further_failures(status: Status, results: Sequence[Result]) -> list[Result]:
 
 
 def problem_texts(status: Status, results: Sequence[Result]) -> list[str]:
-    """Return one message per problem: the daemon's warnings, then the health check failures that they do not cover.
+    """Return one message per problem: first the daemon's warnings, then any other failed health checks.
 
-    The warnings are included because scripts may search for their text.
+    If a warning and a check report the same problem, the warning is used, because scripts may search for its text.
     """
     return [*warning_texts(status), *(each.observation.evidence for each in further_failures(status, results))]

@@ -88,7 +88,10 @@ _NODES: Final = Table(
 
 
 def page(now: Sample, before: Sample | None) -> list[Line]:
-    """Return the whole page: cluster summary, nodes, traffic and warnings."""
+    """Return the lines of the `totemctl top` screen: cluster summary, nodes, traffic and warnings.
+
+    `now` is the latest sample of the daemon's state. The previous sample, `before`, is needed for the traffic rates.
+    """
     status = now.status
     names = names_of(now.nodes)
     lines = [_heading(now), *_health(now.results), *_last_change(status, names), []]

@@ -6,7 +6,7 @@ from typing import Final
 from totemd.cli.command_line import Commands, number, seconds
 
 _CHANGE_HELP: Final = """\
-With --json: changed, and the keys of `totemctl service status`.
+With --json, the output is that of `totemctl service status --json`, plus the boolean `changed`.
 
 Exit status: 0 success, 1 refused, failed or timed out, 2 no quorum, 4 outcome of the write not known yet, 64 usage
 error, 130 interrupted. After a timeout or an interrupt, the nodes continue with the request."""
@@ -18,13 +18,14 @@ problem, warning, failures, last_failure}]}], maintenance, drained, invalid."""
 
 def add_commands(commands: Commands) -> None:
     """Add the subcommands of `totemctl service`."""
-    add = _change(
+    add = _add_change_command(
         commands,
         "add",
         "define a service and start it on one node",
         "Define a service, report the nodes that cannot run it, and wait until it runs. Install its units on all "
-        "nodes first, and do not enable them. They are stopped on every node, even outside --allow, and then "
-        "started on one. If that fails, they stay stopped until you correct or remove the service.",
+        "nodes first, and do not enable them. The units are stopped on every node, including nodes not listed in "
+        "--allow, and are then started on one node. If the start fails, the units stay stopped until you correct or "
+        "remove the service.",
         "service add web --unit nginx.service --address 192.0.2.10/24",
     )
     _add_settings(add)
@@ -43,36 +44,36 @@ def add_commands(commands: Commands) -> None:
         f"""\
 {_JSON_HELP}
 
-Exit status: 0 running (without NAME: all are running or were stopped by an administrator), 3 any other state, 2 no
-quorum, 1 error, 64 usage error.
+Exit status: 0 the service is running, 1 error, 2 no quorum, 3 the service is in any other state, 64 usage error.
+Without NAME, 0 means that every service is running or was stopped by an administrator.
 
 example:
   totemctl service status web""",
     )
     status.add_argument("name", metavar="NAME", nargs="?", help="the service's name (default: all services)")
     _add_files_socket(status)
-    start = _change(
+    start = _add_change_command(
         commands,
         "start",
         "start a stopped or failed service",
         "Start a service, and reset its failure counts on all nodes. A running service is not restarted.",
         "service start web",
     )
-    stop = _change(
+    stop = _add_change_command(
         commands,
         "stop",
         "stop a service on all nodes",
         "Stop a service. It stays stopped, also after a reboot, until `totemctl service start`.",
         "service stop web",
     )
-    move = _change(
+    move = _add_change_command(
         commands,
         "move",
         "move a service to another node",
         "Stop a service on its node, and start it on another. The move leaves no placement rule behind.",
         "service move web ling",
     )
-    remove = _change(
+    remove = _add_change_command(
         commands,
         "remove",
         "stop a service and delete its definition",
@@ -81,19 +82,27 @@ example:
         "service remove web",
         must_wait=True,
     )
-    takeover = _change(
+    takeover = _add_change_command(
         commands,
         "takeover",
-        "confirm that a service's lost owner is powered off",
-        "Let another node start a service whose owner is gone, where the cluster cannot prove that the service has "
-        "stopped. If it still runs there, it will run twice, which can destroy data on shared storage.",
+        "force a service's failover from a powered-off node",
+        "Let another node start a service that was running on a lost node. Use this when the cluster cannot prove that "
+        "the service has stopped. Make sure that the lost node is powered off: otherwise the service may run on two "
+        "nodes, which can destroy data on shared storage.",
         "service takeover web --yes",
     )
-    takeover.add_argument("--yes", action="store_true", help="confirm that the owner is powered off, without a prompt")
+    takeover.add_argument(
+        "--yes", action="store_true", help="do not ask whether the service's previous node is powered off"
+    )
     for parser in (add, start, stop, move, remove, takeover):
         parser.add_argument("name", metavar="NAME", help="the service's name")
-    move.add_argument("node", metavar="NODE", nargs="?", help="node name or id (default: the best other node)")
-    maintenance = _change(
+    move.add_argument(
+        "node",
+        metavar="NODE",
+        nargs="?",
+        help="name or id of the target node (default: the most preferred other node that can run the service)",
+    )
+    maintenance = _add_change_command(
         commands,
         "maintenance",
         "freeze all services where they are, or resume",
@@ -106,7 +115,7 @@ example:
 
 def add_cluster_commands(commands: Commands) -> None:
     """Add `totemctl cluster drain` and `undrain`."""
-    drain = _change(
+    drain = _add_change_command(
         commands,
         "drain",
         "move all services off a node and keep them off",
@@ -114,7 +123,7 @@ def add_cluster_commands(commands: Commands) -> None:
         "its replica. The command is refused if one of its services can run on no other node.",
         "cluster drain hake",
     )
-    undrain = _change(
+    undrain = _add_change_command(
         commands,
         "undrain",
         "let a drained node run services again",
@@ -125,10 +134,10 @@ def add_cluster_commands(commands: Commands) -> None:
         parser.add_argument("node", metavar="NODE", help="node name or id")
 
 
-def _change(
+def _add_change_command(
     commands: Commands, name: str, brief: str, text: str, example: str, *, must_wait: bool = False
 ) -> ArgumentParser:
-    """Add a command that changes services, with the options that all of those share."""
+    """Add a subcommand that changes highly available services, with the common options such as --timeout."""
     epilog = f"{_CHANGE_HELP}\n\nexample:\n  totemctl {example}"
     parser = commands.add(name, f"cli.services.changing:{name}", brief, text, epilog)
     parser.set_defaults(no_wait=False)
@@ -158,12 +167,17 @@ def _add_settings(parser: ArgumentParser) -> None:
     ):
         parser.add_argument(option, metavar=metavar, action="append", default=[], help=text)
     parser.add_argument(
-        "--interface", metavar="NAME", default="", help="the addresses' interface (default: the one in their subnet)"
+        "--interface",
+        metavar="NAME",
+        default="",
+        help="network interface for the floating addresses (default: the interface on the same subnet)",
     )
     parser.add_argument(
         "--check", metavar="URL", default="", help="a health check: tcp://HOST:PORT or http://HOST[:PORT]/PATH"
     )
-    parser.add_argument("--failback", action="store_true", help="move back when a more preferred node is available")
+    parser.add_argument(
+        "--failback", action="store_true", help="move the service to a more preferred node when one becomes available"
+    )
     parser.add_argument(
         "--grace", metavar="TIME", type=seconds, help="how long the service may run without quorum (default: 3s)"
     )
@@ -178,7 +192,8 @@ def _add_settings(parser: ArgumentParser) -> None:
         metavar="SECONDS",
         type=number(0, "watchdog timeout", 3600),
         default=0,
-        help="let a watchdog with this timeout reset the host if the service does not stop; for shared disks",
+        help="reset the host if the service fails to stop, using a watchdog with this timeout; use this for services "
+        "that write to shared disks",
     )
     parser.add_argument(
         "--replace", action="store_true", help="replace all settings of an existing service; omitted ones are reset"

@@ -65,22 +65,24 @@ class _BaseElection:
 
 
 class AsyncElection(_BaseElection):
-    """A leader election for asyncio and trio. At most one process in the cluster is its leader at any time.
+    """A leader election for asyncio and trio. At most one process in the cluster is the leader at any time.
 
     Create it as `AsyncElection(path, grace_s=3, stop_s=2, socket=None, files_socket=None)`. `path` names a shared file,
-    which the first leader creates. A leader whose quorum is no longer confirmed keeps its role for `grace_s`, and must
-    then stop within `stop_s`. Both range from 0.5 to 3600 s. The sockets default to those of `open_client` and
-    `open_files`.
+    which the first leader creates. The sockets default to those of `open_client` and `open_files`.
+
+    If the daemon stops confirming quorum, the leader keeps its role for `grace_s` seconds, and must then stop within
+    `stop_s` seconds. Each timeout may be from 0.5 to 3600.
     """
 
     def campaign(self, value: str = "", *, timeout_s: float | None = None) -> AbstractAsyncContextManager[Leadership]:
         """Wait to become the leader, and resign when the block ends: `async with election.campaign() as leadership`.
 
-        Observers see `value`, such as this process's address. If the role is lost, the block is cancelled and
-        LeadershipLost is raised. The block's cleanup must take less than `stop_s`.
+        While this process leads, other clients can read `value`, which could be its address, for example. If leadership
+        is lost, the block is cancelled and LeadershipLost is raised. The block's cleanup must finish within the
+        election's `stop_s` timeout.
 
-        Raises TimeoutError if not elected within `timeout_s`, and Refused without the necessary permissions. The first
-        campaign raises CannotConnect if totemd or totemd-files is not running; later ones wait for them.
+        Raises TimeoutError if not elected within `timeout_s`, and Refused without the necessary permissions. If totemd
+        or totemd-files is not running, the first campaign raises CannotConnect, but later campaigns wait.
         """
         return self._campaign(value, timeout_s, cancels=True)
 
@@ -131,8 +133,8 @@ class Election(_BaseElection):
     def campaign(self, value: str = "", *, timeout_s: float | None = None) -> Iterator[Leadership]:
         """Wait to become the leader, and resign when the block ends: `with election.campaign() as leadership`.
 
-        Nothing interrupts the block if the role is lost. Call `leadership.check()` before each action, and keep each
-        action shorter than `stop_s`. Arguments and exceptions are those of `AsyncElection.campaign`.
+        The block is not interrupted if leadership is lost. Call `leadership.check()` before each action, and keep each
+        action shorter than the election's `stop_s` timeout. For arguments and exceptions, see `AsyncElection.campaign`.
         """
         with _in_thread(self._campaign(value, timeout_s, cancels=False)) as (_, leadership):
             yield leadership

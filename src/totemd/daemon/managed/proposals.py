@@ -56,11 +56,12 @@ class Proposer:
     ) -> Outcome:
         """Propose a change to corosync.conf and return the outcome. Retry if another change is committed first.
 
-        `compose` builds the new text from the committed one, and may raise OperatorError. `what` describes the change
-        for the history. If it is a function, it is called after `compose`.
+        The callback `compose` gets the committed configuration and returns the new text. It may raise OperatorError.
+        `what` is the description for the configuration history, or a function that returns the description once
+        `compose` has run.
 
-        To lock a node out, pass its id as `new_key_without`. All other nodes then get a new cluster key. So does a
-        new host that takes over that id, if its public key is given as `successor_key`.
+        To lock a node out, pass its id as `new_key_without`: all other nodes then get a new cluster key. If a new host
+        replaces that node, pass the host's public key as `successor_key`, so that it gets the new key too.
         """
         for attempt in range(1, ATTEMPTS_MAX + 1):
             client = CLIENT.get()

@@ -1,10 +1,10 @@
 """Checks whether other nodes' hosts are up, even if their daemons are not running.
 
 A probe is a datagram to an unused UDP port, which a live kernel answers with ICMP "port unreachable". Such a reply
-counts only as evidence that the host is up. Forging one therefore cannot get a live node declared failed.
+counts only as evidence that the host is up, so a forged reply cannot get a live node declared failed.
 
-Daemons also use the probing socket to ping each other when the ring's port does not work. Its port is called the "side
-port".
+Probes are sent from a separate UDP port, the "side port". Daemons also ping each other on their side ports when the
+ring's port does not work.
 """
 
 import socket
@@ -108,8 +108,10 @@ class HostProber:
     def ask(self, places: Mapping[NodeId, Sequence[tuple[str, int]]], packets: Mapping[NodeId, bytes]) -> None:
         """Test whether other nodes' hosts are up, by provoking an ICMP "port unreachable" from an unused UDP port.
 
-        `places` maps each node id to the (address, port) pairs of its daemon. If `packets` has a packet for a node,
-        that is also sent to the daemon's port, where the same ICMP error shows that the daemon is not running.
+        `places` maps each node id to the (address, port) pairs of the node's daemon.
+
+        To test a node's daemon too, give a packet for that node in `packets`. The packet is sent to the daemon's port.
+        An ICMP error from that port means that the daemon is not running.
         """
         self._nodes |= {address: nodeid for nodeid, found in places.items() for address, _ in found}
         for nodeid, found in places.items():

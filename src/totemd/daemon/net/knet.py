@@ -47,7 +47,10 @@ def read_protection(settings: KnetSettings) -> Protection:
     if settings.keyfile is not None:
         key = _read_key(Path(settings.keyfile))
     if settings.hash != "none" and not KEY_SIZE_MIN <= len(key) <= KEY_SIZE_MAX:
-        text = f"the key has {len(key)} bytes; {KEY_SIZE_MIN} to {KEY_SIZE_MAX} are allowed; corosync-keygen makes one"
+        text = (
+            f"the key has {len(key)} bytes; {KEY_SIZE_MIN} to {KEY_SIZE_MAX} are allowed. "
+            "Generate a valid key with corosync-keygen"
+        )
         raise ConfigError(text, file=settings.keyfile or "", key="" if settings.keyfile else "totem.key")
     return Protection(settings.cipher, settings.hash, key)
 

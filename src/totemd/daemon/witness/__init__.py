@@ -1,1 +1,1 @@
-"""The daemon's IO for a witness: the connection to it, and the requests that add and remove it."""
+"""The daemon's connection to the witness (a two-node cluster's tie-breaker), and requests to add or remove one."""

@@ -31,7 +31,7 @@ class Severity(StrEnum):
 
 @record
 class Observation:
-    """The outcome of a health check or one of its tests, with a description of what was measured and any advice."""
+    """A finding of a health check: the outcome, the evidence for that outcome, and any advice for the operator."""
 
     outcome: Outcome
     evidence: str
@@ -55,7 +55,7 @@ class ReplicaStatus:
 
 @record
 class StoreReport:
-    """The state of one node's file replica and disk, as its totemd-files reported it. Unreported values are None."""
+    """One node's report on its replica of the shared files and its disk. Values that it did not report are None."""
 
     nodeid: NodeId
     silent_s: float | None = None
@@ -141,7 +141,10 @@ class StoreStatus:
 
     @property
     def reports(self) -> tuple[StoreReport, ...]:
-        """The state of each node's file replica and disk; only this node's if the others could not be queried."""
+        """Each node's report on its replica of the shared files and its disk.
+
+        If the other nodes could not be queried, only the local report is included.
+        """
         if self.survey is not None and self.survey.stores and not self.survey.is_stalled:
             return self.survey.stores
         return (StoreReport(self.nodeid, None, None, self.behind, self.disk_error, self.disk_write_s),)

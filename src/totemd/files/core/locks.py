@@ -116,10 +116,10 @@ class Locks:
         """Grant a lock to a client or add the client to the wait queue, and return the lock's new state.
 
         `wanted` is the request, and `life` is the id of the totemd-files process that sent it. If the lock is granted,
-        `version` becomes its fencing token.
+        the file system version `version` becomes the fencing token.
 
-        Raise FileError if the request is invalid, a limit is reached, or the lock is held and the client cannot wait
-        for it.
+        Raise FileError if the request is invalid or exceeds a limit. A non-blocking request for a held lock also raises
+        FileError, as does a repeated request from the same client.
         """
         if not wanted.name or len(wanted.name.encode()) > NAME_BYTES_MAX:
             raise FileError(
@@ -147,21 +147,28 @@ class Locks:
         return self._set(wanted.name, _with_waiters(lock, (*lock.waiters, (session, wanted.lease_ms))))
 
     def renew(self, life: bytes, wanted: Renew) -> Lock:
-        """Restart a lock's lease. Raise FileError if the fencing token is not the current one."""
+        """Restart the expiry period of the lock `wanted.name`, and return the lock's new state.
+
+        `life` is the id of the totemd-files process that sent the request. Raise FileError unless the request has the
+        lock's current fencing token.
+        """
         # The token alone proves ownership, so a holder can still renew after totemd-files on its node has restarted.
         lock = self._held(wanted.name, wanted.token)
         holder = lock.holder if lock.holder.life == life else Session(life, 0)
         return self._set(wanted.name, Lock(holder, lock.token, lock.lease_ms, lock.renewals + 1, lock.waiters))
 
     def release(self, wanted: Release, version: int) -> None:
-        """Release a lock, and grant it to the next waiter, if any. Raise FileError if the fencing token is outdated."""
+        """Release the lock `wanted.name`. The next waiter, if any, gets the lock with the fencing token `version`.
+
+        Raise FileError unless the request has the lock's current fencing token.
+        """
         self._hand_over(wanted.name, self._held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
-        """Cancel a client's wait for the lock `wanted.name`, or for all locks if that name is empty.
+        """Remove a client from the wait queue of the lock `wanted.name`. An empty name means all locks.
 
-        `life` is the id of the client's totemd-files process. Return the lock if the client already holds it, otherwise
-        None. The lock is not released.
+        `life` is the id of the totemd-files process that serves the client. If the client already holds the named lock,
+        it keeps the lock, and this method returns that lock. Otherwise the result is None.
         """
         # Held locks are never released here: a client that has exited may have left child processes that rely on them.
         session = Session(life, wanted.session)
@@ -171,9 +178,9 @@ class Locks:
         return lock if lock is not None and lock.holder == session else None
 
     def forget(self, lives: Collection[bytes]) -> None:
-        """Remove from all lock wait queues the clients whose server, a totemd-files process, has left the cluster.
+        """Remove the clients of departed totemd-files processes from all lock wait queues.
 
-        `lives` lists the servers that remain, by the random id that each chose at startup.
+        `lives` holds the ids of the totemd-files processes that are still in the cluster.
         """
         for name in sorted(self._locks):
             self._forget(name, lambda waiter: waiter.life not in lives)
@@ -184,9 +191,9 @@ class Locks:
             self._set(name, _with_waiters(lock, tuple(one for one in lock.waiters if not is_gone(one[0]))))
 
     def expire(self, wanted: Expire, version: int) -> None:
-        """Apply a request to expire a lock's lease: the next waiter gets the lock, or it becomes free.
+        """Release a lock whose lease has expired. The next waiter, if any, gets it with the fencing token `version`.
 
-        The request is ignored if the lock has been renewed or has changed hands since the request was sent.
+        Do nothing if the lock has been renewed or has changed hands since the expiry request `wanted` was sent.
         """
         lock = self._locks.get(wanted.name)
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):

@@ -37,9 +37,10 @@ Member = tuple[int, int]
 
 @record
 class Begin:
-    """The message that begins a round, in which the replicas find out which of them has the newest data.
+    """A message that asks all file replicas to report their state, to find out which replica has the newest data.
 
-    Each replies with `Hello`. Replication then resumes from the newest data.
+    Every replica answers with a `Hello` message, and replication then resumes from the newest data. This exchange is
+    called a round.
     """
 
     # `round` is a new random id. The replies and all later messages repeat it, which tells them from stale ones.
@@ -54,7 +55,10 @@ class Begin:
 
 @record
 class WitnessView:
-    """A file replica's view of the witness, the third voter of a two-node cluster, as sent to the other replica."""
+    """The witness status that one file replica reports to the other in a two-node cluster.
+
+    The witness is a third host that provides the tie-breaking vote.
+    """
 
     ident: bytes = b""
     """The id of the witness; empty if the cluster has none."""
@@ -119,9 +123,9 @@ class Promised:
 
 @record
 class Submitted:
-    """A message with a batch of file or lock operations for all replicas to apply, each with its sequence number.
+    """A message with a batch of file or lock operations for all replicas to apply.
 
-    The numbers are unique only within one run of the sending process.
+    The sender numbers its operations. It may reuse the numbers after a restart.
     """
 
     round: bytes
@@ -152,9 +156,10 @@ class Slow:
 
 @record
 class Digests:
-    """The first message of a state transfer: one checksum for each hash partition of the sender's file tree.
+    """The first message of a state transfer, with checksums of the sender's files.
 
-    An outdated replica compares the checksums with its own to find the partitions that it must request.
+    The files are grouped into numbered buckets, with one checksum per bucket. An outdated replica requests the buckets
+    whose checksums differ from its own.
     """
 
     round: bytes
@@ -238,7 +243,7 @@ class LogEntry:
 
 @record
 class LogEntries:
-    """A message with entries for the cluster log. It is accepted even while file replication is blocked."""
+    """A message that adds entries to the log that all nodes share. It works even while file writes are blocked."""
 
     entries: tuple[LogEntry, ...]
 
@@ -421,10 +426,10 @@ def decode_message(data: bytes) -> Message:
 
 
 def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
-    """Decode two optional fields of a replica's `Hello` message. Return (0, ()) if an older release sent it.
+    """Decode the optional fields of a replica's `Hello` message, and return (feature bits, saved versions).
 
-    The first holds the sender's feature bits. The second lists the highest file system version that each replica is
-    known to have saved, as (replica id, version) pairs.
+    The saved versions are (replica id, version) pairs: the highest file system version that each replica is known to
+    have on disk. Older releases send neither field, which gives (0, ()).
     """
     # Both fields travel as a map at the end of the message's list `replica_ids`.
     match replica_ids:

@@ -106,7 +106,7 @@ def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
         with locked(directory):
             if _live_source(directory) is None:
                 directory.mkdir(parents=True, exist_ok=True)
-                _guard_bare(directory, move_aside=move_aside)
+                _protect_unmounted(directory, move_aside=move_aside)
     except OSError as error:
         raise MachineError(f"cannot write-protect the mount point {directory}: {error.strerror or error}") from error
     if text := about_local_files(directory):
@@ -114,8 +114,7 @@ def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
 
 
 def remove_guard(directory: Path) -> None:
-    """Remove the write protection from the mount point, if it exists. Raise OperatorError if the shared files are
-    mounted."""
+    """Remove any write protection from the mount point. Raise OperatorError if the shared files are mounted."""
     try:
         with locked(directory), suppress(FileNotFoundError):
             if _live_source(directory) == FILES:
@@ -149,10 +148,10 @@ def about_local_files(directory: Path) -> str:
 
 
 def _live_source(directory: Path) -> str | None:
-    """Return the device name of the mount at `directory`, or None if nothing is mounted.
+    """Clean up stale mounts at `directory`, and return the device name of the remaining mount, or None.
 
-    Stale mounts of the shared files, whose FUSE server is gone, are unmounted first. Raise OperatorError if the mount
-    is not totemd's, or if the caller is not root.
+    A mount of the shared files is stale if its FUSE server is gone. Raise OperatorError if the remaining mount is not
+    totemd's, or if the caller is not root.
     """
     # totemd mounts either the shared files or the tmpfs that write-protects the directory.
     if os.geteuid() != 0:
@@ -172,7 +171,7 @@ def _is_dead(directory: Path) -> bool:
     return False
 
 
-def _guard_bare(directory: Path, *, move_aside: bool) -> None:
+def _protect_unmounted(directory: Path, *, move_aside: bool) -> None:
     # The descriptor still sees the directory under the tmpfs.
     bare = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:

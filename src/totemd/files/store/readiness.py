@@ -43,7 +43,7 @@ class Readiness:
         self._epoll.register(descriptor, select.EPOLLIN)
 
     def expect(self, descriptor: int, *, room: bool) -> None:
-        """Set whether the descriptor's callback also runs when there is room to write. It always runs for input."""
+        """Watch `descriptor` for readability and, if `room` is true, also for writability."""
         self._epoll.modify(descriptor, select.EPOLLIN | (select.EPOLLOUT if room else 0))
 
     def unregister(self, descriptor: int) -> None:

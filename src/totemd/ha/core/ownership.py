@@ -33,10 +33,10 @@ RETRY_S: Final = 0.1
 
 @record
 class Terms:
-    """The deadlines for stopping a service or an elected leader whose node has lost quorum.
+    """The timeouts for stopping a service (or an elected leader) after its node has lost quorum.
 
-    It keeps running for `grace_s`, then stops within `stop_s`. `watchdog_s` is the timeout of the watchdog that resets
-    the host if the stop fails, or 0 for no watchdog.
+    The service may keep running for `grace_s`, and must then stop within `stop_s`. If it fails to stop, a watchdog with
+    the timeout `watchdog_s` resets the host. A `watchdog_s` of 0 means no watchdog.
     """
 
     grace_s: float = 3.0
@@ -46,7 +46,7 @@ class Terms:
 
     @property
     def takeover_s(self) -> float:
-        """How long other nodes wait after the owner has disappeared, before they may assume that it has stopped."""
+        """How long other nodes must wait before they take over a service or leader role whose owner has disappeared."""
         if self.mode != AUTOMATIC:
             return inf
         # The kernel feeds a watchdog once more when its process dies, which can double the timeout.
@@ -83,9 +83,9 @@ class Contender:
 
 @record
 class OwnerRecord:
-    """The shared file that names the owner: the one process that may run a service or lead an election.
+    """The content of the shared file that says which process may run a service or lead an election.
 
-    If `owner.instance` is empty, the last owner has stopped.
+    That process is the owner. An empty process id (`owner.instance`) means that the last owner has stopped.
     """
 
     owner: Contender
@@ -134,13 +134,13 @@ The version is 0 if the write was not acknowledged.
 
 
 class Ownership:
-    """Decides when this process may take over one service or leader role, and when it must give that up."""
+    """Decides when this process may start, and must stop, running a given service or leading an election."""
 
     def __init__(self, me: Contender, write: Callable[[OwnerRecord, Done], None]) -> None:
         """Track the ownership of one service or leader role on behalf of this process (`me`).
 
-        The callback `write` starts a compare-and-swap of the shared file that names the owner. The write must fail
-        unless the file's version equals the `previous` field of the new record.
+        The callback `write(record, done)` starts writing `record` to the shared file that names the owner. The write
+        must be a compare-and-swap, which succeeds only if the file's version is still `record.previous`.
         """
         self._me = me
         self._write = write
@@ -165,13 +165,13 @@ class Ownership:
     # Input
 
     def observe(self, found: OwnerRecord | None, version: int, terms: Terms, read_at: float, now: float) -> None:
-        """Handle a read of the shared file that names the owner of the service or leader role.
+        """Update the known owner of the service or leader role, after reading the shared file that names the owner.
 
-        `found` is the file's content and `version` its version. Both must come from a writable replica. `read_at` is
+        `found` and `version` are the file's content and version, which must come from a writable replica. `read_at` is
         when the read began.
 
-        `terms` are the configured stop timeouts. If the file was deleted or overwritten, the owner is unknown, and this
-        process waits at least that long before it takes over.
+        If the file was deleted or overwritten, an unknown owner may still be running. Any takeover is then delayed
+        until that owner must have stopped, which takes at least the timeouts in `terms`.
         """
         if read_at < self._written_at:
             return
@@ -197,7 +197,10 @@ class Ownership:
         self.record, self.version, self._seen_at, self._absent_at = found, version, now, inf
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
-        """Handle the daemon's reply to a quorum query sent at `sent_at`. Pass `LeaseState()` after a disconnect."""
+        """Record the quorum state `lease`, which the daemon returned for a query sent at `sent_at`.
+
+        If the connection to the daemon is lost, call this with an empty `LeaseState`, which means no quorum.
+        """
         self._lease, self._polled_at = lease, sent_at
         for terms, (term, _) in self._promises.items():
             if self._confirms(terms, term):
@@ -212,8 +215,8 @@ class Ownership:
     def _confirms(self, terms: Terms, term: str) -> bool:
         """Return whether the daemon's latest quorum report allows the service or leader to keep running here.
 
-        With automatic failover, quorum must have been uninterrupted: the report must still name the period of quorum
-        `term`. In the other modes, having quorum now is enough.
+        With automatic failover, quorum must not have been interrupted. Each uninterrupted period of quorum has an id,
+        so the reported id must still equal `term`. Without automatic failover, having quorum now is enough.
         """
         # Implements rule OWN-2.
         return bool(term) and term == self._lease.term if terms.mode == AUTOMATIC else self._lease.quorate
@@ -245,10 +248,7 @@ class Ownership:
 
     @property
     def reread(self) -> bool:
-        """Whether the shared files have been read again since this process last wrote the file that names the owner.
-
-        Only acknowledged writes count.
-        """
+        """Whether this process has reread the shared files since its last acknowledged write of the `OwnerRecord`."""
         return self._read_at >= self._written_at
 
     def may_claim(self, now: float) -> bool:
@@ -261,9 +261,9 @@ class Ownership:
         return not self._lease.overlap and now >= self._absent_at + self.record.terms.takeover_s
 
     def may_inherit(self, now: float) -> bool:
-        """Return whether this process may take over at once because the recorded owner is a process of this host.
+        """Return whether this process may take over the service or leader role from an earlier process on this host.
 
-        No delay is needed then, because this process can check locally what still runs.
+        Such a takeover needs no delay, because this process can check locally what is still running.
         """
         owner = self.record.owner if self.record else Contender()
         same_host = (owner.nodeid, owner.machine) == (self._me.nodeid, self._me.machine)
@@ -272,9 +272,9 @@ class Ownership:
     # Writes. The caller repeats them at every step; they do nothing while an earlier one is in progress.
 
     def hold(self, wanted: OwnerRecord, now: float) -> None:
-        """Claim or keep the service or leader role, by writing `wanted` to the shared file that names its owner.
+        """Claim or keep ownership of the service or leader role, by writing the record `wanted` to the shared files.
 
-        The write is skipped if the file is already up to date and quorum has not been interrupted.
+        An unchanged record is written again only if quorum was interrupted.
         """
         assert wanted.owner == self._me
         assert self.token or self.may_claim(now) or self.may_inherit(now), "another owner may still be running"
@@ -305,7 +305,7 @@ class Ownership:
     def stopped(self) -> None:
         """Record that the service or leader has stopped on this node.
 
-        If this process is no longer the owner, cancel the deadlines by which it had to stop.
+        If this process has also lost ownership, its pending stop deadlines are cancelled.
         """
         if not self.token:
             self._promises = {}

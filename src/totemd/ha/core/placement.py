@@ -9,8 +9,8 @@ from typing import Final
 from totemd.ha.core.model import Definition, Fitness, Snapshot
 from totemd.ids import NodeId
 
-NO_RUNNER: Final = "its service runner is not running"
-NOT_EXAMINED: Final = "it has not yet checked whether it can run the service"
+NO_RUNNER: Final = "totemd-services is not running on that node"
+NOT_EXAMINED: Final = "the node has not yet checked whether it can run the service"
 
 
 class Placement:
@@ -55,8 +55,8 @@ class Placement:
     def ban(self, nodeid: NodeId) -> str:
         """Return why an administrator's settings keep the service off a node, or "" if they do not."""
         if self._definition.allow and nodeid not in self._definition.allow:
-            return "it is not one of the service's allowed nodes"
-        return "it is drained" if nodeid in self._drained else ""
+            return "the node is not one of the service's allowed nodes"
+        return "the node is drained" if nodeid in self._drained else ""
 
     def obstacle(self, nodeid: NodeId) -> str:
         """Return why a node cannot run the service, or "" if it can."""
@@ -65,5 +65,5 @@ class Placement:
         if nodeid not in self._reports:
             return NO_RUNNER
         if self._reports[nodeid].leaving:
-            return "it is shutting down"
+            return "the node is shutting down"
         return self.fitness[nodeid].problem if nodeid in self.fitness else NOT_EXAMINED

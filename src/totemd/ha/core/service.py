@@ -58,7 +58,7 @@ class Situation:
 
 
 class Service:
-    """Starts and stops one service on this node, according to its definition and to which node owns it."""
+    """The controller of one highly available service, which runs the service here while this node owns it."""
 
     def __init__(self, me: Contender, host: Host, name: str, definition: Definition, placement: Placement) -> None:
         self._me = me
@@ -89,9 +89,9 @@ class Service:
         return self.workload.condition is Condition.STOPPED
 
     def left_running(self, now: float) -> bool:
-        """Return whether this node owned the service when maintenance mode began.
+        """Return whether maintenance mode left the service assigned to this node.
 
-        If so, a restarted totemd-services process may resume managing the service without stopping it.
+        If so, totemd-services can resume control after a restart, without stopping the service first.
         """
         found = self.ownership.record
         return found is not None and found.terms.mode == FROZEN and self.ownership.may_inherit(now)
@@ -108,7 +108,7 @@ class Service:
         return bool(self.ownership.watchdog_s) and overdue and not self.stopped
 
     def fitness(self, now: float) -> Fitness | None:
-        """Return a report on whether this node can run the service, or None if that has not been checked yet."""
+        """Report whether this node can run the service. Return None if the service has not been examined here yet."""
         workload = self.workload
         if workload.condition is Condition.UNKNOWN or workload.resources != self.definition.resources:
             return None
@@ -119,9 +119,9 @@ class Service:
 
     def _problem(self) -> str:
         if self.workload.condition is Condition.BLOCKED:
-            return f"the service did not stop there: {self.workload.detail}"
+            return f"the service did not stop: {self.workload.detail}"
         if len(self._failures) >= FAILURES_MAX:
-            return f"the service failed repeatedly there: {self._failures[-1][1]}"
+            return f"the service failed repeatedly: {self._failures[-1][1]}"
         return self.workload.problem
 
     def _is_blocked(self) -> bool:
@@ -201,7 +201,7 @@ class Service:
         self._stop(cause)
 
     def _operate(self, situation: Situation) -> None:
-        """Start, restart or hand over the service, as its owner."""
+        """Manage a service that this node owns: start it, restart it or hand it over, as needed."""
         workload, ownership = self.workload, self.ownership
         if reason := self._reason_to_leave(situation):
             self._stop(reason)
@@ -211,15 +211,15 @@ class Service:
             self._stop("its settings have changed")
         elif workload.condition is Condition.FAILED:
             self._fail(workload.detail, situation.now)
-        elif situation.watchdog_error and not self._is_fenced(situation):
+        elif situation.watchdog_error and not self._is_watchdog_ready(situation):
             self._fail(situation.watchdog_error, situation.now)
         elif workload.condition in (Condition.STOPPED, Condition.STRAY):
             # The definition that led to the claim may have been outdated, so it is read again first.
             informed = ownership.reread and not self.placement.strays
-            if informed and self._is_fenced(situation):
+            if informed and self._is_watchdog_ready(situation):
                 workload.start(ownership.token)
 
-    def _is_fenced(self, situation: Situation) -> bool:
+    def _is_watchdog_ready(self, situation: Situation) -> bool:
         """Return True if the watchdog is armed as the service requires, or if the service needs no watchdog."""
         # Implements rule OWN-4.
         needed_s = self.watchdog_s(situation)
@@ -233,20 +233,20 @@ class Service:
             return "an administrator moved it"
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.
         problem = self._problem() if self.stopped or len(self._failures) >= FAILURES_MAX else ""
-        if obstacle := "it is shutting down" if situation.leaving else placement.ban(nodeid) or problem:
-            return f"node {nodeid} gave it up because {obstacle}"
+        if obstacle := "the node is shutting down" if situation.leaving else placement.ban(nodeid) or problem:
+            return f"node {nodeid} released the service because {obstacle}"
         outranked = any(placement.preference(other) < placement.preference(nodeid) for other in placement.candidates)
         self._outranked_since = min(self._outranked_since, situation.now) if outranked else inf
         if self.definition.failback and situation.now >= self._outranked_since + FAILBACK_S:
-            return "it returned to a preferred node (failback)"
+            return "the service returned to a preferred node (failback)"
         return ""
 
     def _publish(self, situation: Situation) -> None:
-        """Write the service's state to the shared files if it has changed, or if quorum was interrupted."""
+        """Publish the state of a service that this node owns, by writing it to the shared files if necessary."""
         found, condition = self.ownership.record, self.workload.condition
         assert found is not None
         # OWN-7: the watchdog is armed before other nodes can rely on it.
-        terms = self._terms(situation) if self._is_fenced(situation) else found.terms
+        terms = self._terms(situation) if self._is_watchdog_ready(situation) else found.terms
         # The list of runners is up to one poll old, so a target that seems absent may just have connected.
         is_recent = situation.now < self._requested_at + TURN_S
         moving = (self.definition if is_recent else self.placement).target not in (0, self._me.nodeid)
@@ -266,8 +266,8 @@ class Service:
     def _contend(self, situation: Situation) -> None:
         """Handle a service that this process does not own.
 
-        Stop any part of it that is running here. Take it over if it is free and this node is next in order of
-        preference.
+        Stop any parts of the service that are running here. Claim the service if it is free and this node is next in
+        order of preference.
         """
         now, ownership, found = situation.now, self.ownership, self.ownership.record
         self._outranked_since = inf
@@ -315,9 +315,12 @@ class Service:
         found = self.ownership.record
         if self.placement.target == self._me.nodeid:
             return "an administrator moved it"
-        choice = "preferred node" if self._me.nodeid in self.definition.prefer else "node"
+        if self._me.nodeid in self.definition.prefer:
+            reason = "this was the first available preferred node"
+        else:
+            reason = "this was the first available node"
         if found is not None and found.owner.instance:
-            return f"node {found.owner.nodeid} was lost, and this was the first available {choice}"
+            return f"node {found.owner.nodeid} was lost, and {reason}"
         if found is not None and found.reason and found.request == self.definition.request:
             return found.reason
-        return f"this was the first available {choice}"
+        return reason

@@ -47,9 +47,10 @@ class Unit:
         return f"{self.name} refuses manual starts or stops" if "no" in (self["CanStart"], self["CanStop"]) else ""
 
     def warning(self, listed: Sequence[str], *, has_watchdog: bool) -> str:
-        """Return a warning about a unit setting that is unsuitable for failover, or "".
+        """Return a warning if this systemd unit has a setting that is unsuitable for failover, or else "".
 
-        `listed` holds all units of the service.
+        `listed` names all units of the highly available service. `has_watchdog` says whether that service uses a
+        watchdog.
         """
         if self["Type"] == "oneshot" and self["RemainAfterExit"] == "no":
             return f"{self.name} counts as failed when its command ends: set RemainAfterExit=yes"
@@ -96,7 +97,7 @@ def _has_processes(cgroup: str) -> bool:
 
 
 async def systemctl(*words: str) -> str:
-    """Run systemctl and return its output. Raise OSError with its message if it fails."""
+    """Run systemctl and return its output. On failure, raise OSError with systemctl's error message."""
     environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"} | {"LC_ALL": "C"}
     for _ in range(CONNECT_ATTEMPTS):
         done = await trio.run_process(
@@ -113,9 +114,9 @@ async def systemctl(*words: str) -> str:
 
 
 class Batched(Generic[T]):
-    """Merges concurrent calls of an operation on systemd units into one run.
+    """Combines concurrent requests for the same systemd operation into one batch.
 
-    A caller never gets the result of a run that began before its call.
+    A request never joins a batch that has already started, so its result is never stale.
     """
 
     def __init__(self, nursery: trio.Nursery, operation: Callable[[list[str]], Awaitable[T]]) -> None:

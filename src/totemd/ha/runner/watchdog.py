@@ -37,7 +37,7 @@ class Watchdog:
         self._timeout_s = 0
 
     def problem(self) -> str:
-        """Return why the device cannot be used, or "". This does not open it."""
+        """Check the watchdog device without opening it. Return the reason why it is unusable, or "" if it is usable."""
         if not self._device.exists():
             return f"there is no watchdog device {self._device}: load the driver for the host's watchdog"
         name = self._device.resolve().name
@@ -93,7 +93,7 @@ class Watchdog:
         self._timeout_s = timeout_s
 
     def disarm(self) -> None:
-        """Stop the device if this process has opened it. Raises OSError."""
+        """Disarm the watchdog if this process has armed it. Raises OSError on failure."""
         if self._descriptor is not None:
             os.write(self._descriptor, b"V")
             os.close(self._descriptor)

@@ -64,7 +64,7 @@ class CpgFront:
             try:
                 self._multicast(message)
             except ServiceError as error:
-                self._report(error)
+                self._log_dropped_multicast(error)
                 raise
             return None
         request = _REQUESTS[function]
@@ -75,10 +75,10 @@ class CpgFront:
             return response(request.answer, error.code)
 
     def handle_batch(self, messages: Sequence[bytes], first: int) -> int:
-        """Pass a run of a libcpg client's multicast requests to the ring at once, and return how many were queued.
+        """Queue consecutive multicast requests from a libcpg client as one batch, and return how many were queued.
 
-        `messages` are the client's raw requests, and the run starts at index `first`. It ends before the first request
-        that is not a valid multicast or that asks for "safe" delivery (CPG_TYPE_SAFE).
+        `messages` are the client's raw requests. Start at index `first`, and stop at any request that is not a valid
+        multicast or that asks for CPG_TYPE_SAFE delivery.
         """
         found: list[Buffer] = []
         unpack = _WHOLE_MULTICAST.unpack_from
@@ -154,7 +154,7 @@ class CpgFront:
             )
         self._cpg.multicast(self, data, safe=guarantee == _SAFE)
 
-    def _report(self, error: ServiceError) -> None:
+    def _log_dropped_multicast(self, error: ServiceError) -> None:
         """Log a warning that a client's multicast was dropped."""
         # The client cannot be told, because multicasts get no response. The warning has no per-message details, so that
         # the log can suppress identical repeats.

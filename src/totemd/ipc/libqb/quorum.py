@@ -91,13 +91,15 @@ class QuorumFront:
 
 def notification(event: QuorumNotification) -> bytes:
     """Encode a quorum notification for a client that uses libquorum's model 0."""
-    body = _I32.pack(event.quorate) + _U64.pack(event.ring.seq) + _list((len(event.members),), event.members)
+    body = (
+        _I32.pack(event.quorate) + _U64.pack(event.ring.seq) + _encode_node_lists((len(event.members),), event.members)
+    )
     return response(EVENT_NOTIFICATION, body=body)
 
 
 def quorum(event: QuorumNotification) -> bytes:
     """Encode a quorum notification for a client that uses libquorum's model 1."""
-    body = _I32.pack(event.quorate) + ring_id(event.ring) + _list((len(event.members),), event.members)
+    body = _I32.pack(event.quorate) + ring_id(event.ring) + _encode_node_lists((len(event.members),), event.members)
     return response(EVENT_QUORUM, body=body)
 
 
@@ -107,10 +109,12 @@ def nodelist(event: MembershipChanged) -> bytes:
     """
     lists = (event.members, event.joined, event.left)
     nodes = [nodeid for nodeids in lists for nodeid in nodeids]
-    return response(EVENT_NODELIST, body=ring_id(event.ring) + _list([len(nodeids) for nodeids in lists], nodes))
+    return response(
+        EVENT_NODELIST, body=ring_id(event.ring) + _encode_node_lists([len(nodeids) for nodeids in lists], nodes)
+    )
 
 
-def _list(counts: Sequence[int], nodes: Sequence[NodeId]) -> bytes:
+def _encode_node_lists(counts: Sequence[int], nodes: Sequence[NodeId]) -> bytes:
     """Encode node lists for a libquorum event: first the length of each list, then all node ids."""
     # Four bytes of padding separate the lengths, and four more follow the last node id.
     return Struct("=" + "4x".join("I" * len(counts)) + f"{len(nodes)}I4x").pack(*counts, *nodes)

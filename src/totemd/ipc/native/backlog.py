@@ -1,11 +1,11 @@
 """Limits the memory used by output that is queued for slow clients, on totemd's own socket and on the libqb sockets.
 
-There is a limit per client. A client may exceed it as long as the client keeps reading, but is disconnected after
-CLIENT_SILENCE_MAX_S seconds without a read.
+Each client has a limit. A client that is over its limit is disconnected if it reads nothing for CLIENT_SILENCE_MAX_S
+seconds.
 
-There is also a limit on the total for all clients. While the total is too high, the daemon picks the user with the most
-queued output and disconnects one of that user's clients. This protects the clients of other users. Clients that have
-stopped reading are disconnected first, starting with the largest backlog.
+The total for all clients is also limited. While the total is too high, the daemon disconnects clients of the user with
+the most queued output. This protects the clients of other users. Clients that have stopped reading are disconnected
+first, starting with the largest backlog.
 """
 
 from collections import Counter
@@ -85,9 +85,10 @@ class Account:
     __slots__ = ("_backlog", "_closed", "_cut", "_stalled_since", "name", "pid", "queued_bytes", "uid")
 
     def __init__(self, backlog: Backlog, uid: int, cut: Callable[[str], None], pid: int = 0, name: str = "") -> None:
-        """Start counting a client's queued output towards the total in `backlog`.
+        """Start counting a client's queued output towards the total for all clients, which `backlog` tracks.
 
-        `cut(reason)` disconnects the client. It may queue a final message, and must be safe to call at any time.
+        `cut(reason)` is a callback that disconnects the client, possibly after queueing a final message. The callback
+        must be safe to call at any time.
         """
         self._backlog = backlog
         self._cut = cut

@@ -6,9 +6,11 @@ Probes use the ring's own sockets, and are as large as the ring's largest datagr
     ASK_MULTICAST  sent by multicast, answered by unicast
     ASK_ECHO       sent by unicast, answered by multicast
 
-Each probe has a MAC, whose key is derived from the cluster key and the probe id. Members can therefore answer without
-knowing about the join, and they answer no one else. Each reply also contains a proof that only members can compute. The
-joining node must show these proofs to the member that admits it (protocol/, chapter "Joining").
+Each probe has a MAC, whose key is derived from the cluster key and the probe id. Members can therefore authenticate a
+probe without knowing about the join. They ignore probes with an invalid MAC.
+
+Each reply also contains a proof, an HMAC that only members can compute. The joining node must show these proofs to the
+member that admits it (protocol/, chapter "Joining").
 
 A probe has this layout. In a reply, `asked` is the kind of the request.
 
@@ -166,9 +168,9 @@ class Responder:
     """The part of a member that answers the connectivity probes of joining nodes."""
 
     def __init__(self, nodeid: NodeId, cluster_id: bytes, secrets: Callable[[], Iterable[bytes]]) -> None:
-        """Prepare member `nodeid` to answer the test datagrams of joining nodes.
+        """Create the responder with which member `nodeid` answers the connectivity probes of joining nodes.
 
-        The callback `secrets` returns the currently valid cluster keys.
+        The callback `secrets` returns the currently valid cluster keys, which are needed to authenticate the probes.
         """
         self._nodeid = nodeid
         self._cluster_id = cluster_id
@@ -285,7 +287,7 @@ class Prober:
         return Probe(kind, 0, order.probe_id, nodeid, self._own, order.link).to_bytes(order.key, order.size_bytes)
 
 
-IGMP_ADVICE: Final = "the switch needs an IGMP querier, or IGMP snooping off; or use transport udpu"
+IGMP_ADVICE: Final = "enable an IGMP querier on the switch, turn IGMP snooping off, or use transport udpu"
 
 
 def targets(nodes: Sequence[tuple[NodeId, str | None, str]]) -> tuple[Target, ...]:

@@ -71,14 +71,14 @@ class ClusterView(Protocol):
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
         """Prepare a connectivity test between the joining node at `address` and the online members.
 
-        Return (instructions for the node, expected proofs for link 0). A proof is an HMAC that only a member can
-        compute, and sends in its reply. The node reports it to show that the reply arrived.
+        Return the test parameters for the node, and the HMACs that it must report for link 0. Only members can compute
+        these HMACs, so reporting them proves that the node received the members' replies.
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the values that the joining node at `address` must report to prove that one link works.
+        """Return the HMACs that the joining node at `address` must report to pass the connectivity test `order`.
 
-        They are HMACs, which the members send in their replies to the node's test packets.
+        The node can learn these HMACs only from the members' replies to its test packets.
         """
 
 
@@ -107,7 +107,7 @@ class Sponsor:
         fingerprint: bytes,
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        """Prepare to admit one node. `fingerprint` identifies the certificate that this member presents to it."""
+        """Prepare to admit one joining node. `fingerprint` is the fingerprint of this member's TLS certificate."""
         self._cluster = cluster
         self._tickets = tickets
         self._unix_now = unix_now
@@ -248,17 +248,20 @@ class Sponsor:
     def what(self) -> str:
         """The summary for the configuration history, such as "node 3 (gamma) joins, from 192.0.2.3"."""
         assert self._hello is not None
+        nodeid, name, address = self._nodeid, self._hello.name, self._hello.address
         if self._replaces is None:
-            verb = "did not complete its join" if self._state is _SponsorState.DONE else "joins"
-        else:
-            verb = "loses a vote before its replacement" if self._state is _SponsorState.WITHHOLDING else "is replaced"
-        return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
+            if self._state is _SponsorState.DONE:
+                return f"node {nodeid} ({name}) did not complete its join, from {address}"
+            return f"node {nodeid} ({name}) joins, from {address}"
+        if self._state is _SponsorState.WITHHOLDING:
+            return f"node {nodeid} ({name}) loses a vote before it is replaced by the host at {address}"
+        return f"node {nodeid} ({name}) is replaced, from {address}"
 
     def committed(self) -> list[SponsorAction]:
-        """Return the next actions of a node's join, after the cluster has committed the nodelist change for it.
+        """Continue a node's join after the cluster has committed a nodelist change, and return the next actions.
 
-        Normally the node has now been added, and is sent the configuration and keys. If it gave up joining and has now
-        been removed, its join ticket becomes usable again.
+        If the change added the node, send the node the configuration and keys. If the change removed the node after an
+        abandoned join, make the join ticket usable again.
         """
         assert self._hello is not None
         if self._state is _SponsorState.WITHHOLDING:
@@ -272,9 +275,7 @@ class Sponsor:
         return self._reserve()
 
     def rejected(self, reasons: tuple[str, ...]) -> list[SponsorAction]:
-        """Refuse the join because the cluster rejected its configuration change, and make the join ticket usable
-        again.
-        """
+        """Refuse a node's join because the cluster rejected the new nodelist. The join ticket becomes usable again."""
         if self._claimed and self._hello is not None:
             self._tickets.release(self._hello.uuid)
             self._claimed = False

@@ -77,8 +77,9 @@ class SealMaker(Protocol):
 
 
 def cluster_id_of(configuration: Configuration) -> bytes:
-    """Return the id that tells this cluster from others with the same encryption key: totem.cluster_id if set,
-    otherwise a hash of the cluster name.
+    """Return the cluster's id: totem.cluster_id if set, otherwise a hash of the cluster name.
+
+    The id distinguishes clusters that use the same encryption key.
     """
     if configuration.cluster_id is not None:
         return configuration.cluster_id
@@ -149,7 +150,7 @@ class EncryptedEnvelope(Envelope):
             self.refusals.pop(nodeid, None)
 
     def version_changed(self) -> None:
-        """Handle a new version of corosync.conf: retry the encryption handshake if any node has rejected this one."""
+        """Retry the encryption handshake after a change of corosync.conf, if a peer had rejected this node."""
         # They may accept the new version, but would otherwise ignore this node until their next retry.
         if self.refusals:
             self.refusals.clear()
@@ -208,10 +209,10 @@ class EncryptedEnvelope(Envelope):
         self.seal.forget(nodeid)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Encrypt `body` and send it to one node, bypassing the ring. Return whether it was sent.
+        """Encrypt `body` and send it directly to node `nodeid`, bypassing the ring. Return whether it was sent.
 
-        That node must have passed the encryption handshake, or be allowed to download the configuration because its own
-        is outdated.
+        The recipient must have passed the encryption handshake. The one exception is a node that is allowed to download
+        a newer corosync.conf.
         """
         sent = self.seal.send_control(nodeid, body)
         self._send(None)
@@ -268,8 +269,9 @@ class EncryptedEnvelope(Envelope):
             self._context.timers.set(_TIMER, now + FIRST_REPORT_S, self._report_drops)
 
     def _send(self, source: str | None) -> None:
-        """Send the encryption layer's queued handshake and control datagrams. `source` is the address of the
-        datagram being answered, if any.
+        """Send the encryption layer's queued handshake and control datagrams.
+
+        When replying to a received datagram, pass its sender's address as `source`.
         """
         outbox = self.seal.outbox
         emit = self._context.emit
@@ -303,7 +305,7 @@ class EncryptedEnvelope(Envelope):
     # Logging
 
     def _report_drops(self) -> None:
-        """Log one summary line of the datagrams dropped since the last report, and check again later if any were."""
+        """Log a one-line summary of recently dropped datagrams. Repeat periodically for as long as drops continue."""
         dropped, now = self._dropped(), self._context.now
         new_drops = dropped - self._reported
         self._watching = bool(new_drops)

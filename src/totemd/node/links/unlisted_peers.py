@@ -56,10 +56,10 @@ class UnlistedPeers:
         self.sightings = Sightings(context)
 
     def inspect(self, data: bytes, source: str, reason: str) -> None:
-        """Check whether a datagram that an unencrypted ring has dropped comes from a misconfigured node.
+        """Examine a dropped datagram for signs that its sender is misconfigured. Used on unencrypted rings.
 
-        Two mistakes are recorded for diagnosis: the node has encryption turned on, or it sends from an address other
-        than the one in the nodelist.
+        Two mistakes are recorded for diagnosis: the sender has encryption turned on, or the sender's address differs
+        from its nodelist entry.
         """
         if data.startswith(SEALED):
             self.sightings.note_source(source, Anomaly.ENCRYPTED)
@@ -93,7 +93,7 @@ class UnlistedPeers:
         drops.last = now
 
     def warnings(self) -> list[RingWarning]:
-        """Return status warnings about another ring that uses the same address and port."""
+        """Return status warnings about hosts whose datagrams keep being dropped, such as nodes of another cluster."""
         since = self._context.now - HEARD_S
         found = []
         for wanted, what in _SHOWN.items():
@@ -133,8 +133,7 @@ class UnlistedPeers:
         for (source, reason), drops in list(self._drops.items()):
             if drops.count > 1:
                 self._log(
-                    f"datagrams from {source} dropped {drops.count} times in the last hour: "
-                    f"{reason}{self._cause(reason)}"
+                    f"dropped {drops.count} datagrams from {source} in the last hour: {reason}{self._cause(reason)}"
                 )
                 drops.count = 0
             else:
@@ -153,15 +152,15 @@ class UnlistedPeers:
         name = configuration.cluster_name
         if configuration.transport.mcast_address is None:
             return (
-                "; the sender is missing from this node's nodelist: add the sender to it, or remove this "
+                "; the sender is missing from this node's nodelist: either add the sender, or remove this "
                 "node from the sender's nodelist"
             )
         if configuration.cluster_id is None:
             return (
-                "; the sender is missing from the nodelist, or its cluster uses the same multicast address and port: "
-                f"add the node, or change the mcastport or the name ({name}) of one cluster"
+                "; the sender is missing from the nodelist, or its cluster uses the same multicast address and port. "
+                f"Add the sender to the nodelist, or change the mcastport or the name ({name}) of one cluster"
             )
         return (
-            f"; another cluster uses the name {name}, or the same multicast address and port. To add that host "
-            "to this cluster, run totemctl cluster join --replace there; otherwise rename one of the clusters"
+            f"; another cluster uses the name {name}, or the same multicast address and port. To add the sender "
+            "to this cluster, run totemctl cluster join --replace on the sender; otherwise rename one of the clusters"
         )

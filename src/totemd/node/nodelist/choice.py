@@ -11,16 +11,17 @@ from totemd.wire.nodelists import Nodelist, StatedNode
 
 
 def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[StatedNode, ...]:
-    """Return the nodelist entries, sorted by id, that node `me` should use when the nodes' nodelists differ.
+    """Choose the nodelist that node `me` should use when the nodes' nodelists differ. Return its entries, by id.
 
-    `stated` maps each node id to that node's own nodelist. `me` must list itself, and is always in the result.
+    `stated` maps each node id to that node's own nodelist. Node `me` must appear in `stated[me]`, and always appears in
+    the result.
     """
     # The lists are ranked by quorum, version and votes, and the best one applies to all nodes in it. The nodes that it
     # omits repeat the choice among their own lists, so that they can still form a ring of their own.
     taken: set[NodeId] = set()
     left = dict(stated)
     while True:
-        best = _best(left)
+        best = _best_nodelist(left)
         group = {node.nodeid for node in best.nodes} - taken
         group -= _rejecting_nodes(group, best, left)
         if me in group:
@@ -30,7 +31,7 @@ def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[Stat
         left = {nodeid: nodelist for nodeid, nodelist in left.items() if nodeid not in group}
 
 
-def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
+def _best_nodelist(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
     """Choose the nodelist that all nodes should use. `stated` maps each node id to the nodelist that the node has
     sent.
     """
@@ -49,7 +50,7 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the nodes in `group` that would reject all its other nodes, because their nodelists omit them.
+    """Return the nodes in `group` whose own nodelist contains no other node of `group`.
 
     `stated` maps each node id to that node's nodelist. `best` is the nodelist chosen for the ring. A node that lists
     the same nodes as `best` is never returned.

@@ -90,7 +90,7 @@ class StallsSource:
 def add_sources(statistics: Statistics, node: MetricInputs) -> StallsSource:
     """Make the node's statistics readable as stats.* keys in the cmap.
 
-    Return the object behind stats.schedmiss, to which the caller must report the daemon's scheduling stalls.
+    The caller must report the daemon's scheduling stalls to the returned object, which supplies stats.schedmiss.
     """
     pauses = StallsSource(statistics)
     statistics.add_source(RING_PREFIX, MetricsSource(node, RING_PREFIX), cleared_by="totem")

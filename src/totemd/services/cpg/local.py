@@ -75,9 +75,7 @@ class LocalProcesses:
         return len(self._by_key)
 
     def of(self, endpoint: Listener) -> LocalProcess | None:
-        """Return the `LocalProcess` of the client that receives events through `endpoint`, or None if it is in no
-        group.
-        """
+        """Look up a client's cpg group membership by its event listener. Return None if the client is in no group."""
         return self.by_endpoint.get(id(endpoint))
 
     def find(self, group: bytes, pid: int) -> LocalProcess | None:

@@ -69,7 +69,11 @@ class ProcessTable:
         return tuple(group.members) if group is not None else ()
 
     def add(self, name: bytes, nodeid: NodeId, pid: int) -> bool:
-        """Add a process. Return False if it is already there; raise BadPacket if a limit is reached."""
+        """Add a process to the cpg group `name`.
+
+        Return False if the process is already a member. Raise BadPacket if the node or the cluster has too many group
+        members.
+        """
         if (name, nodeid, pid) in self:
             return False
         if self.count_of(nodeid) >= CPG_PROCESSES_PER_NODE_MAX:
@@ -90,7 +94,7 @@ class ProcessTable:
         return True
 
     def remove(self, name: bytes, nodeid: NodeId, pid: int) -> bool:
-        """Remove a process. Return False if it is not there."""
+        """Remove a process from the cpg group `name`. Return False if the process is not a member."""
         group = self._groups.get(name)
         if group is None or (nodeid, pid) not in group.known:
             return False

@@ -149,7 +149,7 @@ def links_carry(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that nodes with a working link to every node stay in one ring when two other nodes lose contact."""
+    """Check that cutting all links between two nodes does not separate the nodes that can still reach everyone."""
     for event, before, connectivity in _rings(chronicle):
         whole = {
             nodeid

@@ -39,7 +39,8 @@ def agreed_order(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
 def _describe_cycle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[MessageId]) -> Finding:
     """Describe a cycle of messages that were delivered in contradictory orders.
 
-    `left` holds the messages that the topological sort could not place.
+    `after` is the graph of delivery order: it maps each message to its successors. `left` holds the messages that a
+    topological sort of this graph could not place.
     """
     before = {later: message for message in left for later in after.get(message, ()) if later in left}
     path: dict[MessageId, None] = {}

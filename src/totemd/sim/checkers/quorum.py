@@ -118,20 +118,18 @@ def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
             present = sum(limits.votes[nodeid - 1] for nodeid in span.configured.members)
             if present < total and not limits.majority_decides:
                 continue
-            who = str(story)
-            votes = f"{present} of {total} votes"
             claims = [event.time for event in span.events if isinstance(event, QuorumChanged) and event.quorate]
             if 2 * present <= total:
                 if claims:
-                    yield f"{who} is quorate in ring {span.ring}, which has {votes}", claims[0]
+                    yield f"{story} is quorate in ring {span.ring}, which has {present} of {total} votes", claims[0]
             elif (due := _quorum_due(chronicle, span, limits)) is not None and not (claims and claims[0] <= due):
-                yield f"{who} is not quorate in ring {span.ring}, which has {votes}", due
+                yield f"{story} is not quorate in ring {span.ring}, which has {present} of {total} votes", due
 
 
 def _quorum_due(chronicle: IndexedHistory, span: Span, limits: Limits) -> float | None:
-    """Return the deadline by which a node must report quorum after joining a ring that has enough votes.
+    """Return the deadline by which a node must report quorum after joining a ring.
 
-    `span` holds the node's events in that ring, and the caller has checked the votes. Return None if no deadline
+    `span` holds the node's events in that ring, which must have enough votes for quorum. Return None if no deadline
     applies, for example because the ring ended too soon or a member had a fault.
     """
     # None applies if the ring never completed synchronization, or ended too soon. Nor does one apply if a member

@@ -121,7 +121,7 @@ class LockRun:
         self._add("heal", 0, after_s=seconds)
 
     def _fail(self) -> bool:
-        """Schedule a random failure of the lock holder. Return True if it kills the client that took the lock."""
+        """Schedule a random fault for the lock holder. Return whether the fault kills the client holding the lock."""
         random, holder, lease_s = self._random, self._holder, self._lease_s
         how = random.choice(("killed", "off", "off", "freeze", "cut", "pause", "respawn"))
         if self._kind == "no lease" and random.random() < 0.5:
@@ -157,7 +157,7 @@ class LockRun:
         return how != "freeze"
 
     def _keep_restarting(self, seconds: float) -> None:
-        """Schedule repeated restarts of the file store process on one or all of the nodes that do not hold the lock."""
+        """Schedule repeated restarts of totemd-files over the next `seconds`, on nodes that do not hold the lock."""
         # The restarts are less than one lock lease apart. If each restarted the lease timer, the lock would never
         # expire.
         random = self._random

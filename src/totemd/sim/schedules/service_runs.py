@@ -51,7 +51,7 @@ class ServiceRun:
         return terms
 
     def _fault(self, verb: str, nodeid: NodeId, seconds: float) -> None:
-        """Schedule the fault `verb` on one node, lasting for `seconds`."""
+        """Schedule a fault that lasts for `seconds` on one node. `verb` is its type, such as "crash" or "split"."""
         if verb == "split":
             self._add(verb, 0, f"{nodeid}|{','.join(str(other) for other in self._nodes if other != nodeid)}")
             self._add("heal", 0, after_s=seconds)
@@ -150,7 +150,8 @@ class ServiceRun:
 def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
     """Generate a simulation schedule that tests highly available services.
 
-    One seed in three checks the failover time. One in four uses a two-node cluster with a witness.
+    The seed selects the variant. A third of all schedules check the failover time, and a quarter use a two-node cluster
+    with a witness.
     """
     random, is_timed = Random(f"service cluster {seed}"), seed % 3 == 0
     count, quorum = max(3, random.randint(*nodes)), {}

@@ -20,9 +20,10 @@ def begin(core: Core) -> None:
 
 
 def look_ahead(core: Core) -> None:
-    """Reserve more ring sequence numbers on disk, in the background, once over half of the reserved ones are used up.
+    """Reserve more ring sequence numbers in the background, if less than half of the reserve is left.
 
-    Numbers are reserved by storing a higher one than is in use, so that forming a ring need not wait for a write.
+    The reserve is the gap between the number in use and the higher number stored on disk. It allows a ring to form
+    without waiting for a disk write.
     """
     membership, stored = core.membership, core.membership.stored
     if stored.requested - membership.token_ring_seq < stored.margin // 2:
@@ -46,9 +47,9 @@ def claim(core: Core, seq: int) -> None:
 
 
 def renew(core: Core, *, lost_members: bool) -> None:
-    """After installing a ring, reserve a full range of sequence numbers for future rings.
+    """After installing a ring, store a ring sequence number on disk that is well above the current number.
 
-    This writes to disk a number well above the one in use, so that those rings need not wait for a write.
+    Future rings can then form without waiting for a disk write. The margin is doubled if `lost_members` is true.
     """
     # The write also checks that the disk is writable. If members were lost, reserve twice as many: a restarted member
     # continues from the end of its own reserve, and so returns with a much higher number.

@@ -24,10 +24,10 @@ def take_in_order(
     begin: int,
     senders: dict[NodeId | str, NodeId],
 ) -> int:
-    """Store and deliver consecutive multicast messages from `datagrams[begin:]`, and return their number.
+    """Store and deliver in-sequence multicast messages from `datagrams[begin:]`, and return how many were handled.
 
-    Stop at the first datagram that needs full protocol handling, or that comes from the wrong address. `senders` maps
-    source addresses to node ids.
+    Stop at the first datagram that needs full protocol handling, or whose source address does not match its sender's
+    node id. `senders` maps source addresses to node ids.
     """
     membership, ordering = core.membership, core.ordering
     if not datagrams[begin][0].startswith(PLAIN_MCAST_HEAD) or membership.state is not State.OPERATIONAL:

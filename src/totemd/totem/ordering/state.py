@@ -1,4 +1,4 @@
-"""One node's variables for Totem's message ordering (sequence numbers, send queues, token timers), with checks."""
+"""One node's state for Totem's message ordering: sequence numbers, send queues and token timers."""
 
 from collections import deque
 from math import inf
@@ -108,7 +108,10 @@ class Ordering:
         self.heartbeat_deadline = inf
 
     def check(self, *, operational: bool) -> None:
-        """Assert the invariants of the message ordering state, which must hold after every packet or timer."""
+        """Assert the invariants of the message ordering state, which must hold after every packet or timer.
+
+        If `operational` is true, also assert those that hold only in Totem's OPERATIONAL state.
+        """
         assert self.aru <= self.high, "aru is above the highest message"
         assert len(self.window) < SEQUENCE_WINDOW, "the window holds too many messages"
         assert self.window.released <= self.high_delivered, "a message was released before its delivery"
@@ -165,7 +168,7 @@ class Ordering:
     def begin_ring(self, last_recovered: int) -> None:
         """Start ordinary message delivery on the new ring, at the end of RECOVERY.
 
-        Sequence numbers up to `last_recovered` were used to resend old messages, so delivery starts after it.
+        Delivery starts at sequence number `last_recovered` + 1. The lower numbers were used to resend old messages.
         """
         self.window, self.recovery_window = self.recovery_window, Window()
         self.window.release(last_recovered)
@@ -214,18 +217,17 @@ class Ordering:
         self.seq_unchanged = 0
 
     def take_loan(self, token_seq: int) -> None:
-        """Record the `token_seq` of a token that was lent to this node, so that duplicates are recognized.
+        """Record the sequence number of a borrowed token, so that duplicates of that token are recognized.
 
-        A lent token goes directly to a node that wants to send, instead of travelling around the ring.
+        A node that wants to send can borrow the token directly, instead of waiting for it to travel around the ring.
         """
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
-        """Add `packets` to this node's flow control count, for packets that were multicast while the token was not
-        rotating.
+        """Add `packets` to the flow control count after this node has multicast outside the normal token rotation.
 
-        That happens when the token is held, or is lent directly to a node that wants to send. `seq` is the highest
-        message sequence number afterwards.
+        A node can do so while it holds the token on an idle ring, or has borrowed the token from another node. `seq` is
+        the highest message sequence number after sending.
         """
         self.trc += packets
         self.passed_seq = seq
