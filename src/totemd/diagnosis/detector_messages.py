@@ -61,7 +61,7 @@ def quorum_blocker(status: Status) -> str:
         return ""
     waits = "WaitForAll" in status.flags if status.vitals is None else status.vitals.waiting_for_all
     return forming_text(status) or (
-        "wait_for_all withholds quorum until all nodes have joined the ring" if waits else ""
+        "wait_for_all blocks quorum until all nodes have been present at the same time" if waits else ""
     )
 
 

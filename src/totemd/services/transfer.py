@@ -67,7 +67,7 @@ class Transfer:
         self._expected, self._parts, self._size = digest, [], 0
 
     def stop(self) -> None:
-        """Abort the state transfer after a membership change. The transfer is not restarted automatically."""
+        """Abort the transfer after a membership change. The service must choose senders and receivers again."""
         self._expected, self._parts, self._size = None, [], 0
         self._sending, self._sent, self._in_flight = b"", 0, 0
 

@@ -20,7 +20,7 @@ WAKEUPS_READ_MAX: Final = 1024
 REQUESTS_PER_TURN: Final = 128
 """Maximum requests handled for one client before the daemon turns to other clients and ring traffic."""
 LARGE_BYTES: Final = 4096
-"""For fairness between clients, a large request counts as several: one more for each this many bytes."""
+"""For fairness between clients, a large request counts as one extra request per LARGE_BYTES of its size."""
 # A client's request buffer cannot hold more, so a higher count must be false.
 UNSERVED_MAX: Final = 1_000_000
 """The limit on `QbConnection.announced`, a client's count of unread requests. A client above it is disconnected."""

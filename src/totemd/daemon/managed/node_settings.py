@@ -47,7 +47,7 @@ POLL_INTERVAL_S: Final = 0.05
 QUORUM_POLL_S: Final = 1.0
 """Seconds between checks for quorum while an address change made with --without-quorum waits to be committed."""
 RETRY_S: Final = 60.0
-"""Seconds before the daemon tries again to commit an address change that was made with --without-quorum."""
+"""Seconds before a failed commit of the addresses set with --without-quorum is retried."""
 
 
 class NodeEditor:

@@ -131,9 +131,9 @@ class FrameDecoder:
             if isinstance(frame, dict):
                 if _TEXT.issuperset(map(type, frame)):
                     return frame
-                text = "the frame's map keys must be strings"
+                text = "map keys must be strings"
             else:
-                text = f"the frame must be a map, not {type(frame).__name__}"
+                text = f"the top level must be a map, not {type(frame).__name__}"
         raise self._mark_broken(f"the received frame is not valid msgpack or has an unsupported structure: {text}")
 
     def _mark_broken(self, text: str) -> BadFrame:

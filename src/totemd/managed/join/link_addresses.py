@@ -28,7 +28,7 @@ def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tupl
         if len(own) != 1:
             raise OperatorError(
                 f"cannot choose an address: this host has {len(own)} addresses in the members' subnet of link "
-                f"{further.link}; give --link ADDRESS once per link, in link order: "
+                f"{further.link}, expected exactly one; give --link ADDRESS once per link, in link order: "
                 f"{_describe_links(networks, machine)}"
             )
         found.append((further.link, own[0]))

@@ -76,7 +76,7 @@ class Admission:
 
         A rejection includes the reason and a suggested fix.
         """
-        # The rejection texts have no subject, because both nodes show them, each from its own point of view.
+        # Both nodes show a rejection's text, after a prefix that names the rejected node.
         mine = self.configuration
         if shown.cluster_id != self.cluster_id:
             return refused(
@@ -142,7 +142,7 @@ class Admission:
             if mine.cluster_id is None
             else "to add that host to the cluster, run on it: totemctl cluster join"
         )
-        return refused(Reason.UNLISTED, f"node {shown.nodeid} is not in the nodelist", remedy)
+        return refused(Reason.UNLISTED, "is not in the nodelist", remedy)
 
     def _judge_config_version(self, shown: Credentials) -> Verdict:
         theirs, mine = shown.config_version, self.configuration.config_version

@@ -411,7 +411,10 @@ class Nodelists:
     # --- internals
 
     def _has_conflict(self) -> bool:
-        """Return whether another node is known to use a nodelist or transport that conflicts with the local one."""
+        """Return whether the local corosync.conf conflicts with the nodelist in effect, or with another node.
+
+        Another node conflicts if it has announced a different nodelist or transport.
+        """
         return self.in_force is not self._configuration or bool(self._differing)
 
     def _differs_from_own(self, nodelist: Nodelist) -> bool:

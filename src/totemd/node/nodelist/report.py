@@ -66,7 +66,7 @@ def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
     """
     nodes = ", ".join(map(str, listed))
     text = (
-        f"this node ({nodeid}) cannot join the ring of node {nodes}, because this node is missing from some members' "
+        f"this node ({nodeid}) cannot join the ring of node {nodes}, because it is missing from some members' "
         "nodelists; add this node to the nodelist on all nodes, and reload"
     )
     return RingWarning("nodelist", (nodeid,), text)

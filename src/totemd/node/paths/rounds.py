@@ -65,7 +65,7 @@ class Rounds:
 
     @property
     def last_was_answered(self) -> bool:
-        """Whether the node answered at least one small ping in the latest batch of diagnostic pings."""
+        """Whether the node answered at least one small ping in the latest batch sent to its ring port."""
         return bool(self._rounds and self._rounds[-1].answered & SMALL)
 
     def shows_fault(self, now: float) -> bool:

@@ -399,7 +399,7 @@ def history_warnings(
     me = context.nodeid
     for nodeid, verdict in sorted(envelope.refusals.items()):
         if not context.in_ring(nodeid):
-            text = f"node {nodeid} refuses node {me}: it {verdict.text}; to do: {verdict.remedy}"
+            text = f"node {nodeid} refuses node {me}: {verdict.text}; to do: {verdict.remedy}"
             yield RingWarning("refused", (me,), text)
     excluded = mtu_exclusion.status()
     if excluded is not None:

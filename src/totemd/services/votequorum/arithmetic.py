@@ -11,7 +11,7 @@ Other setups can lead to split brain:
 - Changes at run time: the operator lowers E, or changes a node's votes, in one partition. Other partitions do not learn
   of the change until they merge.
 - two_node: a single vote makes a partition of one or two nodes quorate, so fencing must decide. Nodes that start
-  separately stay inquorate, because two_node enables wait_for_all by default.
+  separately stay inquorate only with wait_for_all, which two_node enables by default.
 - auto_tie_breaker without wait_for_all, after several membership changes: a node that was cut off earlier remembers an
   older tie breaker, and may join other nodes to form a half. A restarted node remembers no tie breaker. If several tie
   breaker nodes are listed, each half may rely on a different one.
