@@ -169,7 +169,7 @@ class View:
         else:
             last = "the service was last known to be unassigned"
         if self.ring.quorate:
-            return f"{last}; the service cannot start or move while the shared files are read-only: {self._read_only}"
+            return f"{last}, and cannot start or move while the shared files are read-only: {self._read_only}"
         if found is not None and found.terms.mode == FROZEN:
             return f"this node has no quorum; {last}; services do not move while maintenance is on"
         return f"this node has no quorum, and services run only where there is quorum; {last}"

@@ -779,7 +779,7 @@ class SimulatedStore:
     # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Return the totemd-files processes that must apply a write before the writing client is told of success."""
+        """Return the totemd-files processes that must apply a write before this one reports success to its client."""
         # These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
         return [store for store in self._witness.current_stores() if self.replica.awaits(store._me)]
 

@@ -335,7 +335,8 @@ class Ring:
         """Tell the ring that `Voting.store_bound` has finished writing the value `seconds` to disk.
 
         `seconds` limits how long peers may count this node's vote without hearing from this node. It is the failure
-        timeout plus any planned pause (`totemctl pause`). After a restart, the node withholds its vote for that long.
+        timeout plus any planned pause (`totemctl pause`). After a restart, the node withholds its vote for about that
+        long from any ring that lacks some of the configured nodes.
         """
         self._core.now = now
         grants.bound_stored(self._core, seconds)

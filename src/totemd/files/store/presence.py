@@ -28,7 +28,10 @@ class Presence:
         self.extensions = extensions
         self._wanted = trio.Event()
         self._answered = trio.Event()
-        """An event that is set when totemd answers the next poll to be sent. Lock renewals wait for it."""
+        """An event that is set when totemd answers the next poll to be sent. Lock renewals wait for it.
+
+        A poll that is already in flight does not count, because its reply may be stale.
+        """
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:

@@ -18,7 +18,7 @@ from totemd.record import record, replace
 AUTOMATIC: Final = "automatic"
 """The normal mode: an owner stops when it loses quorum, and another node takes over."""
 MANUAL: Final = "manual"
-"""The mode without automatic failover. A service stops if its node loses quorum, and must be moved manually."""
+"""The mode without automatic failover. A service stops without quorum, and only an administrator reassigns it."""
 FROZEN: Final = "frozen"
 """The mode during maintenance: an owner keeps running without quorum, and no node takes over."""
 
@@ -171,7 +171,7 @@ class Ownership:
         when the read began.
 
         If the file was deleted or overwritten, an unknown owner may still be running. Any takeover is then delayed
-        until that owner must have stopped, which takes at least the timeouts in `terms`.
+        by the longest timeouts seen so far, including those in `terms`. That owner is assumed to stop within them.
         """
         if read_at < self._written_at:
             return

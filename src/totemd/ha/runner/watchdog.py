@@ -84,7 +84,7 @@ class Watchdog:
     def _set_timeout(self, descriptor: int, timeout_s: int) -> None:
         (options,) = _INFO.unpack(fcntl.ioctl(descriptor, WDIOC_GETSUPPORT, bytes(_INFO.size)))
         if not options & WDIOF_MAGICCLOSE:
-            raise OSError("the watchdog lacks the magic close feature, so a crash of this process would disarm it")
+            raise OSError("the watchdog lacks the magic close feature, so a crash of totemd-services would disarm it")
         (granted_s,) = _SECONDS.unpack(fcntl.ioctl(descriptor, WDIOC_SETTIMEOUT, _SECONDS.pack(timeout_s)))
         if granted_s > timeout_s:
             if self._timeout_s:

@@ -82,7 +82,7 @@ class SystemdWorkload:
     def deadline(self) -> float:
         """The time at which systemd must kill the service, as a fallback if totemd-services fails to stop it.
 
-        The value is infinite if the service has already stopped or is being killed.
+        The value is infinite if the service has already stopped, is being killed, or has no deadline (maintenance).
         """
         return inf if self.condition is Condition.STOPPED or self._killer else self._deadline
 

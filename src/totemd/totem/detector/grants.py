@@ -134,8 +134,8 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 def is_covered(core: Core, bound_s: float) -> bool:
     """Return whether it is crash-safe to let other nodes count this node's vote for `bound_s` seconds.
 
-    It is safe if a restarted daemon would wait at least that long before voting again. The daemon waits for the failure
-    timeout or for a delay saved on disk, whichever is longer.
+    It is safe if a restarted daemon would wait at least that long before voting in a ring without those nodes. The
+    daemon waits for the failure timeout or for a delay saved on disk, whichever is longer.
 
     If that wait is too short, also start saving `bound_s` as the new delay.
     """
@@ -164,8 +164,8 @@ def needed_bound_s(core: Core) -> float:
 def bound_stored(core: Core, seconds: float) -> None:
     """Record that a new restart delay of `seconds` has been saved to disk.
 
-    A restarted daemon waits this long before it votes again. The delay is the failure timeout plus any planned pause
-    (`totemctl pause`).
+    A restarted daemon waits about this long before it votes in a ring that lacks some of the configured nodes. The
+    delay is the failure timeout plus any planned pause (`totemctl pause`).
     """
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:

@@ -23,8 +23,8 @@ def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
 def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -> list[NodeId]:
     """Return the quarantined nodes to which member `me` must send test packets.
 
-    `tested` lists all quarantined nodes, which are kept out of the ring until their network works again. The `members`
-    divide the testing among themselves.
+    Quarantined nodes are kept out of the ring until their network works again. `tested` lists those that are due for a
+    test. The `members` divide the testing among themselves.
     """
     # The members divide this work so that a majority of them covers all quarantined nodes.
     place = sum([nodeid < me for nodeid in members])

@@ -224,10 +224,10 @@ class Ordering:
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
-        """Add `packets` to the flow control count after this node has multicast outside the normal token rotation.
+        """Add `packets`, which were multicast while the token was not rotating, to this node's flow control count.
 
-        A node can do so while it holds the token on an idle ring, or has borrowed the token from another node. `seq` is
-        the highest message sequence number after sending.
+        The representative calls this for its own packets and for those of the members that borrowed the token. `seq` is
+        the highest message sequence number afterwards.
         """
         self.trc += packets
         self.passed_seq = seq

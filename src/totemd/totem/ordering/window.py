@@ -13,8 +13,8 @@ from totemd.wire.packets import Mcast
 class Window:
     """A sliding window of a ring's messages, kept by sequence number for delivery and retransmission.
 
-    Messages up to the sequence number `released` are no longer needed. The window accepts a message only if `released <
-    seq < released + SEQUENCE_WINDOW`.
+    Messages up to the sequence number `released` are no longer needed. The window accepts a message only if
+    `released < seq < released + SEQUENCE_WINDOW`.
     """
 
     __slots__ = ("_freed", "added_bytes", "items", "released")
