@@ -63,9 +63,9 @@ def pending_restart_lines(configuration: ConfigurationInForce | None) -> Iterabl
     alone = [key for key in configuration.after_restart if key not in together]
     if together:
         keys = ", ".join(map(printable, together))
-        yield f"A setting is not in effect yet, because all nodes must change it at once: {keys}."
+        yield f"These settings are not in effect yet, because all nodes must change them at once: {keys}."
         yield "Stop the daemons on all nodes, then start them."
-        yield "If only one node restarts, even after a crash, it applies the new setting and cannot rejoin the others."
+        yield "If only one node restarts, even after a crash, it applies the new values and cannot rejoin the others."
     if alone:
         yield f"Not in effect until the daemon is restarted: {', '.join(map(printable, alone))}."
 

@@ -116,7 +116,7 @@ class Lease:
     def is_held(self) -> bool:
         """Return whether the lock is guaranteed to be held now."""
         if not self.lost and self.until <= clock():
-            self.lost = f"the lock's lease could not be renewed for {self.lease_s:g} s"
+            self.lost = f"its lease could not be renewed for {self.lease_s:g} s"
         return not self.lost
 
 

@@ -9,7 +9,9 @@ _KNET_NOTE = "only transport knet uses this setting; remove it"
 _HASH_NOTE = (
     "no hash is needed: every supported cipher also authenticates (AES-GCM, ChaCha20-Poly1305); remove this setting"
 )
-_NOZZLE_NOTE = "totemd does not create a nozzle interface; remove the nozzle section (an error with transport knet)"
+_NOZZLE_NOTE = (
+    "totemd does not create a nozzle interface; remove the nozzle section. With transport knet, the section is an error"
+)
 _OLD_NOTE = "this setting has had no effect since corosync 3; remove it"
 _YES_NO = ("yes", "no")
 _PRIORITIES = ("alert", "crit", "debug", "emerg", "err", "info", "notice", "warning")

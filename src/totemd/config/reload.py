@@ -153,7 +153,7 @@ def _may_change_addresses(old: Configuration, new: Configuration) -> bool:
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
     """Return the transport settings to use after a reload, given the running (`old`) and reloaded (`new`) settings.
 
-    If both use knet, the links and the encryption key come from `new`, but existing links keep their UDP ports.
+    If both use knet, the knet settings come from `new`, but existing links keep their UDP ports.
     Otherwise the result is `old`.
     """
     if old.knet is None or new.knet is None:

@@ -82,4 +82,7 @@ def check_witness_ring(document: Document, totem: TotemParameters) -> None:
             "missing; a witness requires a managed cluster; to convert this one, run: totemctl cluster adopt",
         )
     if not totem.silence_s:
-        raise section.error("silence", f"0 turns off heartbeat failure detection, which a witness requires; {_REMOVE}")
+        raise section.error(
+            "silence",
+            f"0 turns off failure detection by heartbeats and the quorum lease, which a witness requires; {_REMOVE}",
+        )

@@ -53,4 +53,4 @@ def missing_vote(status: Status) -> tuple[str, str] | None:
         "only if the other node is powered off and lost for good, run `totemctl cluster witness takeover --yes`. "
         "This node then continues alone, and the other node's latest writes are discarded"
     )
-    return f"this node's data is stale, because {reason}", remedy
+    return f"this node is stale, because {reason}", remedy

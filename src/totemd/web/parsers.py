@@ -40,7 +40,7 @@ examples:
         "Print a new token that grants access only to /metrics on this node.\nThe previous token becomes invalid.",
         """\
 In Prometheus, configure the token as `authorization: {credentials: TOKEN}`. To use the same token on all nodes, run
-`totemctl web token TOKEN` on the other nodes. If TOKEN is -, the token is read from standard input.
+`totemctl web token -` on the other nodes, and pass the token on standard input.
 
 example:
   totemctl web token""",

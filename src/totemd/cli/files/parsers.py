@@ -304,7 +304,7 @@ example:
         "Use this command for a node that stays in the cluster without totemd-files. A removed node's replica is\n"
         "forgotten automatically, as long as a majority is online. Requires root.",
         f"""\
-The files are read-only unless more than half of the replicas are online. Losing one of two disks has this effect.
+Without a witness, the files are read-only if half or more of the replicas are offline, such as one of two.
 If the offline replicas will never return, use --lost to continue without them. Writes that only those replicas had
 are lost, so recover the replicas instead if you can.
 
