@@ -84,5 +84,5 @@ def check_witness_ring(document: Document, totem: TotemParameters) -> None:
     if not totem.silence_s:
         raise section.error(
             "silence",
-            f"0 turns off failure detection by heartbeats and the quorum lease, which a witness requires; {_REMOVE}",
+            f"0 turns off heartbeat failure detection and the quorum lease, which a witness requires; {_REMOVE}",
         )
