@@ -86,7 +86,7 @@ class Cell:
         return self.smallest_bytes > 0
 
     def seconds(self, wanted: float, samples: int = SAMPLES_MIN) -> float:
-        """How long messages are sent: longer than wanted where too few would come for a 99th percentile."""
+        """Return the sending time, extended if needed to collect enough samples for a 99th percentile."""
         return max(wanted, samples / self.rate_per_s) if self.rate_per_s else wanted
 
     @property
@@ -171,11 +171,11 @@ SIZE_MAX: Final = 1 << 20
 """Message sizes range from load.h's header size to its buffer size."""
 
 NATIVE_CELLS: Final = ("latency-100", "latency-1000", "rate-64", "rate-16k", "rate-1m")
-"""Those of CELLS that are measured with totemd's own clients, too."""
+"""The cells that are also measured with totemd's native clients."""
 
 
 def has_native(cell: Cell) -> bool:
-    """Whether it is measured with totemd's own clients, too."""
+    """Return whether the cell is also measured with totemd's native clients."""
     return cell.name in NATIVE_CELLS or cell.work in ("own", MIXED)
 
 

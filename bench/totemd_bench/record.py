@@ -66,7 +66,7 @@ def options_record(options: Options) -> dict[str, Any]:
 
 def to_json(results: Results, where: dict[str, Any], asked: dict[str, Any]) -> dict[str, Any]:
     """Serialize a whole run."""
-    # A table has other targets than the report's rows. Its ratios are beside the medians.
+    # The report's targets do not apply to a table, whose ratios appear next to the medians.
     judged = [] if asked.get("table") else rows(results)
     return {
         "format": FORMAT,

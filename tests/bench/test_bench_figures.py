@@ -1,4 +1,4 @@
-"""What the benchmark makes of its clients' numbers."""
+"""The statistics that the benchmark computes from its clients' measurements."""
 
 from array import array
 

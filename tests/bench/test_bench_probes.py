@@ -1,4 +1,4 @@
-"""What the benchmark reads of processes and of its helpers."""
+"""How the benchmark reads process statistics and the output of its helpers."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""How the benchmark shows what it found."""
+"""Formatting of the benchmark's report."""
 
 import json
 from typing import Any

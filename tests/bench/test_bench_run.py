@@ -1,4 +1,4 @@
-"""The benchmark itself, in small, so that it still works when somebody wants its figures. Nothing here judges them."""
+"""A short smoke run of the benchmark. The measured figures are not checked."""
 
 import sys
 
@@ -22,7 +22,7 @@ def run(engine: Engine, clients: tuple[str, ...]) -> dict[Key, list[object]]:
         tries=1,
         baseline_tries=1,
         bound_s=30.0,
-        # Twice the default: a daemon that gets no processor for a while must not look dead.
+        # Twice the default, so that a daemon briefly starved of CPU is not declared dead.
         token_ms=6000,
         real_time=False,
         client_priority=0,
@@ -61,7 +61,7 @@ def test_failures_and_files_are_measured() -> None:
     )
     results = Suite(options, lambda text: None).run()
     assert [reason for key in results.rounds for reason in results.failures(key)] == []
-    # One network can only be cut where there are two.
+    # Cutting one network requires two links.
     assert {key.cell for key in results.rounds} == {cell.name for cell in options.cells} - {CUT_NETWORK}
 
 

@@ -1,4 +1,4 @@
-"""`totemctl decode`: every captured packet decodes; hostile captures end in clear words."""
+"""`totemctl decode`: every captured packet decodes; malformed captures produce clear errors."""
 
 import gzip
 import io
@@ -36,7 +36,7 @@ def _text_of(source, *, as_json=False, limit=None, keyfiles=()) -> tuple[int, st
     return status, out.getvalue()
 
 
-# --- captures of real nodes ---
+# --- corosync captures ---
 
 
 @pytest.mark.parametrize("path", CAPTURES, ids=lambda path: path.name)
@@ -122,7 +122,7 @@ def test_a_missing_or_wrong_key_is_reported():
 
 
 def test_unencrypted_packets_need_no_key():
-    """A hash alone hides nothing."""
+    """Packets that are only authenticated remain readable."""
     packets = list(decode_input(_knet("hash")))
     opened = list(decode_input(_knet("hash"), KEYS))
     assert not any(has_error(packet.description) for packet in packets)
@@ -241,7 +241,7 @@ def test_mutated_captures_parse_or_raise_a_clear_error(changes: list[tuple[int, 
             assert len(datagram.payload) <= 65535
 
 
-# --- forms of captures ---
+# --- capture formats ---
 
 
 def _capture(link_type: int, *frames: bytes, order: str = "<", magic: int = 0xA1B2C3D4) -> bytes:

@@ -1,4 +1,4 @@
-"""An example that needs no more of a daemon than a scripted one has."""
+"""An example program that can run against a scripted daemon."""
 
 import http.client
 import signal
@@ -17,7 +17,7 @@ def quorum(quorate: bool) -> dict[str, object]:
 
 
 def asked(port: int) -> int:
-    """The status of an answer."""
+    """Return the HTTP status of GET /."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
     connection.request("GET", "/")
     return connection.getresponse().status

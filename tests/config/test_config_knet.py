@@ -22,7 +22,7 @@ def test_files_from_other_tools_load_unchanged(load_conf, conf, totem, priority)
     assert (loaded.transport.kind, loaded.warnings, loaded.seal) == (TransportKind.KNET, (), None)
     assert (knet.cipher, knet.hash, knet.keyfile) == ("aes256", "sha256", "/etc/corosync/authkey")
     assert [(link.number, link.port, link.priority) for link in knet.links] == [(0, 5405, priority), (1, 5406, 1)]
-    # Of the token's timeout for three nodes.
+    # Derived from the token timeout for three nodes.
     assert [(link.ping_interval_s, link.ping_timeout_s) for link in knet.links] == [(0.912, 1.825)] * 2
     assert loaded.nodes[2].links == ((0, "10.0.0.3"), (1, "10.0.1.3"))
     assert loaded.totem.netmtu_bytes == 65536
@@ -73,7 +73,7 @@ def test_a_hash_alone_is_warned_of(load_conf, conf):
     ],
 )
 def test_extreme_ping_timers_are_clamped(load_conf, conf, interface, times, told):
-    """Somebody has written seconds, or very large numbers."""
+    """The user has given seconds instead of milliseconds, or very large values."""
     loaded = load_conf(conf(totem="transport: knet\nsecauth: off", interface=interface))
     (link,) = loaded.transport.knet.links
     assert (link.ping_interval_s, link.ping_timeout_s) == times
@@ -124,7 +124,7 @@ def test_other_transports_warn_of_knet_only_keys(load_conf, conf):
 
 
 def test_link_0_may_be_removed_by_a_reload(load_conf, conf):
-    """The daemon looks from then on whether the address on another link is up."""
+    """The daemon then monitors its address on another link."""
     before = load_conf(conf(totem="transport: knet", nodes=TWO_LINKS))
     left = TWO_LINKS.replace("ring0_addr: 10.0.0", "# was: 10.0.0")
     plan = compare(before, load_conf(conf(totem="transport: knet", nodes=left), local=["10.0.1.1"]))

@@ -48,12 +48,12 @@ def test_nearest_key_is_suggested() -> None:
     assert SCHEMA.nearest_key("nodelist.node", "Ring0_Addr") == "did you mean ring0_addr?"
     assert SCHEMA.nearest_key("totem", "Two_Node") == "this key belongs in section quorum"
     assert SCHEMA.nearest_key("totem", "CLUSTER_ID") == "did you mean cluster_name?"
-    # "key" would take the path for the secret.
+    # Suggesting "key" would make the path itself the secret.
     for key in ("authkey", "auth_key", "AuthKey", "key_file", "keypath"):
         assert SCHEMA.nearest_key("totem", key) == "did you mean keyfile?"
     for key in ("keys", "kye", "akey"):
         assert SCHEMA.nearest_key("totem", key) != "did you mean key?"
     assert SCHEMA.nearest_section("Logging") == "did you mean logging?"
-    # What totemctl alone writes would make a managed cluster of another.
+    # Keys that only totemctl writes are not suggested: they would make the cluster a managed one.
     assert SCHEMA.nearest_key("totem", "cluster_ids") == "did you mean cluster_name?"
     assert SCHEMA.nearest_section("nodelist.nod") == "did you mean nodelist.node?"

@@ -1,6 +1,6 @@
-"""Where fuzzing starts: the golden vectors, the captures of real nodes, and one good example of what has neither.
+"""Fuzz seeds: the golden vectors, corosync captures, and a valid example for targets that have neither.
 
-They are made anew from their sources; tests/fuzz/corpus holds only what fuzzing itself has found.
+Seeds are regenerated from their sources; tests/fuzz/corpus holds only inputs found by fuzzing.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ SEEDS_PER_CAPTURE = 40
 
 
 def corpus_of(target: str) -> dict[str, bytes]:
-    """What is kept for a target, by file name."""
+    """Return a target's saved corpus, by file name."""
     return {path.name: path.read_bytes() for path in sorted((CORPUS / target).glob("*")) if path.is_file()}
 
 
 def seeds_of(target: str) -> dict[str, bytes]:
-    """Where a target starts, by name."""
+    """Return a target's seeds, by name."""
     if target == "ring_packet":
         kinds = "orf_token", "mcast", "merge_detect", "join", "commit_token", "hold_cancel", "heartbeat", "probe"
         return _vectors(*kinds) | _captured()
@@ -127,7 +127,7 @@ def _knet(target: str) -> dict[str, bytes]:
 
 
 def _probes() -> dict[str, bytes]:
-    """A first probe, and one that tells of what was heard."""
+    """Return an initial probe, and a probe that reports a received one."""
     one, two = Exchange(1, {2: "192.0.2.2"}, 1455), Exchange(2, {1: "192.0.2.1"}, 1455)
     first = two.probe(999.9, to_all=True, full=True)
     two.receive(one.probe(999.8, to_all=False, full=False), "192.0.2.1", 999.9)
@@ -135,7 +135,7 @@ def _probes() -> dict[str, bytes]:
 
 
 def _changes() -> dict[str, bytes]:
-    """A change, an entry of the history, and what is stored and handed over."""
+    """Return an encoded change, history entries, a ledger and a state transfer record."""
     first = Change(bytes(16), "create", 1, 1, "totem {\n}\n", "root", 1)
     second = Change(bytes(range(16)), "remove", 1, 2, "totem {\n}\n", boxes={1: b"box", 3: b"another"}, proposer=1)
     book = Ledger(second, first, False, False, 3, Accepted(9, 2, (1, 3), True, second))
@@ -164,7 +164,7 @@ def _vectors(*kinds: str, prefix: str = "-") -> dict[str, bytes]:
 
 @lru_cache(maxsize=1)
 def _captured() -> dict[str, bytes]:
-    """Packets of real nodes, no two of a capture with the same type and length."""
+    """Return captured corosync packets: at most one of each type and length per capture."""
     found = {}
     for path in _captures():
         if path.name.startswith("knet"):
@@ -188,8 +188,11 @@ def _several(packets: dict[str, bytes]) -> bytes:
 
 
 def _node_inputs(nodeid: NodeId) -> Iterator[tuple[str, bytes]]:
-    """Each kind of packet in several phases, as it was received and slightly changed; the record going on from any
-    phase, with something forged in it; and silence."""
+    """Yield seeds for a running node.
+
+    They cover each packet type in several phases (as recorded and slightly mutated), the recording resumed from any
+    phase with a forged packet, and periods without traffic.
+    """
     datagrams = meeting().datagrams[nodeid]
     seen: set[tuple[int, int]] = set()
     for number, (data, source) in enumerate(datagrams):
@@ -276,7 +279,7 @@ def _configurations() -> Iterator[tuple[str, bytes]]:
 
 
 def _knet_configurations() -> Iterator[tuple[str, bytes]]:
-    """As pcs and pvecm write them, and with everything."""
+    """Yield knet configurations as pcs and pvecm write them, and one with every option."""
     two = [f"node {{\nring0_addr: 10.0.0.{n}\nring1_addr: 10.0.1.{n}\nnodeid: {n}\nname: n{n}\n}}" for n in (1, 2)]
     nodes = "nodelist {\n" + "\n".join(two) + "\n}\nquorum {\nprovider: corosync_votequorum\n}\n"
     head = "totem {\nversion: 2\ncluster_name: small\n"

@@ -1,4 +1,4 @@
-"""Fuzz targets of joining: what strangers, joiners and members send, and what people paste."""
+"""Fuzz targets for joining: messages from outsiders, joiners and members, and text pasted by users."""
 
 from __future__ import annotations
 
@@ -49,8 +49,7 @@ OWN: Final = "192.0.2.9"
 
 
 def joining(data: bytes) -> None:
-    """Messages to a member and to a joiner, in any order: only who has the ticket, and the private key, changes
-    anything."""
+    """Send messages to a member and a joiner in any order. Changes require the ticket and the private key."""
     world = World()
     ticket = world.issue()
     before = world.text
@@ -81,7 +80,7 @@ def joining(data: bytes) -> None:
 
 
 def tickets_and_identities(data: bytes) -> None:
-    """Texts that people paste, and files that somebody has edited."""
+    """Fuzz the parsers of pasted tickets and of identity and ticket files."""
     with suppress(BadTicket):
         ticket = parse_ticket(data.decode("utf-8", "replace"))
         assert parse_ticket(ticket.to_text()) == ticket
@@ -94,7 +93,7 @@ def tickets_and_identities(data: bytes) -> None:
 
 
 def join_probes(data: bytes) -> None:
-    """Datagrams that come to a member, and to a joiner that probes."""
+    """Fuzz the probe datagrams received by a member and by a joiner."""
     responder = Responder(1, CLUSTER, lambda: [SECRET])
     prober = Prober(_order(), OWN)
     for _, datagram in chunks(data, 2048):
@@ -117,7 +116,7 @@ def _order() -> ProbeOrder:
 
 
 def joining_seeds() -> dict[str, bytes]:
-    """A whole join, and its beginnings."""
+    """Return complete and partial join exchanges."""
     world = World()
     ticket = world.issue()
     hello = hello_of(2, ticket)
@@ -146,7 +145,7 @@ def joining_seeds() -> dict[str, bytes]:
 
 
 def ticket_seeds() -> dict[str, bytes]:
-    """One of each."""
+    """Return a ticket, a ticket file and an identity file."""
     world = World()
     return {
         "ticket": world.issue().to_text().encode(),
@@ -156,7 +155,7 @@ def ticket_seeds() -> dict[str, bytes]:
 
 
 def probe_seeds() -> dict[str, bytes]:
-    """Questions, and an answer."""
+    """Return probe requests and a reply."""
     key = _order().key
     alone = Probe(ASK_UNICAST, 0, b"p" * 16, 1, OWN).to_bytes(key, 100)
     group = Probe(ASK_MULTICAST, 0, b"p" * 16, 0, OWN).to_bytes(key, 100)

@@ -1,4 +1,4 @@
-"""Where fuzzing of the libraries' sockets starts: every request as a good client sends it, and the ways of a ring."""
+"""Fuzz seeds for the libqb sockets: every valid request, and ring buffer scenarios."""
 
 import struct
 from collections.abc import Iterator
@@ -84,7 +84,7 @@ _BODIES: dict[str, dict[int, bytes]] = {
 
 
 def library_requests() -> Iterator[tuple[str, bytes]]:
-    """Each service's requests one by one, all in their order, and with a client that does not read."""
+    """Yield each service's requests: singly, all in order, and from a client that does not read."""
     for number, service in enumerate(QB_SERVICES.values()):
         asked = [bytes([ident]) + _BODIES[service.name].get(ident, b"") for ident in range(service.functions)]
         for ident, content in enumerate(asked):
@@ -97,14 +97,14 @@ def library_requests() -> Iterator[tuple[str, bytes]]:
 
 
 def library_handshakes() -> Iterator[tuple[str, bytes]]:
-    """What a client says first."""
+    """Yield client handshakes."""
     for wanted in (0, 12328, 1048576, 2**32 - 1):
         yield f"wants {wanted}", struct.pack("=i4xi4xI4x", -1, 24, wanted)
     yield "another message", struct.pack("=i4xi4xI4x", -2, 24, 0)
 
 
 def library_rings() -> Iterator[tuple[str, bytes]]:
-    """Messages round and round, memory that lies, and files that end."""
+    """Yield ring buffer scenarios: wraparound, corrupt shared memory and truncated files."""
     take = chunk(TAKE, b"") + chunk(RELEASE, b"")
     yield "round", (chunk(CHUNK, bytes(700)) + take) * 9
     yield "full", chunk(PUT, struct.pack("<H", 1000)) * 5 + chunk(CLIENT_HEADER, struct.pack("<HI", 4, 200))

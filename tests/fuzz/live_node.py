@@ -1,8 +1,8 @@
-"""A production node in the middle of its life, and what its peers say to it: the ground on which packets are fuzzed.
+"""A running production node and its peers' recorded traffic, as the basis for packet fuzzing.
 
-Three nodes meet once, in memory and without chance; what each received is kept. A fuzzing run gives a fresh node a
-part of that, so that it stands in any phase from its start to a busy ring, and goes on with packets of its own making.
-What comes next in the record fits a node in that phase, so the record can be continued, and changed here and there.
+Three nodes form a ring once, in memory and deterministically, and their inputs are recorded. A fuzz run replays a
+prefix to a fresh node, which puts it in any phase from startup to a busy ring, and continues with generated packets.
+The rest of the recording is valid input in that phase, so the fuzzer can also resume and mutate it.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def configuration(nodeid: NodeId, nodes: int) -> Configuration:
 
 
 class Host:
-    """One node and the effects that it has asked for since they were last taken."""
+    """One node and its pending effects."""
 
     def __init__(self, nodeid: NodeId, nodes: int, now: float = 0.0) -> None:
         self.effects: list[NodeEffect] = []
@@ -61,7 +61,7 @@ class Host:
 
 
 Step = Callable[[Node], None]
-"""Something that happened to a node, to be done again to another one."""
+"""A recorded input that can be replayed on another node."""
 
 
 class _Listener:
@@ -70,14 +70,14 @@ class _Listener:
 
 
 class _Meeting:
-    """The nodes' first second, in which each joins a group and sends."""
+    """A recording of the nodes' startup, during which each joins a group and sends messages."""
 
     def __init__(self) -> None:
         self.hosts = {nodeid: Host(nodeid, NODES) for nodeid in range(1, NODES + 1)}
         self.steps: dict[NodeId, list[tuple[float, Step]]] = {nodeid: [] for nodeid in self.hosts}
         self.datagrams: dict[NodeId, list[tuple[bytes, str]]] = {nodeid: [] for nodeid in self.hosts}
         self.received_at: dict[NodeId, list[int]] = {nodeid: [] for nodeid in self.hosts}
-        """After how many steps each datagram came."""
+        """For each datagram, the number of steps recorded when it arrived."""
         self._queue: list[tuple[float, int, NodeId, Step]] = []
         self._number = count()
 
@@ -147,7 +147,7 @@ def _send(size: int, safe: bool) -> Step:
 
 @lru_cache(maxsize=1)
 def meeting() -> _Meeting:
-    """The recorded beginning."""
+    """Return the startup recording."""
     result = _Meeting()
     for nodeid in result.hosts:
         result.at(0.0001 * nodeid, nodeid, _start)
@@ -159,8 +159,7 @@ def meeting() -> _Meeting:
 
 
 def node_in_phase(nodeid: NodeId, share: float) -> tuple[Host, float, int]:
-    """A node that has gone through that share of the recorded beginning; the time it is there; and the number of the
-    datagram that came next."""
+    """Replay the fraction `share` of the recording. Return the host, its time and the next datagram's index."""
     steps = meeting().steps[nodeid]
     count = max(1, round(share * len(steps)))
     host = Host(nodeid, NODES)
@@ -173,7 +172,7 @@ def node_in_phase(nodeid: NodeId, share: float) -> tuple[Host, float, int]:
 
 
 def lone_node() -> tuple[Host, float]:
-    """The only node of a cluster, synchronized."""
+    """Return the synchronized node of a single-node cluster, and its time."""
     host = Host(1, 1)
     host.node.start(0.0)
     now = settle(host, 0.0)
@@ -186,7 +185,7 @@ def lone_node() -> tuple[Host, float]:
 
 
 def settle(host: Host, now: float) -> float:
-    """Let a lone node's token go round until nothing more happens at once."""
+    """Run a single-node ring's timers until none is due soon, and return the new time."""
     for _ in range(200):
         deadline = host.node.next_deadline()
         if deadline > now + 0.02:
@@ -198,7 +197,7 @@ def settle(host: Host, now: float) -> float:
 
 
 def check_bounds(node: Node) -> None:
-    """Nothing in a node grows without bound, whatever it is sent."""
+    """Assert that the node's queues and tables are within their bounds, whatever input it has received."""
     core = node.ring.core
     held = {
         "window": (len(core.ordering.window), SEQUENCE_WINDOW),

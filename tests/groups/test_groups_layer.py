@@ -94,7 +94,7 @@ def test_messages_are_taken_whole_or_not_at_all(
 
 
 def test_change_of_configuration_flushes_into_the_old_queue() -> None:
-    """Even what the layers above multicast when they are told: the ring switches afterwards."""
+    """This includes multicasts made in the membership callback: the ring switches queues afterwards."""
 
     class Talker(Recorder):
         def membership_changed(self, change: RingMembership) -> None:
@@ -266,7 +266,7 @@ def test_token_sent_is_passed_on() -> None:
 
 
 class Member:
-    """A node whose synchronization is a state and one barrier; it ends with the barriers of all."""
+    """A node that synchronizes by sending one state and one barrier, then waiting for all members' barriers."""
 
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
@@ -304,7 +304,7 @@ class Member:
             del self.to_say[0]
 
     def install(self, seq: int, rest: list[tuple[NodeId, bytes]]) -> None:
-        """What a ring does when it is installed; `rest`: what of the old ring comes after the change."""
+        """Install a ring. `rest`: old messages that are delivered after the transitional configuration."""
         self.groups.membership_changed(transitional(seq))
         self.ring.waiting = True
         for sender, payload in rest:
@@ -315,9 +315,9 @@ class Member:
 
 
 class ChangingRing(RuleBasedStateMachine):
-    """Whatever changes when, all members deliver the same, and of each sender all it sent, in order.
+    """All members deliver the same sequence, which contains all of each sender's messages in order.
 
-    Members fall behind as they like, and rings are installed in the middle of messages and of synchronization.
+    Members lag arbitrarily, and rings are installed in the middle of messages and of synchronization.
     """
 
     def __init__(self) -> None:
@@ -351,7 +351,7 @@ class ChangingRing(RuleBasedStateMachine):
 
     @rule()
     def calm(self) -> None:
-        """Time enough for synchronization to end."""
+        """Run long enough for synchronization to finish."""
         for _ in range(12):
             for nodeid in NODES:
                 self.token(nodeid, 3)

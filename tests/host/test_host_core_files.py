@@ -1,4 +1,4 @@
-"""No core file of a process that holds keys; what it was doing is said instead."""
+"""A process that holds keys prints a traceback instead of dumping core."""
 
 import os
 import resource
@@ -17,7 +17,7 @@ ABORT = "import os; os.abort()"
 
 
 def ended(directory: Path, *words: str, wait_for: str = "") -> tuple[bool, str]:
-    """Run Python, aborted by a signal once it has said `wait_for`: whether the kernel made a core file, and stderr."""
+    """Run Python and send SIGABRT once it prints `wait_for`. Return whether it dumped core, and its stderr."""
 
     def allow() -> None:
         hard = resource.getrlimit(resource.RLIMIT_CORE)[1]

@@ -1,4 +1,4 @@
-"""What the history is told of the machine."""
+"""The host resource measurements that are recorded in the history."""
 
 from types import SimpleNamespace
 
@@ -21,7 +21,7 @@ def test_pressure_during_a_stall_is_measured(tmp_path, monkeypatch):
     waited(100, 7)
     pressure = Pressure()
     waited(102, 7.5)
-    # This kernel does not count memory.
+    # This kernel does not report memory pressure.
     assert pressure.during(2.5) == {"cpu": 80.0, "io": 20.0}
     waited(103, 7.5)
     pressure.look()

@@ -1,4 +1,4 @@
-"""Programs that tests start as copies do what those do that people start."""
+"""Programs that the tests fork from a preloaded process behave like programs started normally."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""The examples do what programmers copy them for."""
+"""The example programs work as described."""
 
 import os
 import re
@@ -19,7 +19,7 @@ COUNTER = ROOT / "examples" / "replicated_counter.py"
 
 
 class Counter:
-    """The example, beside one node's store."""
+    """The counter example, connected to one node's store."""
 
     def __init__(self, store, output):
         self.path = output

@@ -1,4 +1,4 @@
-"""A ring under a flood of datagrams that mean it no good keeps its membership, its order and its size."""
+"""A flood of hostile datagrams does not affect a ring's membership, message order or memory use."""
 
 import sys
 from pathlib import Path
@@ -18,19 +18,19 @@ FROM_STRANGER = 140_000
 FROM_MEMBER = 60_000
 BELIEVED = 100_000
 RATE_PER_S = 15_000
-"""Of each flood. More would fill the kernel's buffers, and what is dropped there tests nothing."""
+"""The rate of each flood. A higher rate would overflow the kernel's buffers, which tests nothing."""
 
 PATIENT = RingSettings(token_ms=10_000, token_coefficient_ms=0)
-"""The floods take all of a small machine's processors, and the kernel may drop a token or four of its copies."""
+"""A long token timeout: floods saturate a small host's CPUs; the kernel may drop a token or four resends."""
 
 SEED = 20
 
 GROWTH_MAX_BYTES = 8 * 1024 * 1024
-"""64 bytes for each dropped datagram would be more. Two or three MiB are usual, however long a flood lasts."""
+"""A leak of 64 bytes per dropped datagram would exceed this. 2 to 3 MiB is normal for any flood duration."""
 
 
 def flood(lab: Lab, place: Place, address: str, kind: str, count: int, rate_per_s: int = RATE_PER_S) -> Process:
-    """Start a flood from there at all other nodes."""
+    """Start a flood from `address` to all other nodes."""
     targets = [node.member.address for node in lab.nodes if node.member.address != address]
     assert lab.settings.mcast_address is not None
     where = [lab.settings.mcast_address, str(lab.settings.port), address]
@@ -75,21 +75,23 @@ def test_flood(make_lab: LabMaker, libcpg_program: Path) -> None:
     for process in floods:
         assert process.wait(200) == 0, process.output.read_text()
     check_one_order(loads)
-    # The kernel may drop the token and its copies: then the ring forms anew, with the same members.
+    # If the kernel drops the token and its retransmissions, the ring re-forms with the same members.
     after = lab.wait_formed()
     assert (after.members, after.quorate) == (before.members, before.quorate), lab.describe()
     for node in lab.nodes:
         growth = node.rss_bytes() - sizes[node.nodeid]
         print(f"{node!r}: {dropped(node)} dropped, grown by {growth >> 10} KiB")
         assert growth < GROWTH_MAX_BYTES
-        # Each of the two floods reaches a node with every other datagram at least.
+        # At least half of each flood's datagrams reach every node.
         assert dropped(node) > FROM_STRANGER // 2, "the flood was lost before it reached the daemon"
         assert node.log.stat().st_size < 100_000, "the log must not grow with the flood"
 
 
 def test_flood_without_source_address_checks(make_lab: LabMaker, libcpg_program: Path) -> None:
-    """Without the check of source addresses anybody's word counts: rings come and go, but nobody stops or grows, and
-    when it is over they are one ring again."""
+    """Without source address checks, forged packets are accepted and the membership changes repeatedly.
+
+    No daemon may crash or leak memory, and the nodes form one ring again after the flood.
+    """
     settings = RingSettings(token_ms=600, token_coefficient_ms=0, totem={"block_unlisted_ips": "no"})
     lab = make_lab("TTT", settings)
     lab.start()

@@ -16,7 +16,7 @@ def settings(transport: str) -> RingSettings:
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 def test_ring_lifecycle(make_loopback_lab: LabMaker, transport: str) -> None:
-    """Formed, one leaves, one crashes and quorum is lost, all return."""
+    """The ring forms, one node leaves, another crashes and quorum is lost, then both return."""
     lab = make_loopback_lab("TTT", settings(transport))
     first, second, third = lab.nodes
     lab.start()

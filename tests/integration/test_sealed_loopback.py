@@ -1,4 +1,4 @@
-"""Sealed rings of real daemons on this machine's loopback: they form, survive, and keep strangers out."""
+"""Encrypted rings of real daemons on loopback: they form, survive faults and reject outsiders."""
 
 import os
 import signal
@@ -15,7 +15,7 @@ from totemd_lab.ring import LabMaker, wait_until
 
 
 def settings(key: Path, transport: str = "udpu", **totem: str) -> RingSettings:
-    """A sealed ring with short timeouts; its key is new."""
+    """Generate a key, and return the settings for an encrypted ring with short timeouts."""
     write_key(key)
     crypto = totem or {"secauth": "on"}
     return RingSettings(
@@ -29,7 +29,7 @@ def write_key(path: Path) -> None:
 
 
 def sealing(node: Node) -> dict[str, int]:
-    """What a node's seal has counted."""
+    """Return the node's encryption counters."""
     assert isinstance(node, TotemdNode)
     stats = native.ask(node.socket, "stats", timeout_s=10)
     assert stats is not None
@@ -62,7 +62,7 @@ def test_encrypted_ring_lifecycle(
 
 
 def test_an_encryption_mismatch_is_logged_in_one_line(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
-    """One has another key, one has no seal, and the ring of the others is what it was."""
+    """One node has a different key and one has encryption off. The ring of the others is unaffected."""
     common = settings(tmp_path / "key")
     lab = make_loopback_lab("TTTT", common)
     ring, other_key, no_seal = lab.nodes[:2], lab.node(3), lab.node(4)

@@ -1,5 +1,7 @@
-"""A machine that is switched off or cut off is gone after a second or two, whatever the token timeout; a daemon that
-only stands still is not."""
+"""A host that is powered off or disconnected is evicted in a second or two, whatever the token timeout.
+
+A daemon that is merely stalled is not.
+"""
 
 import os
 import re
@@ -17,11 +19,14 @@ from totemd_lab.ring import LabMaker
 pytestmark = pytest.mark.root
 
 SLOW_MS = 60_000
-"""The token timeout. Who waits for it is noticed."""
+"""The token timeout: long enough that a test fails if the ring waits for it."""
 
 SOON_S = 10.0
 LEARNT_S = 2.0
-"""After this a ring's members know whose machines answer: one that has just refused many joins is asked again."""
+"""Time for members to learn which hosts answer probes.
+
+A host that has just refused many joins has to be probed again.
+"""
 
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
@@ -103,7 +108,7 @@ def test_the_documented_pause_hook_keeps_a_frozen_vm_in_the_ring(make_lab: LabMa
     call("thaw")
     assert lab.wait_formed(timeout_s=SOON_S).members == view.members
     assert not any("no longer answers" in node.log_text() for node in lab.nodes)
-    # It is waited for no more.
+    # The ring no longer waits for this node.
     lab.plug(guest, up=False)
     guest.kill()
     lab.wait_formed([lab.node(1), lab.node(3)], SOON_S)

@@ -1,4 +1,4 @@
-"""What real nodes have sent on knet: all of it is understood, and would be sent like that from here."""
+"""Captured knet traffic from corosync: totemd decodes all of it and produces identical datagrams."""
 
 import pytest
 
@@ -13,7 +13,7 @@ AES256 = Protection("aes256", "sha256", KEY)
 AES128 = Protection("aes128", "sha1", (CAPTURES / "knet-2.key").read_bytes())
 FILES = {"knet-clear": OPEN, "knet-zlib": OPEN, "knet-hash": Protection("none", "sha1", KEY)}
 FIRST_ROOMS = (482, 462)
-"""Bytes in a datagram of knet's own before it knows how much a link carries: clear, with SHA-1."""
+"""libknet's payload bytes per datagram before path MTU discovery: unprotected, and with SHA-1."""
 
 PING = "018100010000004b0400000000000058f8b02600000000000001"
 SEALED_PING = (
@@ -58,7 +58,7 @@ def test_each_captured_datagram_decrypts_and_reencodes_identically(name, protect
 
 
 def messages(name, protection, sender):
-    """By number: for whom, and all datagrams of the first copy."""
+    """Map each sequence number to the recipient and the datagrams of its first transmission."""
     cipher, found = make_cipher(protection, bytes), {}
     for captured_datagram in captured(name):
         plain = cipher.open(captured_datagram.payload)
@@ -73,7 +73,7 @@ def messages(name, protection, sender):
 @pytest.mark.parametrize("sender", [1, 2])
 @pytest.mark.parametrize(("name", "protection"), [item for item in FILES.items() if item[0] != "knet-zlib"])
 def test_the_same_packets_become_the_same_datagrams(name, protection, sender):
-    """Their parts, too; but for those that were sent before the sender knew how much the link carries."""
+    """Fragments match too, except those sent before the sender had discovered the path MTU."""
     network = Network(3, protection=protection)
     knet, cipher = network.nodes[sender].knet, make_cipher(protection, bytes)
     number = compared = 0
@@ -107,7 +107,7 @@ def test_a_node_that_listens_gets_each_message_once(name, protection):
 
 
 def test_a_node_follows_a_key_rotation():
-    """As the ring does: it opens both, then sends with the new one, then gives up the old one."""
+    """Like the captured ring, the node accepts both keys, then sends with the new one, then drops the old one."""
     datagrams = captured("knet-rekey")
     network = Network(3, protection=AES256, start=False)
     node = network.nodes[3]

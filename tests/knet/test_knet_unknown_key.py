@@ -1,4 +1,4 @@
-"""A node that does not know the others' key looks for it."""
+"""Key discovery by a node that does not know its peers' key."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def knet(nodeid: int, protection: Protection) -> Knet:
 
 @pytest.mark.parametrize("cipher", ["none", "aes128"])
 def test_a_node_without_a_key_drops_encrypted_pings(cipher: str) -> None:
-    """It can take anything for clear, and would answer."""
+    """Such a node could mistake any datagram for plaintext, and reply to it."""
     mine, theirs = knet(1, OPEN), knet(2, Protection(cipher, "sha1", bytes(128)))
     strange: list[bytes] = []
     mine.on_undecodable = lambda data, source, number: strange.append(data)

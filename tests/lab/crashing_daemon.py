@@ -1,7 +1,7 @@
-"""`totemd` that ends, as by SIGKILL, at a step of its work with the replicated configuration.
+"""A `totemd` that kills itself with SIGKILL at a chosen step of a replicated configuration change.
 
 CRASH_AT=STEP, one of: check, store NAME, stored NAME (once it is durable), write, keys (once the key file is written),
-written (once corosync.conf is). What the crash interrupts is not undone, what comes behind it does not happen.
+written (once corosync.conf is written). Interrupted work is not rolled back, and later steps do not run.
 """
 
 import os
@@ -15,13 +15,13 @@ from totemd.daemon.managed.configuration_effects import ConfigurationWriter
 from totemd.daemon.managed.configuration_files import ConfigurationFiles
 
 STEP = os.environ.get("CRASH_AT", "")
-"""Only what is done for a change counts, not what is done at the start."""
+"""The step to crash at. Applies only during a configuration change, not at startup."""
 
 started: list[str] = []
 
 
 def crash_if(step: str) -> None:
-    """End here if this is the step."""
+    """Kill the process if `step` is the configured step."""
     if step == "opened":
         started.append(step)
     elif started and step == STEP:
@@ -29,7 +29,7 @@ def crash_if(step: str) -> None:
 
 
 def wrapped(name: str, before: Callable[..., str], after: Callable[..., str], owner: Any = ConfigurationFiles) -> None:
-    """Have a method crash before or after its work."""
+    """Add crash points before and after a method."""
     real = getattr(owner, name)
 
     def method(self: object, *arguments: Any) -> Any:

@@ -27,18 +27,20 @@ INSTALLING: Final = (
     "tests/integration/systemd/test_migration.py",
     "tests/integration/systemd/test_crmsh.py",
 )
-"""Tests that spend minutes in tools such as pip, apt, pcs and crmsh. The first has no daemons that could suffer from
-the floods at the start of a run."""
+"""Tests that spend minutes in tools such as pip, apt, pcs and crmsh.
+
+The first runs no daemons, so the flood tests at the start of a run cannot disturb it.
+"""
 
 INSTALLING_WORKERS_MIN: Final = 5
 
 DAEMONS: Final = (
-    # The first three begin together. The floods and the many nodes take all processors, which chaos does not mind.
+    # The first three start together. The flood and many-node tests saturate all CPUs, which chaos tolerates.
     "tests/integration/test_flood.py",
     "tests/chaos/test_chaos.py",
     "tests/packaging/test_deb.py",
     "tests/integration/test_many_nodes.py",
-    # What takes minutes, so that nobody is left with it at the end.
+    # Tests that take minutes start early, so that they do not delay the end of the run.
     "tests/integration/systemd/test_new_machines.py",
     "tests/integration/systemd/test_migration.py",
     "tests/integration/systemd/test_crmsh.py",
@@ -64,25 +66,27 @@ DAEMONS: Final = (
     "tests/witness/",
     "tests/bench/",
 )
-"""Beginnings of tests' names, in the order in which they are handed out; the longest counts. Whatever starts daemons or
-waits for a clock belongs here."""
+"""Test id prefixes in scheduling order; the longest match wins.
+
+List every test that starts daemons or waits in real time.
+"""
 
 LABS: Final = frozenset({"make_lab", "make_loopback_lab"})
 """Fixtures that start daemons."""
 
 LONG: Final = ("tests/compiled/", "tests/sim/")
-"""What computes longest is handed out before the rest, so that nobody is left with it at the end."""
+"""The longest CPU-bound tests. They are scheduled before the other ones, so as not to delay the run's end."""
 
 PRIORITY: Final = os.getpriority(os.PRIO_PROCESS, 0)
 
 
 def is_worker() -> bool:
-    """Whether this process is one of several."""
+    """Return whether this process is a pytest-xdist worker."""
     return "PYTEST_XDIST_WORKER" in os.environ
 
 
 def place_of(nodeid: str) -> int | None:
-    """The place of a test, or of its file, among those with daemons; None if it only computes."""
+    """Return the index of a test or test file in DAEMONS, or None if it is CPU-bound."""
     places = [(len(beginning), place) for place, beginning in enumerate(DAEMONS) if nodeid.startswith(beginning)]
     return max(places)[1] if places else None
 
@@ -95,13 +99,13 @@ def lane_of(nodeid: str) -> Lane:
 
 
 def takes_long(item: pytest.Item) -> bool:
-    """Whether it starts daemons, or computes for more than a moment."""
+    """Return whether the test starts daemons or is otherwise slow."""
     slow = item.get_closest_marker("slow") is not None
     return slow or item.nodeid.startswith(LONG) or place_of(item.nodeid) is not None
 
 
 def turn(item: pytest.Item) -> tuple[int, int]:
-    """By this tests are sorted. Raises UsageError for a test whose daemons would run beside those of all others."""
+    """Return the test's sort key. Raises UsageError if the test starts daemons but is not listed in DAEMONS."""
     place = place_of(item.nodeid)
     if place is not None:
         return 0, place
@@ -111,7 +115,10 @@ def turn(item: pytest.Item) -> tuple[int, int]:
 
 
 def set_priority(item: pytest.Item) -> None:
-    """Give this process, and what it starts, the priority of the test that comes. Nobody but root could go back."""
+    """Set the priority of this worker and its future children for the next test.
+
+    Done only as root, because other users could not raise the priority again.
+    """
     if is_worker() and os.geteuid() == 0:
         os.setpriority(os.PRIO_PROCESS, 0, min(19, PRIORITY + lane_of(item.nodeid).value))
 
@@ -138,7 +145,7 @@ def next_unit(units: Iterable[str], worker: int, workers: int) -> str | None:
 
 
 def scheduler(config: pytest.Config, log: Any) -> Any:
-    """What hands out files, in the order of `turn`."""
+    """Return the xdist scheduler, which assigns files in the order of `turn`."""
     from xdist.scheduler import LoadFileScheduling
 
     class Scheduling(LoadFileScheduling):

@@ -1,4 +1,4 @@
-"""Joining: both sides together, whatever is lost or dies on the way (R06), and who is refused before (R07)."""
+"""Both sides of the join protocol: interruptions and crashes (R06), and rejected joiners (R07)."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -82,7 +82,7 @@ def test_a_join_from_end_to_end() -> None:
 
 
 def test_a_joiner_gets_its_votes_once_it_is_a_member() -> None:
-    """One vote at a time: then every majority before has a node in common with every majority after."""
+    """Votes are added one at a time, so that every old majority overlaps every new majority."""
     world = World()
     conversation(world, world.issue(votes=3), votes=3).run()
     completing = CompletionPlanner(1)
@@ -100,7 +100,7 @@ def test_a_joiner_gets_its_votes_once_it_is_a_member() -> None:
 
 
 def test_repeated_rejections_back_off() -> None:
-    """Until something changes: each try leaves a line in the history."""
+    """Each attempt adds a history entry, so retries back off until something changes."""
     world = World()
     conversation(world, world.issue(), votes=1).run()
     completing, times, now = CompletionPlanner(1), [], 0.0
@@ -132,7 +132,7 @@ def test_two_node_ends_with_the_vote_of_the_third_node() -> None:
 
 
 def test_a_step_completed_by_another_change_is_not_repeated() -> None:
-    """Two members may think of it at the same time; the slower one composes its change from the other one's."""
+    """Two members may plan the same step at once; the slower one builds its change on the other's result."""
     world = World()
     conversation(world, world.issue(votes=2), votes=2).run()
     joining = world.text
@@ -176,7 +176,7 @@ def test_a_node_without_votes_is_counted_as_one() -> None:
 
 
 def test_r05_joins_one_after_the_other() -> None:
-    """31 of them: ids in the order of joining, one version for each change, one text for all."""
+    """31 joins get ids in join order, one version per change and the same configuration text."""
     world = World()
     for number in range(2, 33):
         talk = conversation(world, world.issue(number), number)
@@ -204,7 +204,7 @@ def steps_of_a_join() -> int:
 @pytest.mark.parametrize("step", range(steps_of_a_join()))
 @pytest.mark.parametrize("dies", ["joiner", "member", "both", "connection"])
 def test_r06_interrupted_at_every_step_then_retried(step: int, dies: str) -> None:
-    """The cluster keeps its quorum, and a retry with the same ticket succeeds, whoever died when."""
+    """The cluster keeps quorum and a retry with the same ticket succeeds, whichever side dies at any step."""
     world = World()
     ticket = world.issue()
     talk = conversation(world, ticket)
@@ -213,7 +213,7 @@ def test_r06_interrupted_at_every_step_then_retried(step: int, dies: str) -> Non
         talk.run()
     assert world.configuration.quorum.expected_votes == 1
     if dies in ("joiner", "connection"):
-        # The member notices; a dead one does not.
+        # Only a member that is still running notices the disconnect.
         for action in talk.sponsor.disconnected():
             assert isinstance(action, Propose)
             world.carry(talk.sponsor, action.kind)
@@ -245,7 +245,7 @@ def test_r06_an_abandoned_join_leaves_nothing(step: int) -> None:
         assert due.kind == "abort-join"
         world.commit(due.kind, due.edit(world.text, 99))
     assert (world.configuration.nodes, world.configuration.removed) == (before.nodes, before.removed)
-    # Its ticket is as new for the same node.
+    # The same node can join again.
     assert isinstance(conversation(world, world.issue(2)).run(), Finish)
 
 
@@ -259,7 +259,7 @@ def test_a_ticket_is_for_one_node() -> None:
         ("n2 (192.0.2.2)", "was added as node 2", 2),
         ("n3 (192.0.2.3)", "was refused (used)", 0),
     ]
-    # The same node may come again, and is told the same.
+    # The same node may retry, and gets the same result.
     assert conversation(world, ticket).run() == Finish(2, JOIN_TIMEOUT_S)
     assert world.changes == ["join"]
 
@@ -304,7 +304,7 @@ def test_ids_are_the_lowest_never_used() -> None:
 
 
 def test_no_id_is_the_name_of_another_node() -> None:
-    """Else the daemon of the one would take itself for the other, and refuse the change."""
+    """Otherwise one daemon would mistake itself for the other node and reject the change."""
     world = World()
     world.text = add_node(world.text, replace(listed(3), name="2"))
     assert conversation(world, world.issue(), 5).run() == Finish(4, JOIN_TIMEOUT_S)
@@ -332,7 +332,7 @@ def test_r07_duplicates_are_refused_before_anything_changes(change: dict[str, ob
     before = world.text
     ticket = world.issue()
     hello = replace(hello_of(2, ticket), **change)  # type: ignore[arg-type] # the field's own type
-    # Whose key that is, it has: a copied disk.
+    # The joiner has the matching private key, as with a cloned disk.
     key = identity(1 if "public_key" in change else 2).private_key
     sponsor = world.sponsor()
     [answer, _] = introduce(sponsor, hello, Identity(hello.uuid, key))
@@ -341,12 +341,12 @@ def test_r07_duplicates_are_refused_before_anything_changes(change: dict[str, ob
     assert told in " ".join(answer.message.reasons)
     assert world.text == before
     sponsor.disconnected()
-    # Nothing is remembered of it: the right node can come with the ticket.
+    # The attempt does not consume the ticket: the right node can still use it.
     assert isinstance(conversation(world, ticket).run(), Finish)
 
 
 def test_a_pending_abort_completes_before_the_retry() -> None:
-    """A joiner that died with its place and comes again at once: first the old try is undone."""
+    """If a joiner dies after its reservation and retries at once, the earlier attempt is rolled back first."""
     world = World()
     ticket = world.issue()
     talk = conversation(world, ticket)
@@ -363,7 +363,7 @@ def test_a_pending_abort_completes_before_the_retry() -> None:
 
 
 def _greeted(world: World, ticket: Ticket, number: int) -> Sponsor:
-    """A connection whose joiner is now to probe."""
+    """Return a sponsor that has just told its joiner to probe."""
     sponsor = world.sponsor()
     [order] = introduce(sponsor, hello_of(number, ticket), identity(number))
     assert isinstance(order, Send)
@@ -372,7 +372,7 @@ def _greeted(world: World, ticket: Ticket, number: int) -> Sponsor:
 
 
 def _code(actions: Sequence[object]) -> str:
-    """Why somebody was refused."""
+    """Return the refusal's error code."""
     [answer, _] = actions
     assert isinstance(answer, Send)
     assert isinstance(answer.message, Refused)
@@ -380,7 +380,7 @@ def _code(actions: Sequence[object]) -> str:
 
 
 def _owners(world: World) -> list[tuple[str, bytes | None]]:
-    """Whose each ticket is."""
+    """Return the state and user of each ticket."""
     return [(ticket.state(NOW), ticket.used_by) for ticket in world.tickets.all()]
 
 
@@ -391,7 +391,7 @@ def test_concurrent_joins_with_one_ticket_admit_one_node() -> None:
     assert _code(introduce(second, hello_of(3, ticket), identity(3))) == "busy"
     second.disconnected()
     assert first.receive(report_of(2)) == [Propose("join")]
-    # It is as new when the change was not made, and taken while nobody knows.
+    # The ticket is released if the change is rejected, and stays reserved while the outcome is unknown.
     first.rejected(("no",))
     first.disconnected()
     third = _greeted(world, ticket, 3)
@@ -423,7 +423,7 @@ def test_a_voting_member_cannot_join_again() -> None:
 
 @pytest.mark.parametrize("stands_as", ["joining", "counted", "unknown"])
 def test_public_node_data_is_not_enough_to_impersonate_it(stands_as: str) -> None:
-    """With a good ticket, and all that corosync.conf has of the node, but not its private key."""
+    """The impostor has a valid ticket and the node's corosync.conf entry, but not its private key."""
     world = World()
     first = world.issue(1)
     if stands_as != "unknown":
@@ -440,14 +440,14 @@ def test_public_node_data_is_not_enough_to_impersonate_it(stands_as: str) -> Non
         eve = Identity(identity(2).uuid, identity(7).private_key)
         with pytest.raises(BadPacket):
             Prover(eve, FINGERPRINT).answer(question.message)
-        # The true node does not answer for it: its member has another certificate.
+        # The challenge cannot be relayed to the real node, which sees a different certificate.
         with pytest.raises(BadPacket):
             Prover(identity(2), b"another certificate's fingerprint").answer(question.message)
         assert _code(sponsor.receive(Proof(bytes(32)))) == "identity"
-        # Neither now nor by going away does it change anything, for the node or for its ticket.
+        # Neither the attempt nor the disconnect affects the node or its ticket.
         assert sponsor.disconnected() == []
         assert (world.text, _owners(world), world.tickets.busy) == (before, kept, set())
-        # But it is seen who came with it.
+        # The attempt is still recorded on the ticket.
         tried = world.tickets.find(ticket.digest)
         assert tried is not None
         assert tried.uses[-1] == TicketUse(NOW, "n2 (192.0.2.2)", "was refused (identity)")
@@ -482,7 +482,7 @@ def test_an_older_joiner_is_told_to_upgrade_and_leaves_nothing() -> None:
 
 
 def test_joining_through_an_older_member_without_proofs_works() -> None:
-    """As those of early versions: the keys come as they are."""
+    """Members of early versions send the keys directly, without asking for a proof."""
     world = World()
     ticket = world.issue()
     order, _ = world.probe_order()
@@ -509,11 +509,11 @@ def test_an_out_of_order_message_ends_the_handshake() -> None:
 def test_two_that_join_at_once_get_two_ids() -> None:
     world = World()
     one, two = conversation(world, world.issue(1), 2), conversation(world, world.issue(2), 3)
-    one.cut_at = 4  # behind its report's probes, before its change
+    one.cut_at = 4  # after the probes, before the configuration change
     with pytest.raises(Cut):
         one.run()
     assert two.run() == Finish(2, JOIN_TIMEOUT_S)
-    # As long as its first try is not over it is told to come again.
+    # While its first attempt is pending, the joiner is told to retry.
     again = conversation(world, world.issue(3), 2).run()
     assert isinstance(again, Fail)
     assert (again.code, again.again) == ("busy", True)
@@ -532,19 +532,19 @@ def test_only_the_lowest_voting_member_completes_a_join() -> None:
         completing.update(configuration, (1, 2, 3), True, 0.0)
         deciders.append(completing.decide(0.0) is not None)
     assert deciders == [True, False, False]
-    # Without 1 it is 2's turn; a component without quorum does nothing.
+    # Node 2 takes over from node 1; a partition without quorum does nothing.
     completing = CompletionPlanner(2)
     completing.update(configuration, (2, 3), False, 0.0)
     assert completing.decide(0.0) is None
     completing.update(configuration, (2, 3), True, 0.0)
     assert completing.decide(0.0) is not None
-    # Not twice at once, but again when nothing came of it.
+    # A step that had no effect is retried, but not immediately.
     assert completing.decide(0.5) is None
     assert completing.decide(1.5) is not None
 
 
 def test_leaving_in_two_steps() -> None:
-    """First the votes, then the node: nobody's quorum depends on when it ends."""
+    """The votes are removed before the node, so that quorum does not depend on when the node stops."""
     world = World()
     world.text = add_node(world.text, listed(2))
     world.commit("leave", mark_leaving(world.text, 2))
@@ -559,7 +559,7 @@ def test_leaving_in_two_steps() -> None:
     world.commit(due.kind, due.edit(world.text, 7))
     assert [(tomb.nodeid, tomb.version) for tomb in world.configuration.removed] == [(2, 7)]
     assert [node.nodeid for node in world.configuration.nodes] == [1]
-    # The one that leaves does not act, even if it is the lowest.
+    # The leaving node does not act, even if it has the lowest id.
     completing = CompletionPlanner(2)
     text = mark_leaving(add_node(add_node(new_text(), listed(2)), listed(3)), 2)
     completing.update(loaded(text), (2, 3), True, 0.0)
@@ -567,7 +567,7 @@ def test_leaving_in_two_steps() -> None:
 
 
 def test_a_ticket_is_invalidated_after_repeated_aborted_joins() -> None:
-    """Each is two entries of the history, which has an end."""
+    """Each aborted join takes two entries of the bounded history."""
     world = World()
     ticket = world.issue()
     for _ in range(ABORTED_MAX):

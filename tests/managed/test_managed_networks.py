@@ -1,4 +1,4 @@
-"""Clusters with several networks: who joins has an address on each, and a running cluster gets and loses one."""
+"""Clusters with several networks: joiners need an address on each, and networks can change at runtime."""
 
 from dataclasses import replace
 
@@ -190,7 +190,7 @@ TRIAL = Trial(b"t" * 16, 1, {nodeid: f"198.51.100.{nodeid}" for nodeid in (1, 2,
 
 
 def tried(lost=(), network=NETWORK, secrets=None):
-    """What is wrong with a network on which datagrams from one node to another are `lost`: (from, to, to all)."""
+    """Run a network trial and return its problems. `lost` lists dropped paths: (sender, receiver, multicast)."""
     members = {
         nodeid: Participant(
             nodeid, TRIAL, network, CLUSTER_ID, lambda nodeid=nodeid: [(secrets or {}).get(nodeid, b"s")]

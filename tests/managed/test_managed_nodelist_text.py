@@ -1,4 +1,4 @@
-"""Edits of the configuration's text: exactly the change that was asked for, and everything else as it was."""
+"""Edits to the configuration text make exactly the requested change and preserve everything else."""
 
 import hashlib
 from collections.abc import Callable
@@ -44,7 +44,7 @@ def comments(text: str) -> list[str]:
 
 @st.composite
 def texts(draw: st.DrawFn) -> str:
-    """Configurations of nodes 1 to N, written in any way: order, blanks, comments, other sections."""
+    """Generate configurations of nodes 1 to N with varying order, whitespace, comments and other sections."""
     count = draw(st.integers(1, 5))
     indent = draw(st.sampled_from(["", "  ", "\t", "        "]))
     noise = st.sampled_from(["", "", "# a comment { with } braces: all", "   ", "\t# another"])
@@ -75,7 +75,7 @@ def texts(draw: st.DrawFn) -> str:
 
 
 def unchanged(before: str, after: str, *, without: int | None = None) -> bool:
-    """Whether all comments are still there, but those inside the node that went."""
+    """Return whether all comments are preserved. Always true if a node was removed (`without`)."""
     kept = [comment for comment in comments(before) if comment in comments(after)]
     return without is not None or comments(before) == comments(after) == kept
 
@@ -96,7 +96,7 @@ def test_adding_a_node_adds_that_node(text: str, votes: int, joining: int | None
     assert now.nodes[:-1] == before.nodes
     assert (now.nodes[-1].uuid, now.nodes[-1].public_key) == (node.uuid.hex(), node.public_key)
     assert now.nodes[-1].quorum_votes == votes
-    # And taken out again without a trace, it is the text that it was.
+    # Dropping the node again restores the original text.
     assert drop_node(after, 9) == text
     with pytest.raises(OperatorError, match="already has a node 9"):
         add_node(after, node)

@@ -1,4 +1,4 @@
-"""Histories of whole rings that faults alone seldom lead to: what is special is made by hand, all else is checked."""
+"""Scripted ring scenarios that random faults rarely produce, verified by the usual history checks."""
 
 import pytest
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 def make_deaf(world: World, nodes):
-    """These nodes hear tokens and joins, but no messages, as long as they are in the set."""
+    """Drop messages, but not tokens or joins, sent to any node that is currently in `nodes`."""
     transmit = world.transmit
 
     def filtered(host, target, data, *, unicast):
@@ -24,7 +24,7 @@ def make_deaf(world: World, nodes):
 
 
 def test_a_newcomer_that_saw_the_tail_of_a_message_gets_all_of_it(formed_world):
-    # A token that rests would be kept until all of the message is sent, and a probation would outlast it.
+    # A direct token would be held until the whole message is sent, and a probation would outlast the message.
     world = formed_world(3, totem=(("direct_token", "no"), ("silence", "0")))
     world.network.split("1,2|3")
     assert world.run(5.0, lambda: world.lives[1].node.ring.members == (1, 2) and not world.lives[1].node.synchronizing)
@@ -45,7 +45,7 @@ def test_a_newcomer_that_saw_the_tail_of_a_message_gets_all_of_it(formed_world):
 
 def test_a_kill_among_the_last_messages_of_a_ring_stops_the_node(formed_world):
     world = formed_world(3)
-    # Node 3 hears no messages until the ring is over, so it is told to die in the middle of the next installation.
+    # Node 3 gets no messages in this ring, so the kill request arrives while it installs the next one.
     deaf = {3}
     make_deaf(world, deaf)
     one, three = world.lives[1], world.lives[3]
@@ -61,7 +61,7 @@ def test_a_kill_among_the_last_messages_of_a_ring_stops_the_node(formed_world):
 
 
 def test_a_node_that_missed_a_busy_ring_recovers_all_messages(formed_world):
-    """Each of three survivors has thousands of messages for it; together they would be more than a window holds."""
+    """Each of the three other nodes has thousands of messages to resend; together they exceed the window."""
     world = formed_world(4)
     deaf = {4}
     make_deaf(world, deaf)
@@ -70,7 +70,7 @@ def test_a_node_that_missed_a_busy_ring_recovers_all_messages(formed_world):
         sent += sum(world.send(nodeid, 1200, count=40) for nodeid in (1, 2, 3))
         world.run(0.02)
     deaf.clear()
-    # A ring without node 4's memory of the old one, but with node 4.
+    # Form a new ring that includes node 4, which has missed the old ring's messages.
     one = world.lives[1]
     one.call(lambda: one.node.ring.gather_again(Cause(CauseKind.REQUESTED), one.node.now))
     assert world.run(20.0, world.settled)
@@ -107,8 +107,7 @@ def test_the_last_node_to_start_is_admitted(formed_world, members):
 
 
 def test_ring_formation_does_not_wait_for_the_disk(formed_world):
-    """Nodes crash, come back, are restarted one after the other and all together; each disk takes ten times as long as
-    a ring needs to form."""
+    """Nodes crash and restart, singly and all at once. A disk write takes ten times as long as ring formation."""
     world = formed_world(4)
     world.ring_seq_margin = RING_SEQ_MARGIN
     for nodeid in world.hosts:

@@ -1,4 +1,4 @@
-"""Key rings that come in boxes are looked at before anything is accepted."""
+"""Key rings received in encrypted boxes are validated before any key is accepted."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -22,7 +22,7 @@ def opened(key_ring: bytes) -> bytes | None:
 
 
 def test_only_the_new_key_is_taken_from_a_received_key_ring() -> None:
-    """Early versions send what they have; a node that joined later must not have it."""
+    """Early versions send their whole key ring, but a node that joined later must not get the old keys."""
     keys = [Key.of(bytes([number]) * 32) for number in range(5)]
     taken: list[KeyRing] = []
     replication = object.__new__(Replication)

@@ -1,4 +1,4 @@
-"""The services' timers: once each, in the order of their deadlines, whatever their actions do to other timers."""
+"""Service timers fire once each, in deadline order, even if their callbacks change other timers."""
 
 from math import inf
 
@@ -65,7 +65,7 @@ def test_action_may_postpone_a_later_timer(timers: Timers) -> None:
 
 
 def test_timer_that_sets_itself_runs_once_per_turn(timers: Timers) -> None:
-    """Else one that is always due would keep the node from everything else."""
+    """Otherwise a timer that is always due would starve the node's other work."""
     ran: list[int] = []
 
     def again() -> None:

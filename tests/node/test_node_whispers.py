@@ -1,4 +1,4 @@
-"""What a program says to those on one other node costs no place in the order, and is multicast where that cannot be."""
+"""Unordered unicast to one node's clients bypasses the total order, or falls back to multicast."""
 
 import pytest
 
@@ -34,7 +34,7 @@ class Member:
 
 
 def members(*, early=None):
-    """One on each of three nodes; `early`: a node that does not know whispers."""
+    """Create a group member on each of three nodes. Node `early` does not support unordered unicast."""
     world = World(3)
     for nodeid in (1, 2, 3):
         world.start(nodeid)
@@ -57,7 +57,7 @@ def test_unordered_unicast_reaches_one_node_without_the_token():
 
 @pytest.mark.parametrize(("early", "to", "size"), [(1, 1, 4), (None, 2, 4), (None, 1, 5000), (None, 9, 4)])
 def test_unordered_unicast_falls_back_to_multicast(early, to, size):
-    """An older node, one's own, one that is in no ring with this one; and what is too long."""
+    """The cases: an older node, the sender's own node, a node outside the ring, and an oversized message."""
     world, found = members(early=early)
     found[2].whisper(to, bytes(size))
     world.run(0.1)
@@ -70,6 +70,6 @@ def test_unordered_unicast_requires_group_membership():
     with pytest.raises(ServiceError):
         found[2].whisper(1, b"x")
     world.run(0.1)
-    # Nor does one hear it whose node has no member there any more.
+    # Nothing is delivered on a node that no longer has a group member.
     found[1].life.node.cpg.whispered(2, 7, GROUP, b"x")
     assert found[1].heard == []

@@ -1,4 +1,4 @@
-"""The service's files by systemd's own checks, and what they promise. tests/integration/test_service*.py boot them."""
+"""Static checks of the unit files and their guarantees. The integration tests run them on booted hosts."""
 
 import json
 import os
@@ -32,7 +32,7 @@ def _needs(request: pytest.FixtureRequest) -> None:
 
 @pytest.fixture
 def units(tmp_path: Path) -> Path:
-    """The units with commands that are there."""
+    """Copies of the units whose commands point to existing executables."""
     for command in ("totemd", "totemctl", "totemd-files", "totemd-services"):
         (tmp_path / command).symlink_to("/bin/true")
     for name in UNITS:
@@ -66,7 +66,7 @@ def test_verify_finds_nothing(units: Path) -> None:
     ],
 )
 def test_security(units: Path, unit: str, most: float) -> None:
-    """Exposure by `systemd-analyze security`: 0 is none, 10 that of a service without any protection."""
+    """`systemd-analyze security` rates exposure from 0 (none) to 10 (no protection at all)."""
     result = analyze("security", "--offline=yes", f"--threshold={most * 10:.0f}", units / unit)
     assert result.returncode == 0, result.stdout
     listed = json.loads(analyze("security", "--offline=yes", "--json=short", units / unit).stdout)
@@ -95,7 +95,7 @@ def test_the_files_wait_timeout_matches_the_manual() -> None:
 
 
 def service_settings(unit: str) -> dict[str, list[str]]:
-    """Of its section [Service], by name."""
+    """Return the values in the unit's [Service] section, by key."""
     section = unit_file(unit).read_text().partition("[Service]")[2].partition("[Install]")[0]
     found: dict[str, list[str]] = {}
     for name, value in re.findall(r"^(\w+)=(.*)$", section, re.MULTILINE):
@@ -114,7 +114,7 @@ def test_the_corosync_unit_differs_only_in_privileges_and_restarts() -> None:
 
 
 def test_a_daemon_restart_does_not_restart_other_units() -> None:
-    # Requires=, BindsTo= and PartOf= would hand a stop or a restart on to all that is behind the target.
+    # Requires=, BindsTo= and PartOf= would propagate a stop or restart to all units that depend on the target.
     for word in ("Requires", "Requisite", "BindsTo", "PartOf"):
         for unit in ("totemd-quorum.service", "totemd-quorum.target", "totemd-files.service"):
             assert "totemd.service" not in setting(unit, word)
@@ -193,6 +193,6 @@ def test_docs_list_every_file_and_their_example_unit_is_valid(units: Path) -> No
 
 
 def test_systemd_analyze_enforces_its_threshold() -> None:
-    # The checks above prove nothing if it takes everything.
+    # The checks above prove nothing if systemd-analyze accepts everything.
     assert shutil.which("systemd-analyze")
     assert analyze("security", "--offline=yes", "--threshold=1", PACKAGING / "systemd" / "totemd.service").returncode

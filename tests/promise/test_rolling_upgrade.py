@@ -70,14 +70,14 @@ def restart(lab: Lab, replicas: dict[Node, Replica], node: Node, installed: Inst
 
 
 def tell(node: Node, words: str) -> None:
-    """By totemctl of the version that the node has."""
+    """Run a command with the totemctl of the node's own version."""
     assert isinstance(node, TotemdNode)
     status, text = node.control(*words.split())
     assert status == 0, text
 
 
 def change_votes(lab: Lab) -> None:
-    """What a node, of whatever version, is told of votes at run time all know."""
+    """Check that runtime vote changes reach all nodes, whichever version receives the command."""
     for asked, words, known in (
         (lab.node(1), "votes n2 2", (4, 4)),
         (lab.node(3), "votes n2 1", (4, 3)),
@@ -89,7 +89,7 @@ def change_votes(lab: Lab) -> None:
 
 
 def edit_and_reload(lab: Lab, token_ms: int) -> None:
-    """What is edited in the files is in force everywhere once they are read again."""
+    """Edit the token timeout in all configuration files, and check that a reload applies it on every node."""
     for node in lab.nodes:
         lab.configure(node, replace(lab.settings, token_ms=token_ms))
     tell(lab.node(1), "reload")
@@ -97,14 +97,14 @@ def edit_and_reload(lab: Lab, token_ms: int) -> None:
 
 
 def votes_of(node: Node) -> tuple[int, int]:
-    """Expected and present ones, as a node has them."""
+    """Return the node's expected and total votes."""
     with connect(node) as client:
         votes = client.status().votes
     return votes.expected, votes.total
 
 
 def token_of(node: Node) -> object:
-    """The token timeout with which a node works."""
+    """Return the node's effective token timeout."""
     with connect(node) as client:
         return client.cmap_get("runtime.config.totem.token").value
 

@@ -1,4 +1,4 @@
-"""knet's datagrams: the daemon does with them what the definitions say, and answers what real nodes answered."""
+"""The daemon handles knet datagrams as the protocol definitions specify, and replies as corosync did."""
 
 import json
 from collections import Counter
@@ -43,7 +43,7 @@ def test_link_control_packets_match_the_vectors():
 
 
 def test_data_packets_match_the_vectors():
-    """But for parts, whose size is the sender's choice."""
+    """Fragments are excluded, because the sender chooses their size."""
     whole = [(data, f) for data, f in _vectors("knet_data") if f["fragments"] == 1 and not f["compression"]]
     assert len(whole) == 2
     for data, f in whole:
@@ -89,7 +89,7 @@ def test_pings_and_probes_are_answered_as_by_corosync(capture):
 
 @pytest.mark.parametrize("capture", CLEAR)
 def test_corosync_packets_are_delivered_once(capture):
-    """Whole, of whatever number of parts and however compressed; what is for a node names it."""
+    """Packets are reassembled and decompressed, and unicast packets carry their target's node id."""
     nodes = {nodeid: make_knet(nodeid) for nodeid in (1, 2, 3)}
     kinds = Counter()
     for each in heard(capture):
@@ -109,7 +109,7 @@ def test_corosync_packets_are_delivered_once(capture):
 
 @pytest.mark.parametrize("capture", CLOSED)
 def test_the_daemon_decrypts_and_encrypts_like_corosync(capture):
-    """By cipher, hash and key as the definitions find them out."""
+    """The protocol definitions determine each datagram's cipher, hash and key."""
     met = Counter()
     for each in heard(capture):
         cipher, hash_name, content = definitions.uncover(each.data, KEYS)
@@ -125,7 +125,7 @@ def test_the_daemon_decrypts_and_encrypts_like_corosync(capture):
 
 @pytest.mark.parametrize("kind", [name for name, _ in definitions.DATAGRAMS.values()])
 def test_truncated_datagrams_are_rejected(kind):
-    """Parts of a packet have any length: it is checked when it is whole."""
+    """Only headers are truncated: a fragment may have any length, and packets are checked after reassembly."""
     definition = dict(definitions.DATAGRAMS.values())[kind]
     node = make_knet(1)
     for data, fields in _vectors(kind):

@@ -1,4 +1,4 @@
-"""Who is admitted, who is refused and told why, and who may catch up."""
+"""Admission: which nodes are accepted, which are rejected with a reason, and which may catch up."""
 
 from collections.abc import Callable
 
@@ -10,7 +10,7 @@ from worlds.sealed_nodes import KEY, Air, SealedNode, accept_all, pair
 
 
 def refuse(*nodeids: NodeId, reason: Reason = Reason.REMOVED) -> Callable[[Credentials], Verdict]:
-    """A judge that keeps these out."""
+    """Return an admission policy that rejects these nodes."""
 
     def judge(shown: Credentials) -> Verdict:
         return refused(reason, "because", "do this") if shown.nodeid in nodeids else ADMITTED
@@ -19,7 +19,7 @@ def refuse(*nodeids: NodeId, reason: Reason = Reason.REMOVED) -> Callable[[Crede
 
 
 def by_version(node: SealedNode) -> Callable[[Credentials], Verdict]:
-    """The judge of a managed cluster."""
+    """Return a managed cluster's admission policy: configuration versions must match."""
 
     def judge(shown: Credentials) -> Verdict:
         if shown.config_version < node.version:
@@ -32,7 +32,7 @@ def by_version(node: SealedNode) -> Callable[[Credentials], Verdict]:
 
 
 def hears(receiver: SealedNode, sender: SealedNode, air: Air) -> bool:
-    """Whether a packet of the sender counts there."""
+    """Return whether the receiver accepts a packet from the sender."""
     count = len(receiver.heard)
     air.say(sender, b"hello")
     return len(receiver.heard) > count
@@ -82,7 +82,10 @@ def test_both_sides_log_a_rejection_once(reason: Reason) -> None:
 
 
 def test_a_rejected_node_also_ignores_the_ring() -> None:
-    """Or it would answer, unheard, for ever; until who has refused it says that it is admitted, or is silent."""
+    """Otherwise it would reply forever and be ignored.
+
+    This lasts until the rejecting peer admits the node or stops sending.
+    """
     air = Air()
     first = air.node(1, judge=refuse(2))
     second, third = air.node(2), air.node(3)
@@ -247,13 +250,13 @@ def test_remote_names_and_texts_cannot_inject_terminal_escapes() -> None:
 
 
 def keys(air: Air) -> tuple[KeyRing, KeyRing]:
-    """Before a rotation and after it."""
+    """Return the key rings before and after a rotation."""
     before = KeyRing(KEY)
     return before, before.sending_with(new_key(air.random.randbytes)).settled()
 
 
 def test_a_rotation_loses_nothing() -> None:
-    """Accept, send, settle: at each step each pair of nodes understands each other, in whatever order they go."""
+    """Nodes can communicate at each step (accept, send, settle), whichever takes the step first."""
     air, first, second = pair()
     _, after = keys(air)
     assert hears(first, second, air)
@@ -278,7 +281,7 @@ def test_a_rotation_loses_nothing() -> None:
 
 
 def test_a_replayed_rejection_under_a_retired_key_has_no_effect() -> None:
-    """One has retired the old key, the other one still accepts it, and somebody plays a recording from before."""
+    """One node has retired the old key, the other still accepts it, and an old datagram is replayed."""
     air, first, second = pair()
     recording = SealedNode(2, air.random).seal.seal(b"from before")
     sending = KeyRing(KEY).sending_with(new_key(air.random.randbytes))
@@ -336,7 +339,7 @@ def test_a_member_that_missed_a_rotation_can_talk_although_its_session_is_known(
 
 
 def test_a_retired_key_cannot_displace_or_delay_a_current_session() -> None:
-    """A removed node that speaks as node 2, in a session of its own and in that of node 2."""
+    """A removed node impersonates node 2, first in its own session and then in node 2's."""
     air = Air()
     before, after = keys(air)
     first, second = air.node(1, keys=after), air.node(2, keys=after)
@@ -362,7 +365,7 @@ def test_a_retired_key_cannot_displace_or_delay_a_current_session() -> None:
     assert hears(first, newer, air), "the liar answered in the place of the dead session"
 
 
-# Two of a kind
+# Duplicate nodes
 
 
 def test_a_restarted_node_is_admitted_once_its_old_session_is_silent() -> None:

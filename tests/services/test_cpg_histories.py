@@ -1,4 +1,4 @@
-"""Whatever happens: in the end all nodes agree who is in which group, and those who were together saw the same."""
+"""After any faults, all nodes agree on group membership, and clients that stayed together saw the same events."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,7 +21,7 @@ Step: TypeAlias = tuple[str, int, int]
 
 nodeids = st.integers(1, SIZE)
 clients = st.integers(0, 40)
-# two bits of the number say in which component a node is; the other number is how many last words the old rings have
+# The first number selects each node's partition (two bits per node); the second counts the old rings' last messages.
 forms = st.tuples(st.just("form"), st.just(0) | st.integers(0, 4**SIZE - 1), st.integers(0, 3))
 turns = st.tuples(st.just("turns"), st.integers(1, 12), st.just(0))
 client_steps = st.tuples(st.sampled_from(["leave", "disconnect", "disconnect", "say", "say"]), clients, st.just(0))
@@ -41,7 +41,7 @@ steps = st.one_of(
 
 
 class Client(Recorder):
-    """A process in a group, or on its way there."""
+    """A process that has joined or is joining a group."""
 
     def __init__(self, nodeid: NodeId, cpg: Cpg, group: bytes, pid: int) -> None:
         super().__init__()
@@ -52,7 +52,7 @@ class Client(Recorder):
         self.connected = True
 
     def rounds(self) -> Iterator[tuple[RingId, list[object]]]:
-        """What it saw between two rings, when it was in the group all the time, with the ring at the end."""
+        """Yield each new ring with the events since the previous one, if the client was a member throughout."""
         since: int | None = None
         joined = False
         for index, event in enumerate(self.events):
@@ -65,7 +65,7 @@ class Client(Recorder):
 
 
 class History:
-    """A cluster and its clients, as the steps take them."""
+    """A cluster and its clients, driven by generated steps."""
 
     def __init__(self) -> None:
         self.cluster = ServiceCluster(SIZE, Cpg)
@@ -128,7 +128,7 @@ class History:
         self.settle(0, 0)
 
     def check_tables(self) -> None:
-        """Every node of a whole ring has the truth: exactly the ring's clients that are there and did not leave."""
+        """Check that each node of an intact ring lists exactly its connected clients that have not left."""
         nodes = self.cluster.nodes
         for node in nodes.values():
             if node.host.syncing or any(nodes[other].ring != node.ring for other in node.members):
@@ -162,14 +162,14 @@ def test_all_clients_converge_and_see_the_same_events(story: list[Step]) -> None
     for client in history.clients:
         assert client.cpg.state(client) in (EndpointState.UNJOINED, EndpointState.JOIN_COMPLETED)
 
-    # those who went from one ring to the next together saw the same events of their group in the same order
+    # Clients that moved to the next ring together saw the same group events in the same order.
     seen: dict[tuple[bytes, tuple[RingId, ...]], list[object]] = {}
     for client in history.clients:
         for ring, events in client.rounds():
             path = history.cluster.paths[client.nodeid, ring]
             assert seen.setdefault((client.group, path), events) == events
 
-    # each membership is the one before it, less those who left, and those who joined
+    # Each membership is the previous one, minus the processes that left, plus those that joined.
     for client in history.clients:
         last: set[tuple[NodeId, int]] | None = None
         for event in client.events:

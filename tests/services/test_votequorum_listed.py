@@ -1,4 +1,4 @@
-"""Votes of a replicated configuration count at once, on all nodes at one place of the order: nobody's quorum flaps."""
+"""Replicated vote changes apply at the same point in the total order on all nodes, so quorum never flaps."""
 
 from dataclasses import replace
 
@@ -14,7 +14,7 @@ from worlds.voting_cluster import VotingCluster
 
 
 def put_in_force(cluster: VotingCluster, votes: dict[int, int]) -> None:
-    """What happens at the activation of a configuration with these votes; then what the nodes say is delivered."""
+    """Activate a configuration with these votes, and deliver the resulting messages."""
     total = sum(votes.values())
     for nodeid, node in cluster.nodes.items():
         own = votes.get(nodeid, 0)
@@ -23,7 +23,7 @@ def put_in_force(cluster: VotingCluster, votes: dict[int, int]) -> None:
 
 
 def verdicts(cluster: VotingCluster) -> set[bool]:
-    """All that clients were told since `forget_events`."""
+    """Return the quorum states reported to clients since `forget_events`."""
     events = [event for node in cluster.nodes.values() for event in node.events.take()]
     return {event.quorate for event in events if isinstance(event, QuorumNotification)}
 
@@ -51,7 +51,7 @@ def test_one_vote_more_or_less_costs_nobody_the_quorum(before: dict[int, int], a
 
 
 def test_nodes_that_join_the_survivor_of_two_cost_it_nothing() -> None:
-    """They are members before they have votes: two at once, and then one after the other is counted."""
+    """Two nodes join at once without votes, then get their votes one after the other."""
     options = QuorumSettings(expected_votes=2, two_node=True, wait_for_all=True)
     cluster = VotingCluster(4, options, {1: 1, 2: 1, 3: 0, 4: 0})
     cluster.form([1, 2])
@@ -156,7 +156,7 @@ def test_configured_votes_cannot_be_set_at_run_time() -> None:
     ],
 )
 def test_a_force_yields_to_a_new_configuration_at_once(forced: int, after: dict[int, int], expected: int) -> None:
-    """Neither is less expected than is configured, nor does the number outlive the force."""
+    """Expected votes do not fall below the new configuration's, and the forced value ends with the override."""
     cluster = VotingCluster(3, votes={1: 1, 2: 1, 3: 3})
     cluster.form([1, 2, 3])
     if forced < 5:

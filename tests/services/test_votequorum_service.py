@@ -392,7 +392,7 @@ def test_a_reload_that_removes_the_dead_one_of_two_nodes_costs_no_quorum(votes: 
 
 
 def test_a_device_has_votes_while_any_member_configures_them() -> None:
-    """It may vote for that one: who has it in the file no more must not find a majority without it."""
+    """The device may vote for that member, so nodes that no longer configure it must still expect its votes."""
     cluster = VotingCluster(3, QuorumSettings(expected_votes=5, device_model="net", device_votes=2))
     cluster.form((1, 2, 3))
     for nodeid, votes in ((1, 2), (2, 2), (3, 0)):
@@ -597,7 +597,7 @@ def test_device_refusals() -> None:
 
 def test_votes_of_a_device_change_at_run_time() -> None:
     cluster = device_cluster()
-    refused(Code.INVALID_PARAM, lambda: cluster[1].votes.set_votes(0, 2))  # it would not cast them: quorum were lost
+    refused(Code.INVALID_PARAM, lambda: cluster[1].votes.set_votes(0, 2))  # uncast votes would cost quorum
     for nodeid in (1, 2):
         register(cluster, nodeid)
         cluster[nodeid].votes.device.poll(b"net", True, RingId(1, 4))

@@ -266,7 +266,7 @@ def test_a_node_partitioned_before_a_change_rejoins_quickly() -> None:
     assert settled_s < 10
 
 
-# That it sees
+# Detection of violations
 
 
 def test_an_exception_in_a_node_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""The synchronization engine alone, and several of them on a bus that keeps one order."""
+"""The synchronization engine, alone and with peers on a totally ordered bus."""
 
 from collections import deque
 from typing import NamedTuple
@@ -35,7 +35,7 @@ def regular(ring: RingId, members: tuple[NodeId, ...]) -> RingMembership:
 
 
 class NotedService:
-    """Writes every call into a list that services share."""
+    """A service that records every call in a list shared with the other services."""
 
     def __init__(self, service_id: int, calls: list[str], name: str) -> None:
         self._id = service_id
@@ -74,7 +74,7 @@ class NotedService:
 
 
 class Bench:
-    """Node 1 of a ring of 1, 2 and 3, with cpg and votequorum; the others' messages are made by hand."""
+    """Node 1 of a three-node ring, with cpg and votequorum. The test supplies the other nodes' messages."""
 
     MEMBERS = (1, 2, 3)
 
@@ -190,7 +190,7 @@ def test_the_configuration_service_syncs_before_the_others() -> None:
 
 @pytest.mark.parametrize("delivered_early", [False, True])
 def test_one_older_member_forces_a_barrier_per_service(delivered_early: bool) -> None:
-    """A barrier counts by its place in the order, and is repeated if it does not."""
+    """A barrier that is delivered too early does not count, and is sent again."""
     bench = Bench()
     bench.at_once = True
     bench.start()
@@ -278,7 +278,7 @@ def test_full_queue_delays_build_and_barrier_but_does_not_repeat_the_state() -> 
     ],
 )
 def test_abort_reaches_the_current_service_once(steps: int, aborted: list[str]) -> None:
-    """Also one that waits for barriers, so that what it has collected does not leak into the next round."""
+    """A service waiting for barriers is aborted too, so that its state does not leak into the next round."""
     bench = Bench()
     bench.start()
     engine = bench.engine
@@ -438,7 +438,7 @@ class BusService:
 
 
 class BusNode:
-    """An engine with its services, its send queue, and its place in the order of its ring."""
+    """An engine with its services, its send queue and its delivery position in the ring."""
 
     def __init__(self, world: "Bus", nodeid: NodeId, services: tuple[int, ...]) -> None:
         self.world = world
@@ -480,7 +480,10 @@ class BusNode:
                 self.services[message.service].collected.add(sender)
 
     def install(self, before: int) -> None:
-        """Move on to the pending ring; so many messages of the old one come before the change, the rest behind."""
+        """Install the pending ring.
+
+        `before` messages of the old ring are delivered before the transitional configuration, the rest after it.
+        """
         ring = self.pending
         if ring is None:
             return
@@ -496,14 +499,14 @@ class BusNode:
 
 
 class Bus(RuleBasedStateMachine):
-    """Rings come and go in the middle of rounds; nodes lag; whatever happened, the last ring synchronizes."""
+    """Rings change in mid-round and nodes lag, but the final ring always synchronizes."""
 
     SERVICES = ((0, 2, 3, 5), (2, 5), (2, 3, 9), ())
     NODES = st.sampled_from(range(1, len(SERVICES) + 1))
     OLDER = 2
-    """Knows of no turn at once, and all know that."""
+    """A node that cannot synchronize all services at once, as all other nodes know."""
     LATE_TO_KNOW = 4
-    """Has not heard that others know of it."""
+    """A node that has not yet learned that its peers can synchronize all services at once."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -27,7 +27,7 @@ SHORT = TotemParameters(
 
 @dataclass
 class Member:
-    """One node: its ring, and everything it handed up."""
+    """One node: its ring, and everything the ring delivered."""
 
     cluster: Cluster
     nodeid: NodeId
@@ -39,7 +39,7 @@ class Member:
     ring: Ring = field(init=False)
 
     def start(self) -> None:
-        """A (new) life, with what the disk holds."""
+        """Start a new incarnation from the stored ring sequence number."""
         rng = Random(f"{self.nodeid} {self.cluster.now}")
         self.effects = []
         self.ring = Ring(self.nodeid, self.cluster.parameters, self.stored_seq, self, rng.random, self.effects.append)
@@ -73,12 +73,12 @@ class Member:
 
     @property
     def messages(self) -> list[tuple[NodeId, bytes]]:
-        """What was delivered, without the configurations."""
+        """Return the delivered messages, without configuration changes."""
         return [entry for entry in self.log if isinstance(entry, tuple)]
 
 
 class Cluster:
-    """Nodes, a clock and a network that delays and loses packets at random, by one seed."""
+    """Nodes, a clock and a network with seeded random delay and loss."""
 
     def __init__(self, nodes: int, *, seed: int = 0, loss: float = 0.0, parameters: TotemParameters = SHORT) -> None:
         self.now = 0.0
@@ -102,7 +102,7 @@ class Cluster:
         self.members[nodeid].alive = False
 
     def partition(self, *components: tuple[NodeId, ...]) -> None:
-        """Split the network; none: heal it."""
+        """Partition the network, or heal it if called without arguments."""
         self.component = {nodeid: index for index, part in enumerate(components) for nodeid in part}
 
     def perform(self, member: Member) -> None:
@@ -132,7 +132,7 @@ class Cluster:
         heapq.heappush(self._queue, (self.now + delay, self._count, source, target, data))
 
     def run(self, duration_s: float, until: Callable[[], bool] | None = None) -> bool:
-        """Let time pass, at most `duration_s`; True as soon as `until` holds."""
+        """Advance the clock by at most `duration_s`. Return True as soon as `until` holds."""
         end = self.now + duration_s
         while True:
             if until is not None and until():
@@ -160,7 +160,7 @@ class Cluster:
                     self.perform(member)
 
     def formed(self, *nodes: NodeId) -> bool:
-        """Whether these nodes (default: all that live) are in one operational ring."""
+        """Return whether these nodes (default: all running nodes) are in one operational ring."""
         wanted = nodes or tuple(nodeid for nodeid, member in self.members.items() if member.alive)
         rings = {self.members[nodeid].ring.ring for nodeid in wanted}
         return len(rings) == 1 and all(

@@ -1,4 +1,4 @@
-"""The direct token in small rings: who has it, how it gets there, and what makes it rotate."""
+"""The direct token in small rings: which node holds it, how it is lent, and what triggers a rotation."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ from totemd.wire.packets import (
 )
 
 RTT_S = 0.001
-"""More than a packet there and back takes in these clusters."""
+"""An upper bound on the round-trip time in these clusters."""
 
 
 class Ring3:
-    """A formed ring whose token rests with node 1, and all that its nodes send from then on."""
+    """A formed ring with the token parked at node 1. Records all packets sent from then on."""
 
     def __init__(self, make_cluster: Any, nodes: int = 3, off: tuple[NodeId, ...] = (), leases: int = 0) -> None:
         """The first `leases` nodes announce the quorum lease, and with it the waiting list."""
@@ -106,7 +106,7 @@ class Ring3:
         return Counter(type(packet).__name__ for _, _, packet in self.packets)
 
     def lend(self, nodeid: NodeId) -> None:
-        """Have the token at `nodeid`, which has sent a message."""
+        """Move the token to `nodeid` by sending a message from that node."""
         self.send(nodeid, b"first of %d" % nodeid)
         assert self.cluster.run(RTT_S, lambda: self.core(nodeid).lending.holding)
         self.core(nodeid).lending.lap_due = Lap.NONE  # the network reorders, and a gap would make it rotate
@@ -119,7 +119,7 @@ def ring(make_cluster: Any) -> Ring3:
 
 
 def steady_ring(make_cluster: Any, nodes: int, *, older: bool = False) -> Ring3:
-    """Return a ring at the start of a rest, on a network that does not reorder. `older`: one member has no lease."""
+    """Return a ring whose token was just parked, without packet reordering. `older`: one member has no lease."""
     ring = Ring3(make_cluster, nodes, leases=nodes - older)
     ring.cluster.delays_s = (RTT_S / 5, RTT_S / 5)
     assert ring.cluster.run(1.0, lambda: not ring.core(1).lending.parked)
@@ -213,7 +213,7 @@ def test_the_token_stays_with_the_only_sender(ring: Ring3) -> None:
     ring.packets.clear()
     ring.send(2, b"b")
     assert ring.heard(2)[-1] == b"b"
-    # Until it sends nothing for long.
+    # The token returns once the borrower has been idle for a while.
     ring.cluster.run(1.0)
     assert ring.core(1).lending.parked
     assert not ring.core(2).lending.holding
@@ -308,7 +308,7 @@ def test_a_gap_makes_the_token_rotate(ring: Ring3) -> None:
 
 
 def lose_for_node_3(ring: Ring3, *payloads: bytes) -> None:
-    """Of node 1, in a ring whose members answer gaps."""
+    """Send messages from node 1 and drop them on the way to node 3, whose peers support gap requests."""
     for nodeid in (1, 2):
         ring.core(3).membership.features[nodeid] |= FEATURE_GAPS
     ring.cluster.drop = lambda source, target, data: target == 3 and data[3] == 1
@@ -348,7 +348,7 @@ def test_a_gap_without_an_answer_makes_the_token_rotate(ring: Ring3) -> None:
     lose_for_node_3(ring, b"a")
     ring.cluster.drop = lambda source, target, data: data[3] == 70
     for _ in range(20):
-        # So often that the token's rest does not end by itself.
+        # Send often enough that the token hold does not expire.
         ring.send(1, b"b")
         ring.cluster.run(RTT_S)
     assert (3, None) in ring.sent(HoldCancel)
@@ -499,7 +499,7 @@ def test_the_ring_continues_or_reforms_whatever_a_member_claims(make_cluster: An
             ring.hear(target, data.draw(st.sampled_from(claims)))
         ring.send(third, b"x")
         ring.cluster.run(data.draw(st.sampled_from((0.0, 0.001, 0.01))))
-    # What is sent on a forged token may have a number that is in use: it is lost, as with a forged token that rotates.
+    # A message sent on a forged loan may reuse a sequence number and be lost, as with a forged rotating token.
     ring.cluster.run(0.05)
     assert ring.cluster.run(30.0, ring.cluster.formed)
     ring.send(3, b"last")

@@ -1,4 +1,4 @@
-"""Ring numbers are stored ahead of their use: whenever the node crashes, its disk has all that it ever claimed."""
+"""Ring numbers are persisted before use: after any crash, the stored number covers all that were used."""
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -14,7 +14,7 @@ from worlds.nobody import Nobody
 
 
 class Numbers(RuleBasedStateMachine):
-    """A node that uses numbers as a ring does, driven as a daemon drives it, on a disk that answers when it likes."""
+    """Models a ring's use of sequence numbers in a daemon whose disk writes complete at arbitrary times."""
 
     def __init__(self):
         super().__init__()

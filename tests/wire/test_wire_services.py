@@ -1,4 +1,4 @@
-"""Codecs of cpg, cmap and cfg: layout, round trips, and what they do with bytes that are no messages.
+"""Codecs of cpg, cmap and cfg: layout, round trips and malformed input.
 
 The messages from corosync were captured from version 3.1.7; runs of zeros are written as (count).
 """

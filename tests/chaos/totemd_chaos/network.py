@@ -1,4 +1,4 @@
-"""The network's state as the sum of the faults that are in force, put into each node's namespace as nftables rules."""
+"""Translates the active network faults into nftables rules in each node's namespace."""
 
 from collections.abc import Iterable
 
@@ -19,7 +19,7 @@ table inet chaos {{
 
 
 def rules_of(node: int, address: dict[int, str], faults: Iterable[Action]) -> list[str]:
-    """What the node's namespace drops of its input while these faults are in force."""
+    """Return the node's input drop rules for these faults."""
     unheard: set[int] = set()
     rules = []
     for action in faults:
@@ -39,7 +39,7 @@ def rules_of(node: int, address: dict[int, str], faults: Iterable[Action]) -> li
 
 
 class Network:
-    """Keeps every namespace's rules as the faults in force want them."""
+    """Keeps each namespace's rules in sync with the active faults."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
         self._nodes = list(nodes)
@@ -47,7 +47,7 @@ class Network:
         self._installed: dict[int, list[str]] = {node.nodeid: [] for node in self._nodes}
 
     def apply(self, faults: Iterable[Action]) -> None:
-        """Make these the faults in force."""
+        """Replace the set of active faults."""
         faults = list(faults)
         for node in self._nodes:
             rules = rules_of(node.nodeid, self._address, faults)

@@ -37,7 +37,7 @@ times = st.integers(0, 2**63 - 1)
 
 @st.composite
 def trees(draw):
-    """Few names, so that two trees meet."""
+    """Generate a tree from a small set of names, so that the paths of two trees overlap."""
 
     def facts(kind, data=b""):
         return Facts(kind, draw(st.integers(0, 0o777)), draw(owners), draw(owners), draw(times), data)
@@ -72,18 +72,18 @@ def reset(files, tree):
 
 
 def limit_to(files, *trees_):
-    """Set the lowest limits that hold each of these."""
+    """Set the lowest size and entry limits that fit each of these trees."""
     size = max(sum(len(one.data) for one in tree.values()) for tree in trees_)
     files.set_limits(total_bytes=max(1, size), entries=max(map(len, trees_)))
 
 
 class Killed(BaseException):
-    """The command ends without any cleanup."""
+    """Simulates a command being killed without any cleanup."""
 
 
 @contextmanager
 def killed_after(changes):
-    """End a command before its next change, once it has made so many. Changes are small, so that there are many."""
+    """Kill a command once it attempts more than `changes` changes. Batches are small, so there are many."""
     left, change = iter(range(changes)), Files.change
 
     def change_or_die(*arguments, **options):
@@ -220,7 +220,7 @@ def test_progress_is_shown(store, monkeypatch, capsys):
     ("features", "expected"), [(FEATURES, (0o640, "adm", [])), (0, (0o600, "root", ["/private/key"]))]
 )
 def test_a_secret_keeps_its_mode_and_owner_or_is_reported(tmp_path, features, expected):
-    """The store refuses them as long as any node runs an earlier release."""
+    """The store rejects a secret's mode and owner while any node runs an earlier release."""
     with LonelyFiles(tmp_path / "store", sealed=True) as lonely, open_files(lonely.socket) as files:
         lonely.store.replica.features = features
         with tarfile.open(tmp_path / "backup.tar", "w") as made:
@@ -235,7 +235,7 @@ def test_a_secret_keeps_its_mode_and_owner_or_is_reported(tmp_path, features, ex
 
 @pytest.fixture
 def directory(tmp_path):
-    """A local tree with a read-only directory, and what it is in the files."""
+    """A local tree with a read-only directory, and its expected form in the shared files."""
     top = tmp_path / "top"
     (top / "sub").mkdir(parents=True)
     (top / "sub" / "x.arriving-1").write_bytes(b"x")

@@ -1,4 +1,4 @@
-"""`restore --at` gives what was there at that time, or names what it cannot vouch for."""
+"""`restore --at` restores the tree as of that time, or lists the paths that it cannot restore reliably."""
 
 import time
 from argparse import Namespace
@@ -27,7 +27,7 @@ HOUR_NS = 3600 * 10**9
 paths = st.sampled_from(
     ["/a", "/a/a", "/a/a/a", "/a/a/b", "/a/b", "/a/b/a", "/b", "/b/a", "/b/b", "/c.arriving-", "/c.arriving-/a"]
 )
-"""So few that most steps are possible."""
+"""A small set of paths, so that most generated steps are valid."""
 
 
 def step(do, **fields):
@@ -65,7 +65,7 @@ def lonely(tmp_path):
 
 
 def apply(lonely, wanted):
-    """Make the steps that are possible; return the time after them and the tree."""
+    """Apply the valid steps, and return the time and the tree afterwards."""
     with open_files(lonely.socket) as files:
         for one in wanted:
             with suppress(Refused):
@@ -133,7 +133,7 @@ def check_restore(lonely, path, time_ns, then):
         is_restored = is_in(one, path) and one in then
         wanted, found = then[one] if is_restored else before.get(one), after.get(one)
         if found and found.kind == "directory" and not (is_restored and children(after, one) == children(then, one)):
-            # Its time is that of its last new entry.
+            # The directory's mtime changes with each new entry, so ignore it.
             wanted, found = wanted[:4], found[:4]
         assert found == wanted, one
     for one in (one for one, reason in named.items() if reason == "in_the_way"):
@@ -147,7 +147,7 @@ def test_any_history_is_restored_exactly(running, periods_, when, path, hours_ah
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(history_requests, "RECORDS_MAX", 5)
         patch.setattr(history_requests, "PART_BYTES", 10)
-        # The clock of the node that writes.
+        # Skew the writing node's clock.
         patch.setattr(running.store.replica, "_wall_ns", lambda: time.time_ns() + hours_ahead * HOUR_NS)
         moments = [start(running), *(apply(running, period) for period in periods_)]
         named = check_restore(running, path, *moments[when % len(periods_)])

@@ -1,4 +1,4 @@
-"""What waits for a client's socket: in order, whatever the socket takes, and without a copy for each client."""
+"""A client's output queue keeps its order across partial writes, and does not copy data per client."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -8,7 +8,7 @@ from totemd.wire.groups import Buffer
 
 
 class Socket:
-    """Takes as many bytes as it has room for."""
+    """A fake socket that accepts at most `room` bytes."""
 
     def __init__(self) -> None:
         self.room = 0
@@ -35,7 +35,7 @@ def test_all_arrives_in_order(steps: list[tuple[list[bytes], int]]) -> None:
         assert output.write(more, sock.send) == len(sock.taken) - before
         assert put.startswith(sock.taken)
         assert bool(output) == (len(sock.taken) < len(put))
-        # It stopped for want of room, and for nothing else.
+        # Writing stops only when the socket is full.
         assert not output or not sock.room
     sock.room = len(put)
     output.write([], sock.send)
@@ -49,7 +49,7 @@ def test_queued_output_is_not_copied() -> None:
     for chunk in chunks:
         output.write([chunk], sock.send)
     assert [id(chunk) for chunk in output._chunks] == [id(chunk) for chunk in chunks]
-    # Nor is anything put together for a socket that may be full.
+    # Chunks are not concatenated for a socket that may be full.
     assert all(len(data) == 5000 for data in sock.offered)
     sock.room, sock.offered = 10**6, []
     while output:

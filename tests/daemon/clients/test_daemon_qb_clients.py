@@ -1,4 +1,4 @@
-"""The sockets of corosync's libraries with real connections: nobody keeps the ring, or others, waiting."""
+"""The libqb sockets with real connections: no client blocks the ring or other clients."""
 
 import os
 import select
@@ -29,13 +29,13 @@ from totemd.ipc.native.ports import Credentials
 from worlds.trio_node import TrioNode
 
 WAIT_S = 8.0
-"""Less than a stranger may take for its handshake."""
+"""Shorter than the handshake timeout."""
 OURSELVES = Credentials(os.getpid(), os.geteuid(), os.getegid())
 STRANGER = Credentials(1, 4321, 4321)
 
 
 class World(TrioNode):
-    """A node alone in its ring and its socket "cpg", under a name of this process."""
+    """A single-node ring whose "cpg" socket has a name unique to this process."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -51,7 +51,7 @@ class World(TrioNode):
         self.front = self.qb.dispatcher
 
     async def connect(self) -> tuple[RawClient, QbSession]:
-        """A client that was let in, and its session."""
+        """Connect a client, and return it with its session."""
         before = set(self.node.qb.sessions)
         client = await trio.to_thread.run_sync(RawClient, self.name)
         assert not client.error
@@ -80,7 +80,7 @@ async def running() -> AsyncIterator[World]:
 
 
 def ask(client: RawClient, count: int) -> None:
-    """Requests that are announced together."""
+    """Queue `count` requests, then notify the daemon of all of them at once."""
     for _ in range(count):
         client.put(request(LOCAL_GET), announce=False)
     client.notify(count)
@@ -275,7 +275,7 @@ def test_missing_memfd_support_is_a_clear_error(monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.parametrize("page_size", [4096, 16384, 65536])
 def test_rings_consist_of_whole_pages(monkeypatch: pytest.MonkeyPatch, page_size: int) -> None:
-    """Else no client can map a ring twice in a row, nor we its semaphore."""
+    """Otherwise clients cannot map a ring buffer twice back to back, and the daemon cannot map its semaphore."""
     mapped: list[int] = []
     mmap = qb_memory._LIBC.mmap
 

@@ -1,4 +1,4 @@
-"""knet's sockets, with something in place of the node's links."""
+"""The knet transport's sockets, with a stub for the node's links."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_queued_packets_are_sent_once_despite_knet_control_traffic(other: socket
     with closing(select.epoll()) as epoll, closing(KnetTransport(configuration, epoll)) as transport:
 
         def wrap(data: bytes, nodeid: int | None, now: float) -> list[bytes]:
-            # As a ping does that is due.
+            # Flush, as sending a due ping does.
             transport.flush()
             return [data]
 
@@ -87,7 +87,7 @@ def test_wake_ups_can_be_turned_off_on_every_link(other: socket.socket, address:
 
 @pytest.fixture
 def taken() -> Iterator[socket.socket]:
-    """Somebody else's, with the port of link 1."""
+    """An unrelated socket that occupies link 1's port."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as opened:
         opened.bind(("127.0.0.3", reserve_port()))
         yield opened

@@ -1,4 +1,4 @@
-"""Locks: one session's at a time, in the order in which they came, with tokens that grow."""
+"""Locks are held by one session at a time and granted in request order, with increasing fencing tokens."""
 
 from math import inf
 
@@ -70,7 +70,7 @@ def test_a_lock_outlives_its_store():
     state = new_state()
     token = apply(state, Acquire("l", 1, 500)).token
     assert apply(state, Renew("l", token), b"another1").token == token
-    # A program of the new life with the same number has nothing to do with it.
+    # A client with the same number in the new incarnation does not hold the lock.
     assert apply(state, Acquire("l", 1, 500), b"another1").code == "locked"
     assert apply(state, Release("l", token), b"another1").code == ""
 
@@ -102,13 +102,13 @@ def test_waiters_are_bounded_and_removed_with_their_store():
 
 
 WAIT_S = GRACE + GRACE_S
-"""The countdown of a lease of one second."""
+"""The time until a one-second lease expires."""
 
 HOLDER, OTHER, ME = (1, 10), (2, 20), (3, 30)
 
 
 class Judge:
-    """The countdowns of a store, and a state in which the store with LIFE holds lock "l" for a second."""
+    """A store's lease timers, and a state in which incarnation LIFE holds lock "l" with a one-second lease."""
 
     def __init__(self, life=b"bystande"):
         self.state, self.sent = new_state(), []
@@ -167,7 +167,7 @@ def test_a_silent_member_may_be_the_holder_unless_seen_elsewhere():
 
 
 def test_a_replica_that_fell_behind_forgets_its_countdowns():
-    """The same number of renewals may stand for a later renewal than the one it has seen."""
+    """An unchanged renewal count may belong to a later renewal than the one the replica saw."""
     judge = Judge()
     judge.round(0.0, [ME])
     judge.leases.fell_behind()

@@ -1,4 +1,4 @@
-"""Operations and messages as bytes; and the same state from the same operations, wherever they are done."""
+"""Encoding of operations and messages. The same operations produce the same state on every replica."""
 
 import os
 import subprocess
@@ -101,7 +101,7 @@ def test_a_corrupt_message_raises_only_bad_packet(message, data):
         found = decode_message(bytes(encoded))
     except BadPacket:
         return
-    # Whatever it is now, it can be said again.
+    # Anything that decodes must survive a round trip.
     assert decode_message(encode_message(found)) == found
 
 

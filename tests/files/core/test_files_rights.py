@@ -1,4 +1,4 @@
-"""Who may do what, looked at in the moment in which it is done."""
+"""File permissions are checked when an operation is applied."""
 
 import pytest
 

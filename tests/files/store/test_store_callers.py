@@ -1,4 +1,4 @@
-"""Who a program's user is, by names that all copies take."""
+"""A client's user is identified by names that all replicas accept."""
 
 from types import SimpleNamespace
 

@@ -1,4 +1,4 @@
-"""What the store posts, as a daemon reads it that is slower than the store."""
+"""The store's posts to a daemon that reads more slowly than the store writes."""
 
 import socket
 import tempfile
@@ -12,7 +12,7 @@ from totemd.ipc.native.frames import FrameDecoder
 
 
 class Calls:
-    """Instead of the epoll."""
+    """A fake epoll loop."""
 
     def register(self, descriptor, call):
         self.call, self.wants_room = call, False

@@ -1,4 +1,4 @@
-"""A copy on the disk: what was written is there again, whole or not at all, and damage is told and not served."""
+"""A replica's database: writes are durable and atomic, and corrupt data is reported instead of served."""
 
 import shutil
 import sqlite3
@@ -23,7 +23,7 @@ DAY_NS = 86400 * 10**9
 
 
 def together(effects, digest=b"", now_ns=0):
-    """Several effects as one."""
+    """Combine several effects into one write batch."""
     found = Unwritten()
     for effect in effects:
         found.add(effect, now_ns)
@@ -32,7 +32,7 @@ def together(effects, digest=b"", now_ns=0):
 
 
 def begin(database):
-    """A state whose beginning is stored."""
+    """Create a state and store its first epoch."""
     state = State()
     database.write(together([Store(state.found({}))], state.digest()), 0)
     database.write(together([Promise(1, b"S"), Store(state.begin_epoch(1, ()))], state.digest()), 0)
@@ -71,7 +71,7 @@ def test_written_state_is_reloaded(tmp_path_factory, wanted, at_once):
 
 
 def test_a_store_that_is_killed_loses_nothing(tmp_path):
-    """What its files are at each moment after a write is enough."""
+    """A copy of the database files taken right after any write contains that write."""
     database = Database(tmp_path / "files.sqlite")
     database.load(COPY)
     state = begin(database)
@@ -94,7 +94,7 @@ def test_a_failed_write_keeps_the_previous_state(tmp_path):
     good = state.apply(b"12345678", 9, 0, Change((Put("a", b"2"),)))[1]
     with pytest.raises(OSError, match="files"):
         database.write(together([Store(good), Store(impossible)], state.digest()), 0)
-    # And it can be written again.
+    # The database is still writable.
     database.write(together([Promise(4, b"S")]), 0)
     database.close()
     loaded = reload(tmp_path / "files.sqlite")
@@ -142,7 +142,7 @@ def test_a_damaged_file_is_reported_and_never_served(tmp_path, place, damage):
         found = reload(other).state.digest()
     except MachineError:
         return
-    # What was hit is not the state's: free room, or an index.
+    # The corruption hit free space or an index, not the state.
     assert found == (tmp_path / "digest").read_bytes()
 
 
@@ -174,7 +174,7 @@ def test_older_versions_are_kept_for_a_time(tmp_path, monkeypatch):
     database.tidy(2 * DAY_NS + OLD_S * 10**9 + 1)
     assert [one.version for one in database.old_versions("/a", 10)] == [second]
     assert database.old_content("/a", first) is None
-    # With too much of them the oldest go first.
+    # Over the size limit, the oldest versions are pruned first.
     monkeypatch.setattr(module, "OLD_BYTES_MAX", 300_000)
     changes = (Change((Put("b", b"%d" % number),)) for number in range(3000))
     stored = [Store(state.apply(b"12345678", state.count + 1, 0, change)[1]) for change in changes]
@@ -211,7 +211,7 @@ def test_an_intermediate_version_is_kept_on_a_slow_disk(tmp_path):
 
 
 def test_pruning_computes_the_total_size_once(tmp_path, monkeypatch):
-    """All copies do it at the same time, and changes wait for it."""
+    """All replicas prune at the same time, and pruning blocks writes."""
     database = Database(tmp_path / "files.sqlite")
     database.load(COPY)
     state = begin(database)

@@ -1,4 +1,4 @@
-"""The quorum device: corosync's own qdevice and qnetd, unmodified, and a device of our own beside both daemons."""
+"""The quorum device: corosync's unmodified qdevice and qnetd, and a test device against both daemons."""
 
 import re
 import sys
@@ -83,27 +83,27 @@ say(v.call("qdevice_register", c_char_p(b"Q")), v.poll(b"Q", 1, v.ring))
 
 
 def play(lab: Lab, nodeid: int, script: str) -> str:
-    """Play a script of calls beside a node."""
+    """Run a script of library calls on a node, and return its output."""
     return run(lab.node(nodeid).place, [sys.executable, str(PROBE)], text_in=script, timeout_s=60).stdout
 
 
 def tool(lab: Lab, nodeid: int, *argv: str) -> str:
-    """What a tool prints, and its status; without the date."""
+    """Return a tool's exit status and output, without the date and the ring number."""
     result = run(lab.node(nodeid).place, argv, check=False)
-    # How many rings there were depends on who met whom first.
+    # The ring number depends on the order in which the nodes merged.
     varying = r"Date: .*|(?<=Ring ID: {10}1\.)\w+"
     return f"{argv} {result.returncode}\n" + re.sub(varying, "", result.stdout + result.stderr)
 
 
 def synchronizing(node: Node) -> bool:
-    """Whether its services exchange what they know."""
+    """Return whether the node's services are synchronizing."""
     assert isinstance(node, TotemdNode)
     status = native.status(node.socket)
     return status is not None and bool(status["syncing"])
 
 
 def configured(lab: Lab, section: str) -> Lab:
-    """The same with a device that this test plays itself."""
+    """Add a device section to each node's configuration. The test acts as the device."""
     for node in lab.nodes:
         text = node.conf.read_text()
         node.conf.write_text(text.replace("quorum {\n", f"quorum {{\n    device {{\n        {section}\n    }}\n", 1))
@@ -111,7 +111,7 @@ def configured(lab: Lab, section: str) -> Lab:
 
 
 def calls(lab: Lab) -> str:
-    """All of a device's calls, and what the tools say of it."""
+    """Make every quorum device call, and return the results with corosync-quorumtool's output."""
     lab.start()
     lab.wait_formed()
     return "\n".join(
@@ -157,7 +157,7 @@ def test_the_tools_work_while_synchronization_waits_for_the_device(make_lab: Lab
     lab.wait_formed()
     assert play(lab, 1, HOLD_SYNCHRONIZATION) == "1 1\n"
     lab.node(2).kill()
-    # A tool that is under way when synchronization begins is held until its end, as with corosync.
+    # As with corosync, a tool that is running when synchronization begins blocks until it ends.
     assert wait_until(lambda: synchronizing(lab.node(1)), 10), lab.describe()
     wait_log = "A,V,NMW n1 (local)\n         2          1         NR n2\n"
     assert wait_log in wait_votes(lab, [lab.node(1)], "Total votes:      2.*NR n2")[1]
@@ -173,7 +173,7 @@ def devices() -> Iterator[ExitStack]:
 
 
 def with_devices(lab: Lab, stack: ExitStack, directory: Path) -> list[Qdevice]:
-    """A formed ring whose devices all vote."""
+    """Start qnetd, the ring and its quorum devices, and wait until all devices vote."""
     qnetd = Qnetd(lab, directory)
     stack.callback(qnetd.kill)
     add_device(lab, qnetd.address, **TIMES)

@@ -1,5 +1,4 @@
-"""A managed cluster on several networks, by its commands: made with two, joined, one taken away and given back while
-it runs."""
+"""A managed cluster on two networks: create it, join nodes, then remove and re-add a link at runtime."""
 
 import json
 from collections.abc import Iterator
@@ -20,7 +19,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
 
 
 def further(machine: Machine) -> str:
-    """Its address on the second network."""
+    """Return the host's address on the second network."""
     return machine.address.replace("127.0.0.", "127.0.9.")
 
 
@@ -33,7 +32,7 @@ def all_up(machine: Machine, networks: int, nodes: int) -> bool:
 def test_links_are_added_and_removed_while_the_cluster_runs(machines: Machines) -> None:
     hake, ling, tope = [machines.add(name, number) for number, name in enumerate(("hake", "ling", "tope"), 1)]
     machines.create(hake, "--link", further(hake), token_ms=3000)
-    # Where its own address is not plain it is asked for, and nothing is left of the try.
+    # If the joiner's address is ambiguous, the join asks for it and leaves nothing behind.
     refused = ling.join(ticket(hake), status=1)
     assert "the cluster has 2 links" in refused
     assert f"link 1: hake {further(hake)}" in refused
@@ -52,7 +51,7 @@ def test_links_are_added_and_removed_while_the_cluster_runs(machines: Machines) 
     assert all_up(tope, 1, 3)
     assert "is the only link" in hake.run("link", "remove", "0", status=1)
 
-    # An address that a machine lacks: each pair that does not work is named, and nothing changes.
+    # With an address that the host lacks, each failing pair is reported and nothing changes.
     words = [f"{machine.name}={further(machine)}" for machine in members]
     before = hake.config.read_text()
     assert "missing: tope=ADDRESS" in ling.run("link", "add", *words[:2], status=1)
@@ -69,7 +68,7 @@ def test_links_are_added_and_removed_while_the_cluster_runs(machines: Machines) 
     for machine in members:
         wait_until(lambda machine=machine: all_up(machine, 2, 3), 10, machine.run("link"))
 
-    # Who is away cannot be tried.
+    # A link to an offline node cannot be tested.
     tope.stop()
     wait_until(lambda: hake.is_settled(2) or len(hake.status()["members"]) == 2, 15, hake.log_tail())
     third = [f"{machine.name}={machine.address.replace('127.0.0.', '127.0.8.')}" for machine in members]

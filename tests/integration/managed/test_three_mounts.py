@@ -1,4 +1,4 @@
-"""What is written through one node's mount is read through the others', at every step of a node's death and return."""
+"""Writes to one node's mount are visible in the others at every stage of a node's failure and return."""
 
 import itertools
 import os
@@ -105,7 +105,7 @@ def test_a_write_on_one_mount_is_visible_on_the_others(make_lab):
 
         third.node.kill()
         exchange(first, second)
-        # Without its daemon it has what it had, and takes nothing.
+        # Without its daemon, the mount serves the last known data and rejects writes.
         assert (third.directory / "file").read_text() == known
         with pytest.raises(OSError, match="Read-only"):
             (third.directory / "file").write_text("lost")

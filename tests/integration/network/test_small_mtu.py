@@ -1,4 +1,4 @@
-"""A node whose interface is too small for the others' packets: it stays out and says why, and the others go on."""
+"""A node whose MTU is too small stays out of the ring and reports why, while the others continue."""
 
 import pytest
 
@@ -15,7 +15,7 @@ LARGE = b"x" * 6000
 
 
 def large_ring(make_lab: LabMaker, kinds: str) -> Lab:
-    """Interfaces for large frames, but for the last node's."""
+    """Create a lab with jumbo frames on all nodes except the last."""
     lab = make_lab(kinds, RingSettings(totem={"netmtu": "9000"}))
     for node in lab.nodes:
         lab.set_mtu(node, 9000)
@@ -26,7 +26,7 @@ def large_ring(make_lab: LabMaker, kinds: str) -> Lab:
 
 
 def send_and_hear(node: Node) -> None:
-    """A message that does not fit into small frames is multicast and comes back."""
+    """Multicast a message larger than the small MTU, and wait for its delivery."""
     assert isinstance(node, TotemdNode)
     with connect(node.socket, timeout_s=WAIT_S) as client, client.join("large", timeout_s=WAIT_S) as group:
         group.multicast(LARGE, timeout_s=WAIT_S)
@@ -52,7 +52,7 @@ def test_a_node_with_a_small_mtu_stays_out(make_lab: LabMaker, kinds: str) -> No
     assert "eth0 has an MTU of 1500 bytes" in small.log_text()
     assert lab.wait_formed(lab.nodes[:-1], WAIT_S).quorate
     send_and_hear(lab.nodes[1])
-    # Nobody need restart it.
+    # The node joins without a restart.
     lab.set_mtu(small, 9000)
     lab.wait_formed(timeout_s=WAIT_S)
     send_and_hear(small)

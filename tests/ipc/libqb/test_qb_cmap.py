@@ -1,4 +1,4 @@
-"""libcmap's requests and its event: layouts against definitions of their own, every code, iterators and trackers."""
+"""libcmap's requests and event: layouts against independent definitions, result codes, iterators, trackers."""
 
 from typing import Any
 
@@ -20,7 +20,7 @@ from worlds.library_client import LibraryClient
 SET, DELETE, GET, ADJUST, ITER_INIT, ITER_NEXT, ITER_FINALIZE, TRACK_ADD, TRACK_DELETE, SET_MAP = range(10)
 RESPONSES = {**{function: function for function in range(9)}, SET_MAP: 10}
 SIZES = {0: 24, 1: 24, 2: 40, 3: 24, 4: 32, 5: 304, 6: 24, 7: 32, 8: 32, 10: 24}
-"""Of responses without a value."""
+"""The sizes of responses that carry no value, by response id."""
 U8, U32, STRING, BINARY = CmapType.U8, CmapType.U32, CmapType.STRING, CmapType.BINARY
 ALL, PREFIX = 7, 8
 
@@ -95,7 +95,7 @@ class Client(LibraryClient):
         return Code(HEADER.parse(self.asked(function, fields)).error)
 
     def asked(self, function: int, fields: bytes) -> bytes:
-        """The response; every one has its own id and full size, also when the request is refused."""
+        """Send a request and return the response, checking its id and full size even if it is an error."""
         message = self.ask(function, fields)
         assert message is not None
         header = HEADER.parse(message)
@@ -105,7 +105,7 @@ class Client(LibraryClient):
         return message
 
     def told(self) -> list[tuple[int, int, str, tuple[int, bytes], tuple[int, bytes]]]:
-        """Events: the client's handle, the kind, the key, type and bytes of the new and the old value."""
+        """Return the events as (client handle, kind, key, new value, old value). A value is (type, bytes)."""
         events = []
         for message in self.take():
             event = NOTIFY.parse(message)
@@ -407,7 +407,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 def test_events_rebuild_the_map(steps: list[tuple[str, str, bytes]]) -> None:
-    """A program that applies what its trackers tell it has what the daemon has; it is told of changes alone."""
+    """Applying tracker events reproduces the daemon's map, and every event is an actual change."""
     world = World()
     client, watcher = Client(world.services, SERVICE), Client(world.services, SERVICE)
     watcher.track("a.", ALL | PREFIX)

@@ -1,4 +1,4 @@
-"""What a user whom section `readers` alone lists may do by corosync's libraries: look, without seeing secrets."""
+"""Users listed only in `readers` get read-only access through corosync's libraries, and see no secrets."""
 
 import errno
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ LOOKING = {
     "quorum": {0, 1, 2, 3, 4},
     "votequorum": {0, 3, 4},
 }
-"""Requests of protocol/, chapter "Library messages"."""
+"""The ids of the read-only requests (protocol/, chapter "Library messages")."""
 
 GET, BEGIN, NEXT, TRACK = 2, 4, 5, 7
 
@@ -47,7 +47,7 @@ SECRET = (
 
 
 class Served:
-    """A node that serves."""
+    """A fake node that is ready to serve requests."""
 
     synchronizing = queue_critical = False
     served = queue_ready = True
@@ -55,7 +55,7 @@ class Served:
 
 
 class Client:
-    """Reads all at once."""
+    """A client that reads every message immediately."""
 
     message_max = 1 << 20
 
@@ -77,10 +77,10 @@ class Client:
         return len(messages)
 
     def set_flow(self, word: int) -> None:
-        """Nothing."""
+        """Ignore flow control."""
 
     def ask(self, ident: int, body: bytes = bytes(600)) -> tuple[Code | None, bytes]:
-        """The response's result, if there is one, and its fields."""
+        """Send a request, and return the response's result code (None without a response) and body."""
         self.responses.clear()
         self.session.receive_all([REQUEST_HEADER.pack(ident, REQUEST_HEADER.size + len(body)) + body])
         if not self.responses:
@@ -94,7 +94,7 @@ def world() -> World:
     world = World(access=AccessSettings(reader_uids=(READER.uid,)))
     world.form(1)
     for key in (*PUBLIC, *SECRET):
-        # As the daemon has them from its file, or another program has set them.
+        # As if loaded from the configuration file or set by another client.
         world.cmap.publish(key, CmapEntry(CmapType.STRING, "x"))
     return world
 

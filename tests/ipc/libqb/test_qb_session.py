@@ -1,4 +1,4 @@
-"""One connection: admission, order, what waits, and what ends it."""
+"""A libqb session: admission, ordering, queueing and disconnection."""
 
 from collections.abc import Sequence
 from types import SimpleNamespace
@@ -22,7 +22,7 @@ SYNCHRONIZED = {"synchronizing": False, "critical": False}
 
 
 class Echo:
-    """A front."""
+    """A fake service front end."""
 
     def __init__(self, port: Port) -> None:
         self.port = port
@@ -85,7 +85,7 @@ class FakeLink:
 
 
 class World:
-    """A session, its front, its client and its node."""
+    """A session with a fake front end, client and node."""
 
     def __init__(self, service_id: int = 2) -> None:
         self.queue_ready = True
@@ -101,7 +101,7 @@ class World:
         return self.front
 
     def ask(self, ident: int, body: bytes = b"", size: int | None = None) -> tuple[int, int, int] | None:
-        """The header of the response, if there is one."""
+        """Send a request, and return the response header or None."""
         before = len(self.link.responses)
         self.session.receive(
             REQUEST_HEADER.pack(ident, REQUEST_HEADER.size + len(body) if size is None else size) + body
@@ -146,7 +146,7 @@ def test_client_disconnect_request() -> None:
 
 
 def test_multicasts_without_room_wait_and_keep_their_order() -> None:
-    """No client hears of a failed multicast, so that none may be lost."""
+    """Clients are never told that a multicast failed, so none may be dropped."""
     world = World()
     world.queue_ready = False
     assert world.ask(MULTICAST, b"1") is None
@@ -198,7 +198,7 @@ def test_deferred_reply() -> None:
 
 @given(steps=st.lists(st.one_of(st.just("event"), st.just("respond"), st.integers(0, 4))))
 def test_everything_arrives_once_and_in_order(steps: list[str | int]) -> None:
-    """Whenever the client makes room (a number: for so many messages)."""
+    """The client reads at arbitrary times: an integer step frees space for that many messages."""
     world = World()
     world.link.room = 0
     sent: dict[str, list[bytes]] = {"event": [], "respond": []}
@@ -260,7 +260,7 @@ def test_a_client_with_a_backlog_is_throttled(monkeypatch: pytest.MonkeyPatch) -
         world.session.send_event(bytes(100))
     assert world.session.receive_all([request]) == 1
     assert not world.session.accepts
-    # Twice as much waits as may: it has to read twice what it has sent.
+    # The backlog is twice the limit, so the client must read twice as much as it has sent.
     for room, accepts in ((2, False), (1, True)):
         world.link.room = room
         assert not world.session.flush()

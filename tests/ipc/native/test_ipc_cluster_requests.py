@@ -1,4 +1,4 @@
-"""Requests about who belongs to the cluster: who may ask, what is handed on, and answers that come later."""
+"""Cluster membership requests: authorization, forwarding and deferred replies."""
 
 import pytest
 
@@ -20,7 +20,7 @@ REQUESTS: list[tuple[str, dict[str, object]]] = [
 
 
 class Cluster:
-    """A shell that notes what it was asked."""
+    """A fake cluster backend that records requests."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[object, ...]] = []
@@ -72,7 +72,7 @@ def test_an_unmanaged_cluster_replies_not_supported(world: World, do: str, given
 def test_only_administrators_may_make_cluster_requests(
     world: World, cluster: Cluster, do: str, given: dict[str, object], uid: int, may: bool
 ) -> None:
-    """A program that may use the socket may still not decide who belongs to the cluster: a ticket is a key."""
+    """Socket access alone must not allow membership changes: a ticket is as sensitive as the key."""
     client = Client(world, Credentials(1, uid, uid))
     client.send({"hello": {"protocol": 1, "client": "test"}})
     client.take()

@@ -1,4 +1,4 @@
-"""Requests about the replicated configuration: who may ask what, what is handed on, and answers that come later."""
+"""Requests for the replicated configuration: authorization, forwarding and deferred replies."""
 
 from collections.abc import Mapping
 
@@ -21,7 +21,7 @@ CHANGES = [
 
 
 class Configuration:
-    """A shell that notes what it was asked."""
+    """A fake configuration backend that records requests."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[object, ...]] = []

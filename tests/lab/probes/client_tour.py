@@ -1,9 +1,9 @@
-"""A program as users wrote them for the released client: does everything with it, and prints what it was told.
+"""Exercises the whole API of the released client, as a user's program would, and prints the results.
 
 python client_tour.py SOCKET
 
-It is run by the interpreter of the released and of the present environment, so it uses what the released client had,
-in the way of its documentation, and nothing else. What it prints is one JSON object.
+It runs in both the released and the current environment, so it uses only the released client's API, as documented. The
+output is one JSON object.
 """
 
 import json
@@ -28,7 +28,7 @@ PATIENCE_S = 10.0
 
 
 def plain(value: object) -> Any:
-    """A record as JSON has it, with its name."""
+    """Convert a value to JSON data, tagging each record with its type name."""
     if is_dataclass(value):
         return {
             "is": type(value).__name__,
@@ -42,7 +42,7 @@ def plain(value: object) -> Any:
 
 
 def refusal(call: Callable[[], object]) -> dict[str, str]:
-    """How something is refused."""
+    """Return the type and code of the error that `call` must raise."""
     try:
         call()
     except Refused as error:
@@ -51,7 +51,7 @@ def refusal(call: Callable[[], object]) -> dict[str, str]:
 
 
 def ask_blocking(path: str) -> dict[str, Any]:
-    """What scripts do."""
+    """Exercise the blocking client."""
     told: dict[str, Any] = {}
     try:
         blocking.connect(path + ".none")
@@ -82,7 +82,7 @@ def ask_blocking(path: str) -> dict[str, Any]:
 
 
 def votes_followed(client: blocking.BlockingClient) -> list[object]:
-    """Another vote for this node, another number of expected votes, and both back; what is told about it."""
+    """Change and restore this node's votes and the expected votes. Return the resulting states and events."""
     with client.track() as tracker:
         found: list[object] = [tracker.next_event(PATIENCE_S), tracker.next_event(PATIENCE_S)]
         for votes in (2, 1):
@@ -99,7 +99,7 @@ def votes_followed(client: blocking.BlockingClient) -> list[object]:
 
 
 def wait(done: Callable[[], bool]) -> None:
-    """Until it is so everywhere."""
+    """Poll until `done` returns true."""
     end = time.monotonic() + PATIENCE_S
     while not done():
         assert time.monotonic() < end
@@ -107,7 +107,7 @@ def wait(done: Callable[[], bool]) -> None:
 
 
 def cmap_used(client: blocking.BlockingClient) -> list[object]:
-    """Keys of this node."""
+    """Set, read, track and delete cmap keys on this node, and return the results."""
     with client.cmap_track("tour.") as changes:
         client.cmap_set("tour.number", 7, "u32")
         client.cmap_adjust("tour.number", -2)
@@ -123,7 +123,7 @@ def cmap_used(client: blocking.BlockingClient) -> list[object]:
 
 
 async def ask_trio(path: str) -> dict[str, Any]:
-    """What programs with trio do."""
+    """Exercise the trio client."""
     told: dict[str, Any] = {}
     with trio.fail_after(6 * PATIENCE_S):
         async with open_client(path, name="tour", reconnect=True) as client:
@@ -154,7 +154,7 @@ async def ask_trio(path: str) -> dict[str, Any]:
 
 
 def main() -> None:
-    """The program."""
+    """Exercise both clients and print the results."""
     path = sys.argv[1]
     print(json.dumps({"blocking": plain(ask_blocking(path)), "trio": plain(trio.run(ask_trio, path))}))
 

@@ -48,7 +48,7 @@ def members(cls: type) -> list[str]:
 
 
 def has_parameters(cls: type) -> bool:
-    """Return whether `cls` has a constructor of ours: Python knows no parameters of built-in ones."""
+    """Return whether totemd defines the constructor of `cls`. Built-in constructors have no signature."""
     named_tuple = hasattr(cls, "_fields")
     return named_tuple or (inspect.isfunction(cls.__init__) and not issubclass(cls, enum.Enum))
 

@@ -1,8 +1,8 @@
-"""Machines that are booted: systemd as the first process of namespaces of its own, with totemd's units as installed.
+"""Booted test hosts: systemd runs as PID 1 in its own namespaces, with totemd's units as installed.
 
-Its disk is this machine's, beneath a layer in memory that takes what is written, so that everything installed here is
-there (except pcs and sbd) and nothing here changes. systemd is given only the units it needs, not this machine's. The
-daemon's interpreter and packages are where an unprivileged user may read them: /lab.
+The root file system is an in-memory overlay on the real host's, so all installed software (except pcs and sbd) is
+available and the real host is not modified. systemd gets only the units it needs, not the real host's. The daemon's
+interpreter and packages are under /lab, where an unprivileged user can read them.
 """
 
 import os
@@ -23,7 +23,7 @@ from totemd_lab.ring import wait_until
 PATIENCE_S = 20.0
 SERVING = ("starting", "running", "degraded")
 OTHER_ADDRESS = "192.0.2.1/32"
-"""No nodelist has it."""
+"""An address that is in no nodelist."""
 ROOT = Path(__file__).parents[3]
 TARGETS = (
     "basic",
@@ -39,10 +39,10 @@ TARGETS = (
 )
 JOURNAL = ("systemd-journald.service", "systemd-journald.socket", "systemd-journald-dev-log.socket")
 UNITS = [*(f"{name}.target" for name in TARGETS), *JOURNAL]
-"""Units of systemd's own that others lean on."""
+"""The standard systemd units that other units depend on."""
 
 INSTALLED = next(Path(PYTHON).parents[1].glob("lib/python*/site-packages"), site.getsitepackages()[0])
-"""Has totemd as the laboratory's daemons are to be, or none of its own: then it is that of the source."""
+"""The site-packages of the lab's daemons. If totemd is not installed there, the source tree is used."""
 
 BOOT = """\
 set -e
@@ -125,14 +125,16 @@ exec /lab/python/bin/python3 -m {module} "$@"
 
 
 class BootedMachine:
-    """One; `out` is a directory that it shares with us as /lab/out. A `Place`."""
+    """A booted host, usable as a `Place`. The directory `out` is mounted in it as /lab/out."""
 
     def __init__(
         self, name: str, bridge: Bridge, address: str, corosync_conf: str, units: dict[str, str], enabled: Sequence[str]
     ) -> None:
-        """Power on, with a cable to `bridge`, until systemd answers. `units`: further unit files and drop-ins by name
-        ("guest.service", "totemd.service.d/lab.conf"); those `enabled` are started by and by. With an empty
-        `corosync_conf` there is none."""
+        """Boot the host, attached to `bridge`, and wait until systemd responds.
+
+        `units` holds extra unit files and drop-ins by name ("guest.service", "totemd.service.d/lab.conf"). Those in
+        `enabled` start in the background. If `corosync_conf` is empty, the host has no corosync.conf.
+        """
         self._directory = Path(tempfile.mkdtemp(prefix="totemd-boot-"))
         self.cgroup = _unified_hierarchy() / f"totemd-lab-{os.getpid()}-{name}"
         self._popen: subprocess.Popen[bytes] | None = None
@@ -176,7 +178,7 @@ class BootedMachine:
             path.chmod(0o755)
 
     def add_fuse(self) -> None:
-        """Give it /dev/fuse, now and at later boots."""
+        """Create /dev/fuse, now and at later boots."""
         (self.out / "fuse").touch()
         run(self, ["mknod", "-m", "666", "/dev/fuse", "c", "10", "229"])
 
@@ -213,7 +215,7 @@ class BootedMachine:
             raise LabError(f"does not boot:\n{self.journal()}")
 
     def _first_process(self) -> int:
-        """Of the namespaces, by our number."""
+        """Return the PID of the host's init process, as seen from outside its namespaces."""
         assert self._popen is not None
         children = Path(f"/proc/{self._popen.pid}/task/{self._popen.pid}/children")
         found: list[str] = []
@@ -232,11 +234,11 @@ class BootedMachine:
 
     @property
     def place(self) -> Place:
-        """Itself."""
+        """The host itself, which is its own `Place`."""
         return self
 
     def run(self, *argv: str, timeout_s: float = 20.0) -> tuple[int, str]:
-        """A command there, as root. Its exit status, and what it printed."""
+        """Run a command on the host as root, and return its exit status and output."""
         path = {"PATH": "/lab/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
         result = subprocess.run(
             self.command(argv), capture_output=True, text=True, timeout=timeout_s * SLOWNESS, check=False, env=path
@@ -244,25 +246,25 @@ class BootedMachine:
         return result.returncode, result.stdout + result.stderr
 
     def systemctl(self, *argv: str) -> tuple[int, str]:
-        """Of its service manager."""
+        """Run systemctl on the host."""
         return self.run("systemctl", "--no-pager", *argv)
 
     def property(self, unit: str, name: str) -> str:
-        """What its service manager says of a unit."""
+        """Return a unit's property from `systemctl show`."""
         return self.systemctl("show", "--value", f"--property={name}", unit)[1].strip()
 
     def wait_active(self, unit: str, timeout_s: float = 30.0) -> None:
-        """Until a unit has started; LabError with the journal if it does not."""
+        """Wait until a unit is active. Raises LabError with the journal on timeout."""
         if not wait_until(lambda: self.property(unit, "ActiveState") == "active", timeout_s):
             raise LabError(f"{unit} does not start:\n{self.journal()}")
 
     def journal(self) -> str:
-        """What systemd and the services have to say."""
+        """Return the console output and the journal."""
         text = (self.out / "console").read_text(errors="replace")
         return text + self.run("journalctl", "--no-pager", "--output=short-monotonic")[1] if self.pid else text
 
     def power_off(self) -> None:
-        """Pull the plug. Idempotent."""
+        """Kill the host without a shutdown. Idempotent."""
         if self._popen is not None:
             self._popen.kill()
             self._popen.wait()
@@ -274,14 +276,14 @@ class BootedMachine:
             time.sleep(0.02)
 
     def close(self) -> None:
-        """Pull the plug, and remove everything. Idempotent."""
+        """Power off the host and delete its files. Idempotent."""
         self.power_off()
         self._disk.close()
         shutil.rmtree(self._directory, ignore_errors=True)
 
 
 class MachineRoom:
-    """Booted machines of one network, n1, n2 ... by their numbers."""
+    """Booted hosts on one network, named n1, n2 and so on."""
 
     SETTINGS = RingSettings(transport="udpu", token_ms=1000, token_coefficient_ms=0)
 
@@ -300,7 +302,7 @@ class MachineRoom:
         return self._opened.enter_context(closing(machine))
 
     def close(self) -> None:
-        """Switch all of them off. Idempotent."""
+        """Power off and delete all hosts. Idempotent."""
         self._opened.close()
 
 

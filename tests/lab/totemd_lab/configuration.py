@@ -1,4 +1,4 @@
-"""The corosync.conf that all nodes of a laboratory ring share."""
+"""Generates the corosync.conf shared by the nodes of a lab ring."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -6,27 +6,27 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True)
 class RingSettings:
-    """What a ring's configuration says besides its nodes. Times are milliseconds, as in the file; None: the default."""
+    """A ring's settings other than the nodelist. Times are in milliseconds; None selects the default."""
 
     transport: str = "udp"
     port: int = 5405
     mcast_address: str | None = "239.255.78.1"
     """None: computed by the daemons from the cluster's name."""
     network: str = "10.78.0.{}"
-    """The nodes' addresses, with the node id for the braces, when they are in namespaces."""
+    """Address template for nodes in namespaces. The node id replaces the braces."""
     prefix_length: int = 24
     token_ms: int | None = None
     token_coefficient_ms: int | None = None
     totem: dict[str, str] = field(default_factory=dict)
-    """Further keys of section totem."""
+    """Extra keys for the totem section."""
     quorum: dict[str, str] = field(default_factory=dict)
-    """Further keys of section quorum."""
+    """Extra keys for the quorum section."""
     system: dict[str, str] = field(default_factory=dict)
-    """Further keys of section system."""
+    """Extra keys for the system section."""
     further_networks: tuple[str, ...] = ()
     """As `network`, for links 1 and up."""
     knet_link: dict[str, str] = field(default_factory=dict)
-    """Keys of the section interface of each of knet's links."""
+    """Keys for the interface section of each knet link."""
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ class Member:
 
 
 def corosync_conf(members: Sequence[Member], settings: RingSettings, state_dir: str, logfile: str) -> str:
-    """The text of one node's corosync.conf: the nodes differ only in where they write."""
+    """Return one node's corosync.conf. Nodes differ only in their state directory and log file."""
     totem = {"version": "2", "cluster_name": "lab", "transport": settings.transport}
     if settings.token_ms is not None:
         totem["token"] = str(settings.token_ms)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 @dataclass
 class Step:
-    """A command of the page, and what it shows of its output."""
+    """A command from the manual, with its documented output."""
 
     line: int
     host: str
@@ -18,7 +18,7 @@ class Step:
 
     @property
     def pattern(self) -> re.Pattern[str]:
-        """The output that is shown, `...` for anything; the end may be missing."""
+        """A regular expression for the documented output. `...` matches anything, and more output may follow."""
         lines = [
             "(?:.*\n)*?"
             if line == "..."

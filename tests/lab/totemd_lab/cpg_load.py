@@ -21,7 +21,7 @@ TIMED_OUT = 3
 
 @dataclass
 class Recorder:
-    """Writes down deliveries and membership changes from the moment the group is complete."""
+    """Records deliveries and membership changes once the group is complete."""
 
     out: TextIO
     complete: int
@@ -98,7 +98,7 @@ async def run(socket: str, guarantee: str, name: str, sizes: list[int], recorder
 
 
 def main() -> int:
-    """The command."""
+    """Parse the arguments and run the client."""
     socket, guarantee, name, complete, sizes_file, expected, seconds, out_file, sent_file = sys.argv[1:]
     sizes = [int(line) for line in Path(sizes_file).read_text().split()]
     with Path(out_file).open("w") as out, Path(sent_file).open("w") as sent:

@@ -1,4 +1,4 @@
-"""The page of a node as a browser there gets it."""
+"""Fetches a node's web UI as a local browser would."""
 
 LOOK = """\
 import json, sys
@@ -12,4 +12,4 @@ def ask(path, secret, body=None):
 
 print(ask("view/", json.loads(ask("login", "", link.encode()))["session"]))
 """
-"""For Python on the node's machine: log in with the link that is its argument, and print the first view."""
+"""A Python script for the node's host: logs in with the link given as argument and prints the first view."""

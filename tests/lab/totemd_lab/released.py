@@ -35,7 +35,7 @@ class NoHistoryError(Exception):
 
 
 class Ended(NamedTuple):
-    """What a command has done."""
+    """The result of a finished command."""
 
     status: int
     out: str
@@ -57,7 +57,7 @@ class Installed:
         return str(self.environment / "bin" / name)
 
     def script(self, name: str, *words: str, given: str = "") -> str:
-        """Run a program of the laboratory with this totemd; what it prints."""
+        """Run a script from tests/lab in this environment, and return its output."""
         command = [self.python, str(ROOT / "tests" / "lab" / name), *words]
         done = subprocess.run(
             command, input=given, capture_output=True, text=True, timeout=SCRIPT_TIMEOUT_S, check=False
@@ -83,7 +83,7 @@ def install_released(commit: str, *, plain: bool = False) -> Installed:
     installed = Installed(directory / "environment")
     done = directory / "installed"
     directory.mkdir(exist_ok=True)
-    # The kernel frees it when its holder ends, however that happens.
+    # The kernel releases the lock however its holder exits.
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not done.exists():
@@ -94,9 +94,9 @@ def install_released(commit: str, *, plain: bool = False) -> Installed:
 
 
 def _source(commit: str, scratch: Path) -> Path:
-    """The commit's files."""
+    """Extract the commit's files below `scratch`, and return their directory."""
     packed = scratch / "source.zip"
-    # A checkout that belongs to somebody else, as CI may have it, is no reason to do without.
+    # safe.directory allows a checkout owned by another user, as may be the case in CI.
     git = ["git", "-c", f"safe.directory={ROOT}", "-C", str(ROOT), "archive", f"--output={packed}", commit]
     done = subprocess.run(git, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -109,7 +109,7 @@ def _source(commit: str, scratch: Path) -> Path:
 
 
 def _install(source: Path, installed: Installed, *, plain: bool) -> None:
-    """By pip, as users do it. The libraries that the present environment has are used, not fetched."""
+    """Install with pip, as users do. Dependencies come from the current environment and are not downloaded."""
     venv.create(installed.environment, clear=True, symlinks=True, with_pip=False)
     (packages,) = installed.environment.glob("lib/python*/site-packages")
     (packages / "libraries.pth").write_text(f"{sysconfig.get_path('purelib')}\n")

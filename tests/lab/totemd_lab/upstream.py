@@ -1,8 +1,8 @@
-"""A defect of real nodes that no peer can prevent, and how tests live with it.
+"""Works around a corosync bug that no peer can prevent.
 
-corosync 3.1.7 aborts (`range < QUEUE_RTR_ITEMS_SIZE_MAX`) when a join that it drains in front of a token reaches it in
-RECOVERY; rings of real nodes alone do so, too. Tests with real nodes are played again when, and only when, one of them
-has ended so; that is reported as a warning.
+corosync 3.1.7 aborts (`range < QUEUE_RTR_ITEMS_SIZE_MAX`) if it is in RECOVERY when it drains a join ahead of a token.
+This also happens in rings of corosync nodes only. A test with corosync nodes is retried, with a warning, if and only if
+one of them aborted this way.
 """
 
 import functools
@@ -19,17 +19,17 @@ ATTEMPTS = 3
 
 
 def aborted(lab: Lab) -> bool:
-    """Whether a real node of this ring has ended by its own assertion."""
+    """Return whether a corosync node of this ring has ever hit the assertion."""
     return any(ABORT in node.log_text(whole=True) for node in lab.of_kind("C"))
 
 
 def lies_aborted(lab: Lab) -> bool:
-    """Whether one has, and was not started again."""
+    """Return whether a corosync node has hit the assertion and has not been restarted."""
     return any(not node.running() and ABORT in node.log_text() for node in lab.of_kind("C"))
 
 
 def again_when_a_real_node_aborts(test: Callable[..., None]) -> Callable[..., None]:
-    """Decorator of a test that takes the fixture `make_lab`."""
+    """Decorate a test that uses `make_lab`, to retry it if it fails and a corosync node has aborted."""
 
     @functools.wraps(test)
     def play(make_lab: LabMaker, **others: object) -> None:

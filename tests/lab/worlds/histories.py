@@ -1,4 +1,4 @@
-"""Histories of several nodes over an order made in memory; what a node stores is on its disk when the test says so."""
+"""The history services of several nodes on an in-memory total order. Tests decide when writes complete."""
 
 from totemd.ids import RingId
 from totemd.services.history.service import History
@@ -7,7 +7,7 @@ from totemd.totem.causes import Cause, CauseKind
 
 
 class Disk:
-    """Of one node: files, and what is being written."""
+    """One node's files and pending writes."""
 
     def __init__(self):
         self.files = {}
@@ -23,7 +23,7 @@ class Disk:
 
 
 class Host:
-    """A node as its history sees it."""
+    """A fake node for the history service."""
 
     def __init__(self, cluster, nodeid):
         self.cluster = cluster
@@ -61,7 +61,7 @@ class Host:
 
 
 class Histories:
-    """`old` nodes do not know the service."""
+    """A cluster of history services. Nodes in `old` do not support the service."""
 
     def __init__(self, nodes, old=()):
         self.now = 0.0
@@ -76,7 +76,7 @@ class Histories:
             self.start(nodeid)
 
     def start(self, nodeid):
-        """A new life: what was not on the disk is lost."""
+        """Start a new incarnation, losing everything not yet written to disk."""
         self.disks[nodeid].writing = {}
         self.queues[nodeid] = []
         self.components = [[other for other in members if other != nodeid] for members in self.components]
@@ -85,7 +85,7 @@ class Histories:
         self.nodes[nodeid].host = host
 
     def form(self, *components):
-        """Rings of these members. What was queued, and not ordered, is sent in the next ring."""
+        """Form one ring per component. Messages that are still queued are sent in the new ring."""
         before = {nodeid: members for members in self.components for nodeid in members}
         self.components = [sorted(members) for members in components]
         for members in self.components:
@@ -102,7 +102,7 @@ class Histories:
                 self.nodes[nodeid].synchronized()
 
     def deliver(self, members, count=1_000_000):
-        """The next messages of a component, one of each sender in turn; whether there are more."""
+        """Deliver up to `count` messages in a component, round-robin by sender. Return whether more may remain."""
         while any(self.queues[nodeid] for nodeid in members):
             for sender in members:
                 if not count:
@@ -118,7 +118,7 @@ class Histories:
         return False
 
     def settle(self):
-        """Disks write, and messages are delivered, until nothing is left."""
+        """Complete disk writes and deliver messages until nothing is pending."""
         for _ in range(100):
             for disk in self.disks.values():
                 disk.write()
@@ -129,9 +129,9 @@ class Histories:
         raise AssertionError("they never have enough")
 
     def texts(self, nodeid):
-        """What a node can tell."""
+        """Return the texts of the events that the node knows."""
         return [event.text for event in self.nodes[nodeid].find(limit=1000)]
 
     def known(self, nodeid):
-        """All that it knows, as it lies on disks."""
+        """Return all logs that the node holds, in their on-disk format."""
         return {node: log.to_bytes() for node, log in self.nodes[nodeid].logs.items() if log.last}

@@ -1,8 +1,8 @@
-"""A tiny model of a totally ordered cluster: it writes the history of a cluster that keeps every promise.
+"""A small model of a totally ordered cluster, which generates histories that satisfy every guarantee.
 
-Rings are made and ended by hand or by draws; in a ring messages get numbers, and each member delivers them in that
-order up to a place of its own. What lives go on together from one ring to the next agree on is decided by the model,
-so the histories are right by construction and know nothing of how a real ring comes to it.
+Rings are formed and ended explicitly or at random. A ring numbers its messages, and each member delivers a prefix of
+that order. The model decides what is delivered by members that move to the next ring together, so the histories are
+correct by construction and independent of the real protocol.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ from totemd.totem.api import MembershipKind
 
 @dataclass
 class Member:
-    """One life."""
+    """One incarnation of a node."""
 
     node: NodeId
     life: LifeId
     ring: Ring | None = None
     position: int = 0
-    """How much of its ring's order it has delivered."""
+    """The number of entries delivered from the ring's order."""
     view: frozenset[Process] = frozenset()
     joined: bool = False
-    """It hears the group."""
+    """Whether the process receives the group's messages."""
     entered: bool = False
-    """Its join is in some ring's order, and no leave after it: it may multicast."""
+    """Whether the process may multicast: its join has been ordered, with no later leave."""
     sent: int = 0
 
     @property
@@ -60,13 +60,13 @@ class Ring:
     members: tuple[NodeId, ...]
     order: list[Accepted | tuple[Process, str]] = field(default_factory=list)
     safe_to: int = 0
-    """Members that live on deliver so much of the order at least: somebody has delivered a SAFE message in it."""
+    """The prefix length that all surviving members must deliver, because a SAFE message in it was delivered."""
     closed: bool = False
-    """A member has gone to another ring: nothing more becomes safe."""
+    """Whether a member has moved to another ring, after which no more messages become safe."""
 
 
 class OrderedCluster:
-    """Writes `history`."""
+    """The model cluster. Records its events in `history`."""
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -81,7 +81,7 @@ class OrderedCluster:
         self.history.append(event)
 
     def tick(self) -> float:
-        """Time passes with each event."""
+        """Advance the clock for the next event."""
         self.now = round(self.now + 0.01, 2)
         return self.now
 
@@ -93,12 +93,12 @@ class OrderedCluster:
         return member
 
     def crash(self, node: NodeId, how: End = End.CRASH) -> None:
-        """A daemon ends."""
+        """Stop a node's daemon."""
         member = self.alive.pop(node)
         self.note(Ended(self.tick(), node, member.life, how, "the model wants it"))
 
     def send(self, node: NodeId, *, safe: bool = False) -> None:
-        """A process in the group gets a message accepted; it has its place in the order at once."""
+        """Accept a message from a group member, and order it immediately."""
         member = self.alive[node]
         assert member.ring is not None
         assert member.entered
@@ -116,7 +116,7 @@ class OrderedCluster:
         self._enter(self.alive[node], True)
 
     def deliver(self, node: NodeId, count: int | None = None) -> None:
-        """A member delivers the next of its ring's order: all that it may, or at most `count`."""
+        """Deliver the member's next entries: all deliverable ones, or at most `count`."""
         member = self.alive[node]
         ring = member.ring
         assert ring is not None
@@ -130,7 +130,7 @@ class OrderedCluster:
             self._deliver(member, entry)
 
     def form(self, nodes: Iterable[NodeId]) -> Ring:
-        """The living `nodes` form a ring: who comes together has delivered the same by then."""
+        """Form a ring of running `nodes`. Nodes from the same old ring first deliver the same messages."""
         members = tuple(sorted(nodes))
         self._seq += 4
         ring = Ring(RingId(members[0], self._seq), members)
@@ -148,13 +148,13 @@ class OrderedCluster:
         return ring
 
     def calm(self) -> None:
-        """All who live are in one ring in the end, and deliver everything."""
+        """Merge all running nodes into a final ring, and deliver everything."""
         self.note(Calm(self.tick(), tuple(sorted(self.alive))))
         self.form(self.alive)
         for node in sorted(self.alive):
             self.deliver(node)
 
-    # How it is done
+    # Internals
 
     def _enter(self, member: Member, entered: bool) -> None:
         assert member.ring is not None
@@ -163,14 +163,14 @@ class OrderedCluster:
         member.ring.order.append((member.process, "join" if entered else "leave"))
 
     def _end(self, member: Member) -> int:
-        """How much of its ring's order a life delivers at least: what is safe, and its own."""
+        """Return the shortest prefix that the member must deliver: it covers the safe entries and its own."""
         if member.ring is None:
             return 0
         own = (i for i, entry in enumerate(member.ring.order, 1) if _whose(entry) == member.process)
         return max(member.position, member.ring.safe_to, *own, 0)
 
     def _install(self, member: Member, ring: Ring, together: tuple[NodeId, ...], end: int) -> None:
-        """The two memberships, and between them what is left of the old order."""
+        """Deliver the transitional configuration, the remaining old entries, then the regular configuration."""
         old = member.ring
         left = () if old is None else tuple(node for node in old.members if node not in together)
         transitional = () if old is None else together
@@ -240,7 +240,7 @@ class OrderedCluster:
 
 
 def digest_of(message: MessageId) -> bytes:
-    """What stands for a message's bytes."""
+    """Return a stand-in for the digest of a message's payload."""
     return b"%d %d" % message
 
 

@@ -1,4 +1,4 @@
-"""Packets that a member of the ring would never send, made of ones that it did: they pass the gate, and mean harm."""
+"""Mutates a member's real packets into hostile ones that still pass the input checks."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ NUMBERS_64 = (0, 1, 5, 1 << 32, 1 << 48, (1 << 48) + (1 << 32), (1 << 62) - 1, 1
 
 
 class Forger:
-    """Forges by one seed; `nodes` are the nodes of the cluster."""
+    """A seeded packet forger for a cluster of `nodes` nodes."""
 
     def __init__(self, seed: int, nodes: int) -> None:
         self._random = Random(f"forger {seed}")
         self._nodes = nodes
 
     def forge(self, data: bytes) -> bytes:
-        """Another packet of the same sender."""
+        """Return a mutated packet from the same sender."""
         if self._random.random() < 0.15:
             return self._flip(data)
         try:

@@ -1,4 +1,4 @@
-"""Nodes that are nothing but their seals, on a network that does what a test says."""
+"""Nodes that consist only of their encryption layer, on a network controlled by the test."""
 
 from collections.abc import Callable
 from random import Random
@@ -11,12 +11,12 @@ KEY = Key.of(b"the key of the cluster, 32 bytes")
 
 
 def accept_all(shown: Credentials) -> Verdict:
-    """A judge."""
+    """An admission policy that accepts every node."""
     return ADMITTED
 
 
 class SealedNode:
-    """One boot of a node. `version` is that of the configuration it shows."""
+    """One incarnation of a node. `version` is the configuration version that it presents."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class SealedNode:
         self.cluster_id = cluster_id
         self.logged: list[tuple[str, str]] = []
         self.heard: list[tuple[NodeId, bytes]] = []
-        """Packets of the ring, by sealed sender."""
+        """Received ring packets, each with its authenticated sender."""
         self.bodies: list[tuple[NodeId, bytes]] = []
         self.seal = Seal(
             keys=keys or KeyRing(KEY),
@@ -51,36 +51,36 @@ class SealedNode:
         self.seal.on_control = lambda nodeid, body, _: self.bodies.append((nodeid, body))
 
     def credentials(self) -> Credentials:
-        """What it shows."""
+        """Return the credentials that the node presents."""
         uuid = self.nodeid.to_bytes(16, "big")
         return Credentials(self.cluster_id, uuid, self.nodeid, f"n{self.nodeid}", self.version, bytes(16), 0)
 
     def put_back(self, random: Random) -> None:
-        """Its machine has the memory of its first moment again, and is told that."""
+        """Simulate restoring the host from a memory snapshot taken at startup. The node is notified."""
         self.seal._counter = 0
         sessions = [random.randbytes(16)]
         self.seal.renewal = lambda: sessions.pop() if sessions else None
 
     def receive(self, data: bytes, now: float) -> bool:
-        """Whether it was a packet of the ring that counts."""
+        """Process a datagram, and return whether it was accepted as a ring packet."""
         opened = self.seal.open(data, now)
         if opened is not None:
             self.heard.append(opened)
         return opened is not None
 
     def take(self) -> list[tuple[NodeId | None, bytes]]:
-        """What it has to send."""
+        """Drain the outbox."""
         sent, self.seal.outbox = self.seal.outbox, []
         return sent
 
     @property
     def dropped(self) -> int:
-        """Datagrams that it has counted as dropped."""
+        """Return the number of dropped datagrams."""
         return sum(count for reason, count in self.seal.counters.items() if not reason.startswith("refused"))
 
 
 class Air:
-    """All nodes hear all others at once, without loss; what was sent is remembered."""
+    """A network without delay or loss that records all datagrams."""
 
     def __init__(self, seed: int = 0) -> None:
         self.random = Random(seed)
@@ -89,7 +89,7 @@ class Air:
         self.sent: list[bytes] = []
 
     def add(self, node: SealedNode, *, start: bool = True) -> SealedNode:
-        """Switch a node on."""
+        """Attach a node and, by default, start it."""
         self.nodes.append(node)
         if start:
             node.seal.start(self.now)
@@ -104,11 +104,11 @@ class Air:
         judge: Callable[[Credentials], Verdict] = accept_all,
         start: bool = True,
     ) -> SealedNode:
-        """A new boot of a node, switched on."""
+        """Create and add a new incarnation of a node."""
         return self.add(SealedNode(nodeid, self.random, keys=keys, judge=judge), start=start)
 
     def settle(self) -> None:
-        """Deliver until nobody has anything to say."""
+        """Deliver datagrams until all outboxes are empty."""
         for _ in range(100):
             if not any(node.seal.outbox for node in self.nodes):
                 return
@@ -119,13 +119,13 @@ class Air:
         raise AssertionError("they talk for ever")
 
     def deliver(self, sender: SealedNode, target: NodeId | None, data: bytes) -> None:
-        """To all (None), or to whoever has that node id."""
+        """Deliver a datagram to every other node with id `target`, or to all others if it is None."""
         for node in self.nodes:
             if node is not sender and target in (None, node.nodeid):
                 node.receive(data, self.now)
 
     def say(self, sender: SealedNode, data: bytes) -> bytes:
-        """A packet of the ring to all; gives the datagram."""
+        """Broadcast a ring packet, and return the encrypted datagram."""
         datagram = sender.seal.seal(data)
         self.sent.append(datagram)
         self.deliver(sender, None, datagram)
@@ -133,7 +133,7 @@ class Air:
         return datagram
 
     def wait(self, seconds: float) -> None:
-        """Time passes; deadlines are kept."""
+        """Advance the clock, firing timers at their deadlines."""
         until = self.now + seconds
         while True:
             at = min((node.seal.next_deadline() for node in self.nodes), default=until)

@@ -1,4 +1,4 @@
-"""Which nodes a ring gives up, how soon, and which disturbances cost nothing (protocol/, "Failure detection")."""
+"""Which nodes are evicted, how soon, and which disturbances are tolerated (protocol/, "Failure detection")."""
 
 from unittest.mock import Mock
 
@@ -60,7 +60,7 @@ def test_a_power_failure_after_several_restarts_is_noticed_as_soon():
 
 
 def test_a_power_failure_just_after_the_first_start_is_noticed_as_soon():
-    """Its kernel has refused the others' joins until then, and answers nothing for a second."""
+    """The host's kernel has been refusing the other nodes' joins, and answers no probes for a second."""
     world = just_formed(3)
     formed_at = max(event.time for event in world.history if isinstance(event, Configured))
     world.hosts[3].answers = lambda now: formed_at + 1 < now < formed_at + 1.3
@@ -225,7 +225,7 @@ def test_a_short_stall_during_a_long_one_costs_nobody_quorum(who, after_s):
 
 @pytest.mark.parametrize("how", ["stalls", "is not heard", "hears nothing"])
 def test_a_short_outage_causes_no_change_in_a_large_ring(how):
-    """Heartbeats are further apart there. The outage begins shortly before the token's rest ends."""
+    """Large rings send heartbeats less often. The outage begins shortly before the token hold expires."""
     world = formed(32)
     began, core = world.now, world.lives[1].node.ring.core
     for left_s in (0.1, 0.01):
@@ -326,7 +326,7 @@ def test_a_daemon_that_stalls_while_a_ring_forms_is_waited_for(pause_s):
 @pytest.mark.parametrize("state", ["gather", "commit", "recovery"])
 @pytest.mark.parametrize("hangs_s", [None, 1.3, 2.5])
 def test_one_failure_while_a_ring_forms_costs_the_others_no_quorum(state, hangs_s):
-    """A machine that is off, or a daemon that hangs for a while."""
+    """The failure is either a power loss or a temporary daemon hang."""
     world = formed(5)
     form_anew(world, 1)
     run_to_state(world, 4, state)
@@ -356,7 +356,7 @@ def test_a_stall_just_after_a_ring_has_formed_excludes_nobody(after_s):
 
 
 def test_a_node_that_failed_to_receive_survives_a_stall():
-    """It has given up itself and all others, and its consensus timer expires during the stall."""
+    """The node has marked itself and all others as failed, and its consensus timer expires during the stall."""
     totem = (("token", str(TOKEN_MS)), ("token_coefficient", "0"), ("fail_recv_const", "50"))
     world = World(3, totem=totem)
     for nodeid in world.hosts:

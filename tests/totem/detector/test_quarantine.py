@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 
 def evict_for_loss(world, nodeid):
-    """Have the ring exclude a node for packet loss, and repair its link at once."""
+    """Get a node evicted for packet loss, then repair its link at once."""
     world.impairments.apply("drop", nodeid, world.now, 0.6, 0.6)
     assert world.run(60, lambda: went_on_without(world, nodeid))
     world.impairments.apply("cure", nodeid, world.now)
@@ -28,7 +28,7 @@ def with_a_long_wait(count):
     world = formed(count)
     quarantines = [life.node.ring.core.detector.quarantine for life in world.living if life.nodeid != count]
     for quarantine in quarantines:
-        # Two earlier evictions, without the time that they take.
+        # Record two earlier evictions without simulating them.
         quarantine.exclude(count, Reason.LOSS, world.now).strikes = 2
         quarantine.close(count, world.now)
     evict_for_loss(world, count)

@@ -1,15 +1,15 @@
-"""Sends a flood of hostile datagrams at a ring; prints how many.
+"""Floods a ring with hostile datagrams, and prints how many were sent.
 
 python -m totemd_lab.network.flood KIND COUNT RATE_PER_S SEED MCAST_ADDRESS PORT LOCAL_ADDRESS ADDRESS...
 
-First it listens to the ring's multicasts for a second, then it sends COUNT datagrams, in turn to the multicast address
-and to one of the ADDRESSes. KIND is
+Captures the ring's multicasts for a second, then sends COUNT datagrams, alternating between the multicast address and
+one of the ADDRESSes. KIND is one of:
 
-- "malformed": nothing new in it parses: random bytes, headers cut off, foreign magic, version and types; and packets of
-  the ring as they were heard, again and again. Even a member's own address may send these.
-- "hostile": besides, packets of all types with plausible and extreme fields, of this ring and of foreign ones, and
-  heard packets with bytes changed, cut off and appended. These come from strangers' addresses only: the protocol has no
-  signatures, so from a member's address they would be its word.
+- "malformed": unparsable data (random bytes, truncated headers, wrong magic, version or type) and unmodified replays of
+  captured packets. These may be sent even from a member's address.
+- "hostile": in addition, packets of all types with plausible and extreme fields, for this ring and others, and captured
+  packets that are mutated, truncated or extended. These are sent only from non-member addresses: the protocol has no
+  signatures, so from a member's address they would be trusted.
 """
 
 import random
@@ -24,7 +24,7 @@ LISTEN_S = 1.0
 POOL_SIZE = 8192
 """Distinct datagrams; they are sent in random order."""
 BURST = 20
-"""Datagrams between two looks at the clock."""
+"""The number of datagrams sent between clock checks."""
 
 HEADER = struct.Struct("<HbbbII")
 MAGIC = 0xC070
@@ -36,7 +36,7 @@ HEADER_AND_SENDER_SIZE = 25
 
 
 class Forge:
-    """Makes datagrams from what was heard."""
+    """Generates datagrams from captured packets."""
 
     def __init__(self, seed: int, heard: Sequence[bytes]) -> None:
         self._random = random.Random(seed)
@@ -64,7 +64,7 @@ class Forge:
         return self._random.randbytes(self._random.choice((0, 1, 12, 13, 37, 500, 1472, 9000, 60000)))
 
     def beheaded(self) -> bytes:
-        """The beginning of a packet."""
+        """A packet truncated within its header."""
         return self.replay()[: self._random.randrange(HEADER_AND_SENDER_SIZE)]
 
     def foreign(self) -> bytes:
@@ -82,7 +82,7 @@ class Forge:
         return HEADER.pack(magic, version, kind, 0, 1, 0) + self.replay()[HEADER.size :]
 
     def replay(self) -> bytes:
-        """A packet as it was heard."""
+        """An unmodified captured packet."""
         return self._random.choice(self._heard)
 
     def plausible(self) -> bytes:
@@ -93,32 +93,32 @@ class Forge:
         return header + b"".join(struct.pack("<I", self.number()) for _ in range(self._random.randrange(140)))
 
     def mutated(self) -> bytes:
-        """A heard packet with some bytes changed behind its type."""
+        """A captured packet with some bytes changed after the type field."""
         data = bytearray(self.replay())
         for _ in range(self._random.randrange(1, 6)):
             data[self._random.randrange(4, len(data))] = self._random.randrange(256)
         return bytes(data)
 
     def cut(self) -> bytes:
-        """A heard packet without its end."""
+        """A truncated captured packet."""
         data = self.replay()
         return data[: self._random.randrange(len(data))]
 
     def extended(self) -> bytes:
-        """A heard packet with bytes appended, beyond every length that its kind has."""
+        """A captured packet extended beyond any valid length for its type."""
         data = self.replay() + self._random.randbytes(self._random.choice((1, 4, 1500, 40000)))
-        # What was heard may be another flood's, extended before.
+        # The captured packet may already have been extended by another flood.
         return data[:UDP_PAYLOAD_MAX]
 
     def number(self) -> int:
-        """A 32-bit number of the kind that breaks things."""
+        """A 32-bit value that is likely to hit edge cases."""
         return self._random.choice(
             (self._random.randrange(8), 2**31 - 1, 2**31, 2**32 - 1, 384, 385, self._random.getrandbits(32))
         )
 
 
 def listen(mcast_address: str, port: int, local_address: str) -> list[bytes]:
-    """The ring's multicasts of a second; other floods may be heard, too, and their scraps are no packets."""
+    """Capture the ring's multicasts for a second, skipping undersized datagrams from other floods."""
     heard: list[bytes] = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
         receiver.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -133,7 +133,7 @@ def listen(mcast_address: str, port: int, local_address: str) -> list[bytes]:
 
 
 def main() -> None:
-    """The command."""
+    """Parse the arguments and send the flood."""
     kind, count, rate, seed, mcast_address, port, local_address, *addresses = sys.argv[1:]
     heard = listen(mcast_address, int(port), local_address)
     forge = Forge(int(seed), heard)
