@@ -1,4 +1,4 @@
-"""Tests get ports that nobody else has or will get."""
+"""Port reservations are exclusive."""
 
 import socket
 

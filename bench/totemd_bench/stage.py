@@ -28,7 +28,7 @@ KNET_CRYPTO = {"crypto_cipher": "aes256", "crypto_hash": "sha256"}
 
 
 class RingError(Exception):
-    """A ring does not form, or a daemon has ended; the text says which."""
+    """A ring did not form, or a daemon exited."""
 
 
 class Programs:

@@ -14,7 +14,7 @@ POLL_S = 0.02
 
 @dataclass(frozen=True)
 class View:
-    """A node's view, as watch_quorum writes it down."""
+    """A node's view, as recorded by watch_quorum."""
 
     time_ns: int
     """Time of the notification, CLOCK_MONOTONIC."""
@@ -90,7 +90,7 @@ class Watchers:
             time.sleep(POLL_S)
 
     def close(self) -> None:
-        """End the watching clients."""
+        """Stop the watching clients."""
         for process in self._processes:
             process.close()
 

@@ -1,4 +1,4 @@
-"""`totemctl alerts`: which programs are told, how they are run, and what they get."""
+"""`totemctl alerts`: which handlers are notified, how they are run, and what they receive."""
 
 import http.server
 import json
@@ -28,7 +28,7 @@ WENT = {"node": 1, "number": 7, "time": 1e9, "kind": "membership", "nodes": [4],
 
 @pytest.fixture
 def directory(tmp_path, monkeypatch):
-    """Whose programs are ours is as good as root here."""
+    """A handler directory in which the test user's files are trusted like root's."""
     check = programs.programs
     monkeypatch.setattr(delivery, "programs", lambda directory: check(directory, OWN))
     path = tmp_path / "alerts.d"
@@ -135,7 +135,7 @@ def test_the_command_lists_and_tests_handlers(directory, tmp_path, capsys):
 
 
 def test_handlers_run_in_a_socket_activated_service(directory, tmp_path):
-    """As behind a socket of systemd's: one process for each connection."""
+    """Simulates systemd socket activation, with one process per connection."""
     shell(directory, "good", "cat")
 
     async def main():
@@ -207,14 +207,14 @@ def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypa
         assert alert["nodes"] == [{"nodeid": 4, "name": "n4"}]
         assert "\nEvidence:\n" in alert["text"]
         assert "mail failed (0.1 s)" in logged
-        # The next life knows that.
+        # A restarted follower does not repeat the alerts.
         trio.run(follow, 1, lambda follower: False)
         assert len(alerts) == 2
 
 
 @pytest.fixture
 def server():
-    """Takes what is posted."""
+    """An HTTP server that records POST bodies."""
     posted = []
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -244,7 +244,7 @@ ALERT = {
 
 
 def example(tmp_path, name, **written):
-    """The example, with what its user writes into it."""
+    """Install an example handler with the user's settings filled in."""
     text = (EXAMPLES / name).read_text()
     for word, value in written.items():
         (line,) = [line for line in text.splitlines() if line.startswith(f"{word} = ")]

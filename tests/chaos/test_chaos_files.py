@@ -1,4 +1,4 @@
-"""The judge of what programs were told of the cluster's files finds what cannot be, and nothing else."""
+"""The linearizability checker for the shared files rejects exactly the impossible histories."""
 
 from itertools import permutations
 from math import inf
@@ -24,7 +24,7 @@ from totemd_chaos.linearizable import Call, unexplained
 
 
 def is_explained_by_trying(calls, first, do):
-    """Every order of every choice of them."""
+    """Check linearizability by brute force: try every order of every subset of the calls."""
     answered = {call for call in calls if call.ended < inf}
     for length in range(len(answered), len(calls) + 1):
         for order in permutations(calls, length):
@@ -57,7 +57,7 @@ def calls(draw):
     for number in range(draw(st.integers(1, 5))):
         began = draw(TIMES)
         ended = draw(st.one_of(TIMES.map(lambda more, began=began: began + more), st.just(inf)))
-        # No two are equal.
+        # The offset makes every call unique.
         found.append(Call(began + number / 100, ended + number / 100, draw(ACTIONS)))
     return found
 
@@ -82,7 +82,7 @@ def test_checker_accepts_a_long_history_and_finds_one_wrong_reply():
             state = f"v{moment}", moment
             action = Put(*state)
             if random.random() < 0.03:
-                # It was done, and nobody was told.
+                # The write took effect, but its reply was lost.
                 ended, action = inf, Put(state[0])
         else:
             action = Read(*state)
@@ -102,7 +102,7 @@ TOOK = Call(0.0, 1.0, Took(5))
     [
         ([Call(2.0, 3.0, Kept(5)), Call(4.0, 5.0, Freed(5)), Call(6.0, 7.0, Took(8))], True),
         ([Call(2.0, 3.0, Took(8))], False),
-        # Its lease may have passed from the second 4 on.
+        # The lease may expire at any time from t=4.
         ([Call(4.0, inf, Freed(5)), Call(2.0, 5.0, Took(8)), Call(6.0, 7.0, Lost(5))], True),
         ([Call(4.0, inf, Freed(5)), Call(2.0, 3.0, Took(8))], False),
         ([Call(4.0, inf, Freed(5)), Call(2.0, 3.0, Lost(5))], False),

@@ -1,4 +1,4 @@
-"""Secrets are asked for without showing them, and do not stay in the list of processes."""
+"""Secrets are prompted for without echo, and do not remain visible in the process list."""
 
 import os
 import pty
@@ -54,7 +54,7 @@ def test_a_pipe_is_read_only_as_far_as_the_secret() -> None:
 
 @pytest.mark.parametrize("words", [("join",), ("adopt", "-")])
 def test_binary_input_is_rejected(tmp_path: Path, words: tuple[str, ...]) -> None:
-    """The wrong file behind `<`."""
+    """Simulates redirecting stdin from the wrong file."""
     files = ["--config", str(tmp_path / "c"), "--state-dir", str(tmp_path / "s")]
     command = [sys.executable, "-m", "totemd.cli.ctl", "cluster", *words, *files]
     strict = {**os.environ, "PYTHONIOENCODING": "utf-8:strict"}

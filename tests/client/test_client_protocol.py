@@ -1,4 +1,4 @@
-"""The client's side of the native socket without IO: pieces, replies, events, and a daemon that talks nonsense."""
+"""The sans-IO client protocol of the native socket: chunks, replies, events, and invalid daemon output."""
 
 from contextlib import suppress
 from typing import Any

@@ -1,4 +1,4 @@
-"""Which quorum options go together (votequorum(5))."""
+"""Valid combinations of quorum options (votequorum(5))."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Sealed and managed clusters: ciphers, key file, ids of cluster and nodes, tombstones."""
+"""Configuration of encrypted and managed clusters: ciphers, key file, cluster and node ids, tombstones."""
 
 from base64 import b64encode
 from collections.abc import Callable
@@ -19,7 +19,7 @@ KEY = b64encode(bytes(range(32))).decode()
 
 
 def nodes(first: str = "", second: str = "") -> str:
-    """Two nodes with further lines."""
+    """Return two node sections, each with the given extra lines."""
     return (
         f"node {{\nring0_addr: 10.0.0.1\nnodeid: 1\nname: hake\n{first}}}\n"
         f"node {{\nring0_addr: 10.0.0.2\nnodeid: 2\nname: ling\n{second}}}\n"

@@ -1,4 +1,4 @@
-"""What comes over knet: from anybody where it is clear, from a member gone bad where it is not."""
+"""Fuzz targets for knet input: from any sender if unencrypted, from a faulty member if encrypted."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ PROTECTIONS: Final = (
 
 
 def knet_datagrams(data: bytes) -> None:
-    """A datagram that is not encrypted. What is whole in it is the same to the definitions."""
+    """Fuzz an unencrypted datagram. A complete packet in it must match the reference definitions' result."""
     opened = make_knet(2).open(data, address(1, 0), 0, 0.0)
     jsonable(describe(data))
     if opened is not None:
@@ -52,8 +52,10 @@ def knet_datagrams(data: bytes) -> None:
 
 
 def knet_encryption(data: bytes) -> None:
-    """The first byte chooses a protection; the rest is a datagram as it stands, then what is in front of a good HMAC,
-    then what is encrypted."""
+    """Fuzz the cipher that the first byte selects.
+
+    The rest of the input is used as a raw datagram, as a datagram with a valid HMAC appended, and as plaintext.
+    """
     protection = PROTECTIONS[data[0] % len(PROTECTIONS)] if data else OPEN
     cipher = make_cipher(protection, Random(1).randbytes)
     data = data[1:]
@@ -70,11 +72,11 @@ def knet_encryption(data: bytes) -> None:
 
 
 WHOLE, PART, BEGINS, SAYS = range(4)
-"""What a peer's numbers go through: a message; a part of one; a start; what it says of its last message."""
+"""Events for a peer's sequence numbers: a message, a fragment, a restart, a report of its last number."""
 
 
 def knet_fragments(data: bytes) -> None:
-    """Parts of messages in any order, with whatever they say of themselves."""
+    """Fuzz reassembly with fragments in any order and with arbitrary headers."""
     peer = Peer(2)
     for kind, piece in chunks(data):
         number = int.from_bytes(piece[:2], "little")
@@ -93,7 +95,7 @@ def knet_fragments(data: bytes) -> None:
 
 
 def knet_compression(data: bytes) -> None:
-    """The first byte chooses a model; the rest is compressed data, and then what is to be."""
+    """The first byte selects a compression model; the rest is used as compressed data, then as plain data."""
     model = data[0] % len(MODELS) if data else 0
     data = data[1:]
     expanded = None
@@ -113,14 +115,19 @@ def knet_compression(data: bytes) -> None:
 
 
 RAW, MEMBER, ANSWER, WAIT, SEND, CARRIES, REKEY, CONFIGURE = range(8)
-"""What happens to a node: a datagram as it stands; one that a member closes; what it asked is answered, but for probes
-above a size; time passes; it sends; its interface changes; the others go over to another key, which it knows; its
-settings change."""
+"""Events for a node.
+
+In order: a raw datagram; a datagram encrypted by a member; replies to its requests, except to probes above a given
+size; time passes; it sends; its interface changes; the peers switch to another key that it knows; its settings change.
+"""
 
 
 def knet_node(data: bytes) -> None:
-    """A node with links to two others; the first byte says how it is protected. Whatever happens, it raises nothing,
-    keeps its bounds, answers a datagram with three at most, and has a way to each node."""
+    """Fuzz a node with links to two peers. The first byte selects the cipher and hash.
+
+    The node must raise nothing, stay within its bounds, answer a datagram with at most three, and keep a route to each
+    peer.
+    """
     protection = PROTECTIONS[sum(data[:1]) % len(PROTECTIONS)]
     knet = make_knet(1, protection=protection)
     cipher = make_cipher(protection, Random(2).randbytes)
@@ -159,7 +166,7 @@ def knet_node(data: bytes) -> None:
 
 
 def _answer(nodeid: int, question: bytes, size_max: int) -> bytes:
-    """Of the node at the other end of a link that carries so much."""
+    """Return the peer's reply over a link that carries at most `size_max` bytes."""
     if question[1:2] == bytes((PING,)):
         return encode_pong(nodeid, question)
     if question[1:2] == bytes((PROBE,)) and probe_size(question) <= size_max:
@@ -168,7 +175,7 @@ def _answer(nodeid: int, question: bytes, size_max: int) -> bytes:
 
 
 def _send(knet: Knet, piece: bytes, nodeid: int | None, now: float) -> None:
-    """A packet of any length, of the type that the first byte says."""
+    """Send a packet of arbitrary length, with the type that the first byte selects."""
     kind = PacketType.HEARTBEAT if piece[:1] == b"\xff" else sum(piece[:1]) % 6
     size = 14 + int.from_bytes(piece[1:3], "little") % (PACKET_SIZE_MAX - 14)
     flags = STALLED if kind == PacketType.HEARTBEAT else 0x55
@@ -192,12 +199,12 @@ def _configure(knet: Knet, piece: bytes, now: float) -> None:
 
 
 def _follow(knet: Knet, protection: Protection, nodeid: int) -> None:
-    """Somebody has gone over."""
+    """Switch to the key that a peer has begun to use."""
     knet.send_with(protection)
 
 
 def _wait(knet: Knet, now: float, seconds: float) -> float:
-    """Everything is done when it is due."""
+    """Advance time, firing each timer at its deadline."""
     until = now + seconds
     for _ in range(1000):
         if knet.next_deadline > until:
@@ -217,7 +224,7 @@ def _check(knet: Knet) -> None:
 
 
 def knet_configured(configuration: Configuration) -> None:
-    """A node with a configuration that was found good."""
+    """Run a node with a configuration that passed validation."""
     settings = configuration.transport.knet
     assert isinstance(settings, KnetSettings)
     effects: list[object] = []
@@ -238,18 +245,18 @@ def knet_configured(configuration: Configuration) -> None:
 
 
 def datagram_seeds(vectors: dict[str, bytes], nodeid: int = 1) -> dict[str, bytes]:
-    """`vectors`: golden ones of datagrams. Their sender becomes one whom the target knows."""
+    """Return the golden datagram `vectors` with their sender changed to a node that the target knows."""
     return {name: data[:2] + nodeid.to_bytes(2, "big") + data[4:] for name, data in vectors.items()}
 
 
 def encryption_seeds(vectors: dict[str, bytes]) -> dict[str, bytes]:
-    """A ping under each protection."""
+    """Return a ping for each combination of cipher and hash."""
     ping = next(data for name, data in vectors.items() if name.startswith("knet_ping"))
     return {f"{each.cipher} {each.hash}": bytes((number,)) + ping for number, each in enumerate(PROTECTIONS)}
 
 
 def fragment_seeds() -> dict[str, bytes]:
-    """Messages in order and not, repeated, begun anew, too long, and too many."""
+    """Return seeds with ordered, reordered, duplicated, restarted, oversized and too many messages."""
 
     def part(number: int, count: int, position: int, repeat: int = 0) -> bytes:
         return chunk(PART + 4 * repeat, number.to_bytes(2, "little") + bytes((count, position)) + b"part")
@@ -268,7 +275,7 @@ def fragment_seeds() -> dict[str, bytes]:
 
 
 def compression_seeds() -> dict[str, bytes]:
-    """Something compressed by each model that is there."""
+    """Return compressed samples for each available model."""
     seeds = {"none": b"\0nothing"}
     for number, name in enumerate(MODELS[1:], 1):
         with contextlib.suppress(ImportError):
@@ -280,7 +287,10 @@ def compression_seeds() -> dict[str, bytes]:
 
 
 def node_seeds(vectors: dict[str, bytes]) -> dict[str, bytes]:
-    """Links that come up, carry messages, are doubted and fail, in each mode and with some protections."""
+    """Return seeds in which links come up, carry messages, become suspect and fail.
+
+    They cover each link mode and several ciphers.
+    """
     up = (chunk(WAIT, b"") + chunk(ANSWER, b"") + chunk(WAIT, b"\xc8\0")) * 6
     narrow = (chunk(WAIT, b"\xc8\0") + chunk(ANSWER, b"\xe8\3")) * 12
     sent = chunk(SEND, b"\1\0\1") + chunk(SEND + 64, b"\0\x30\0") + chunk(SEND, b"\xff\0\1") + chunk(SEND, b"\1\0\xc0")

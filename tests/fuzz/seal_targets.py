@@ -1,4 +1,4 @@
-"""What comes to a seal: from a stranger, from somebody with an old key, and from a member gone bad."""
+"""Fuzz targets for encrypted input from an unknown sender, a holder of an old key, or a faulty member."""
 
 from __future__ import annotations
 
@@ -24,12 +24,15 @@ from worlds.sealed_nodes import CLUSTER_ID, KEY, Air, SealedNode
 
 OLD_KEY: Final = Key.of(bytes(range(32)))
 RAW, CHANGED, MEMBER, STRANGER, FORMER, WAIT = range(6)
-"""Kinds of what happens: a datagram as it stands; one of those that were sent, some bytes of it changed; a control
-message or packet that a member seals; that a session seals which nobody knows; the same under a retired key; time."""
+"""Event kinds.
+
+In order: a raw datagram; a sent datagram with some bytes changed; a control message or packet encrypted by a member;
+one encrypted by an unknown session; the same under a retired key; time passes.
+"""
 
 
 def key_file(data: bytes) -> None:
-    """A key file."""
+    """Fuzz the key file parser."""
     with contextlib.suppress(OperatorError):
         ring = KeyRing.parse(data)
         assert 1 <= len(ring.all()) <= KEYS_MAX
@@ -37,8 +40,10 @@ def key_file(data: bytes) -> None:
 
 
 def sealed_datagrams(data: bytes) -> None:
-    """A node in a ring of three hears anything. It raises nothing, answers each datagram with three at most, forgets
-    nobody and grows no further than it may."""
+    """Send arbitrary datagrams to a node in a ring of three.
+
+    The node must raise nothing, answer each datagram with at most three, forget no peer and stay within its bounds.
+    """
     air = Air(1)
     keys = KeyRing(KEY, (), (OLD_KEY,))
     nodes = [air.node(nodeid, keys=keys, judge=_judge) for nodeid in (1, 2, 3)]
@@ -63,7 +68,7 @@ def sealed_datagrams(data: bytes) -> None:
 
 
 def _judge(shown: Credentials) -> Verdict:
-    """Names decide, so that every verdict is met."""
+    """Choose the verdict by the node's name, so that the fuzzer can reach every verdict."""
     reason = next((reason for reason in Reason if reason.value == shown.name), None)
     return Verdict(reason, shown.name, shown.name)
 
@@ -79,7 +84,7 @@ def _wait(air: Air, victim: SealedNode, seconds: float) -> None:
 
 
 class _Sender:
-    """Makes the datagrams."""
+    """Builds datagrams from the fuzzer's input."""
 
     def __init__(self, member: SealedNode, victim: SealedNode) -> None:
         self._member = member
@@ -106,7 +111,7 @@ class _Sender:
         return header + aead.encrypt(header[NONCE_AT:HEADER_SIZE], piece, header)
 
     def _fitting(self, piece: bytes, *, retired: bool) -> bytes:
-        """A response or a ruling with the numbers that belong there, which no fuzzer would guess."""
+        """Insert the expected nonce and session into a response or ruling, as no fuzzer would guess them."""
         peer = self._victim.seal._handshake.peers.get(self._member.nodeid)
         if peer is None:
             return piece
@@ -119,7 +124,7 @@ class _Sender:
 
 
 def seal_seeds(messages: dict[str, bytes]) -> dict[str, bytes]:
-    """`messages`: golden vectors of what is inside of control datagrams."""
+    """Return seeds built from `messages`, the golden vectors of control datagram payloads."""
     seeds = {
         name: b"".join(chunk(kind, data) for kind in (MEMBER, STRANGER, FORMER)) for name, data in messages.items()
     }
@@ -138,7 +143,6 @@ def seal_seeds(messages: dict[str, bytes]) -> dict[str, bytes]:
 
 
 def key_file_seeds() -> dict[str, bytes]:
-    """Key files."""
     random = Random(1)
     ring = KeyRing(KEY, (Key.of(random.randbytes(40)),), (OLD_KEY,))
     return {"raw": random.randbytes(64), "short": b"key", "text": ring.to_bytes()}

@@ -1,4 +1,4 @@
-"""All that fuzzing starts from and has found, through every target once more: without atheris, in seconds."""
+"""Replays the fuzzing seeds and findings through every target, in seconds and without atheris."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Memory that stays with the daemon: counted by the pages that the machine has to bring anew."""
+"""The allocator keeps freed memory in the daemon, as measured by page faults."""
 
 import os
 import subprocess

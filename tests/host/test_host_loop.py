@@ -1,4 +1,4 @@
-"""The loop under trio with parts that do what the test says: who has its turn when, and that nobody is forgotten."""
+"""The event loop under trio, with fake components: scheduling order and absence of starvation."""
 
 import os
 import select
@@ -22,7 +22,7 @@ FLOOD = 40
 
 
 class Bare:
-    """A node without a ring, and all else that a loop needs: what is written to `token` is a token's visit."""
+    """Fakes for the node and the loop's other dependencies. A write to `token` simulates a token visit."""
 
     def __init__(self) -> None:
         self.deadline = inf
@@ -82,7 +82,7 @@ class Bare:
         self.on_client()
 
     def add_clients(self) -> list[int]:
-        """Clients that want something for ever."""
+        """Add clients that are always readable."""
         ends = [os.eventfd(1) for _ in range(FLOOD)]
         for end in ends:
             self.by_descriptor[end] = None
@@ -109,7 +109,7 @@ def bare() -> Iterator[Bare]:
 
 @pytest.fixture(params=["nested", "blind"])
 def seeing(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """trio's epoll is found, or not."""
+    """Run the test both with and without access to trio's epoll descriptor."""
     if request.param == "blind":
         monkeypatch.setattr(loop_module, "watching_epoll", lambda descriptor: -1)
 
@@ -153,7 +153,7 @@ async def test_a_handler_can_wake_a_task(bare: Bare, nursery: trio.Nursery) -> N
 @pytest.mark.usefixtures("seeing")
 async def test_timer_of_the_node(bare: Bare, nursery: trio.Nursery) -> None:
     await nursery.start(bare.loop.run)
-    # Told by a task, as when a client was accepted.
+    # Set the deadline from a task, as happens when a client is accepted.
     bare.deadline = trio.current_time() + 0.02
     bare.driver.pump()
     with trio.fail_after(WAIT_S):
@@ -165,7 +165,10 @@ async def test_timer_of_the_node(bare: Bare, nursery: trio.Nursery) -> None:
 
 @pytest.mark.trio
 async def test_loop_continues_after_a_spurious_task_wakeup(bare: Bare, nursery: trio.Nursery) -> None:
-    """As a client's socket that had room, and was filled in the same turn: trio would sleep, and the ring with it."""
+    """Like a client socket that becomes writable and is filled in the same turn.
+
+    If trio went to sleep then, the ring would stall.
+    """
     awaited, goes_on = os.eventfd(0), trio.Event()
     turns = [lambda: os.eventfd_write(awaited, 1), lambda: os.eventfd_read(awaited), goes_on.set]
     bare.on_token = lambda: turns.pop(0)()
@@ -182,7 +185,7 @@ async def test_loop_continues_after_a_spurious_task_wakeup(bare: Bare, nursery: 
 
 @pytest.mark.trio
 async def test_a_postponed_deadline_does_not_fire(bare: Bare, nursery: trio.Nursery) -> None:
-    # The token has to come before it, also on a busy machine.
+    # The token must arrive before the deadline, even on a busy host.
     due_s = 0.5
     bare.deadline = trio.current_time() + due_s
 
@@ -207,13 +210,13 @@ async def test_a_handler_exception_propagates_from_the_run(bare: Bare) -> None:
     with pytest.raises(BaseExceptionGroup) as raised, trio.fail_after(WAIT_S):
         await bare.loop.run()
     assert raised.group_contains(ZeroDivisionError)
-    # trio goes on without it.
+    # trio keeps running after the loop has failed.
     await trio.sleep(0.01)
 
 
 @pytest.mark.trio
 async def test_the_token_does_not_wait_for_all_clients(bare: Bare, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each turn has the token first; and no client is served twice before all were served."""
+    """Each turn handles the token first, and no client is served twice before all have been served."""
     monkeypatch.setattr(driver_module, "CLIENTS_TURN_S", 0.0)
     clients = bare.add_clients()
     for _ in range(FLOOD):

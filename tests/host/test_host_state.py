@@ -1,4 +1,4 @@
-"""The state directory: after a crash there is the old content or the new, and every failure has a clear text."""
+"""The state directory: a crash leaves the old or the new content, and every error has a clear message."""
 
 import errno
 import os
@@ -20,7 +20,7 @@ SYSCALLS = ["os.open", "os.write", "os.fsync", "rename"]
 
 
 class Crash(BaseException):
-    """The process ends here."""
+    """Simulates a crash of the process."""
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def state(tmp_path: Path) -> StateDirectory:
 
 
 def fail_at(monkeypatch: pytest.MonkeyPatch, call: str, number: int, error: Callable[[], BaseException]) -> None:
-    """Let the `number`th use (from 1) of a system call fail."""
+    """Make the `number`th use (from 1) of a system call fail."""
     owner: Any = Path if call == "rename" else os
     name = call.rpartition(".")[2]
     real = getattr(owner, name)

@@ -1,4 +1,4 @@
-"""A state directory that cannot be written: the node says so, and leaves rather than risk its ring number."""
+"""A node reports an unwritable state directory, and leaves if it cannot store its ring number."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def mount(node: Node, options: str) -> None:
 
 
 def fill(node: Node) -> None:
-    """Use up the file system of the node's state directory."""
+    """Fill the file system that holds the node's state directory."""
     run(node.place, ["dd", "if=/dev/zero", f"of={node.state}/ballast", "bs=4k"], check=False)
 
 
@@ -50,7 +50,7 @@ def test_disk_fills_up_at_run_time(make_lab: LabMaker) -> None:
     lab.start()
     lab.wait_formed()
     fill(sick)
-    # The next ring needs its number on disk, which has kept room for that.
+    # The next ring number must be stored, in space that was reserved for it.
     lab.node(3).kill()
     assert lab.wait_formed([lab.node(1), sick]).quorate
     assert "Traceback" not in sick.log_text()

@@ -1,4 +1,4 @@
-"""What real daemons note, keep and tell: a crash, another key, and the return, as `totemctl why` says them."""
+"""Real daemons record a crash, a wrong key and the node's return, and `totemctl why` reports them."""
 
 import json
 from dataclasses import replace
@@ -39,5 +39,5 @@ def test_a_node_that_crashes_and_comes_back_with_another_key(
     lab.configure(third, lab.settings)
     lab.start([third])
     lab.wait_formed()
-    # On a machine that is overloaded that may be what is said first.
+    # On a busy host, "overload" may be reported first.
     assert wait_until(lambda: why()[0] in ("back", "overload"), 10), why()

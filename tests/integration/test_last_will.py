@@ -1,4 +1,4 @@
-"""A daemon that is killed: its keeper says the leave that it could not say, and the others go on at once."""
+"""When a daemon is killed, its crash notifier sends the leave message and the others continue at once."""
 
 import os
 import signal
@@ -14,13 +14,16 @@ from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
 SLOW_MS = 60_000
-"""The token timeout. Who waits for it is noticed."""
+"""A token timeout so long that a test fails if a node waits for it."""
 
 SOON_S = 10.0
 
 
 def check_crash(lab: Lab, victim: int, ask: Callable[[], int] = lambda: 0, answer: int = 0) -> None:
-    """Kill the node: the others, and it when it is back, are in one ring soon. Meanwhile `ask` is to give `answer`."""
+    """Kill and restart the node, checking that a ring forms quickly each time.
+
+    While the node is down, `ask` must return `answer`.
+    """
     lab.node(victim).kill()
     others = lab.running()
     lab.wait_formed(others, SOON_S)
@@ -34,7 +37,7 @@ def check_crash(lab: Lab, victim: int, ask: Callable[[], int] = lambda: 0, answe
 
 @pytest.mark.root
 def test_as_process_1_of_a_container(make_lab: LabMaker, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With that all others end: so it is the keeper, and the daemon its child."""
+    """All processes die with PID 1, so PID 1 is the crash notifier and the daemon is its child."""
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0))
     contained = lab.node(2)
     inside = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", *contained._argv()]
@@ -78,7 +81,7 @@ def test_a_clean_stop_is_not_a_crash_and_leaves_no_process(make_lab: LabMaker) -
 
 @pytest.mark.root
 def test_a_crash_does_not_lower_expected_votes(make_lab: LabMaker) -> None:
-    """With allow_downscale those who leave are not expected any more; who crashes is."""
+    """With allow_downscale, a clean leave lowers the expected votes, but a crash does not."""
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0, quorum={"allow_downscale": "1"}))
     lab.start()
     lab.wait_formed()
@@ -94,12 +97,12 @@ def test_a_crash_does_not_lower_expected_votes(make_lab: LabMaker) -> None:
 
 
 def child_of(pid: int) -> int:
-    """Of a daemon that is its keeper."""
+    """Return the only child of a process. A daemon's child is its crash notifier."""
     return int(Path(f"/proc/{pid}/task/{pid}/children").read_text())
 
 
 IPV6 = "fd00:78::{}"
-"""The others' addresses there."""
+"""The address pattern of the IPv6 ring."""
 
 
 @pytest.mark.root

@@ -1,4 +1,4 @@
-"""Debian's libknet1, corosync's own, at the other end: links, packets and sizes in both directions."""
+"""Interoperability with Debian's libknet1, which corosync uses: links, packets and sizes, both ways."""
 
 import ctypes
 
@@ -22,15 +22,18 @@ PROTECTIONS = [
     Protection("aes256", "sha256", KEY),
     Protection("aes256", "sha512", KEY * 16),
 ]
-"""Not a hash alone: libknet 1.25 then reckons sizes with memory that it has not set, and may never send. What it sends
-where it is lucky is among the captures."""
+"""Omits a hash without a cipher.
+
+In that mode libknet 1.25 computes sizes from uninitialized memory and may never send. The captures cover what it sends
+when it happens to work.
+"""
 
 SIZES = (1, 13, 100, 1400, 1500, 20_000, 65_536)
 
 
 @pytest.fixture
 def beside():
-    """Makes both ends: beside(links=2)."""
+    """A factory for a connected pair of endpoints, such as beside(links=2)."""
     try:
         ctypes.CDLL(LIBRARY)
     except OSError:
@@ -48,7 +51,7 @@ def beside():
 
 
 def goes_both_ways(ends, data):
-    """Whether a packet gets there, and back, whole and once."""
+    """Whether a packet arrives intact and exactly once in each direction."""
     got = []
 
     def has_come():
@@ -96,7 +99,7 @@ def test_a_restart_of_either_end(beside):
     ends = beside()
     for _ in range(3):
         assert all(goes_both_ways(ends, packet(bytes((count,)))) for count in range(100))
-        # libknet tells a restart by a ping that names no number after one that did: two without one between are one.
+        # libknet detects a restart by an unnumbered ping after a numbered one, so wait for a ping between restarts.
         pings = ends.link().counts.sent["ping"]
         assert ends.run_until(lambda before=pings: ends.link().counts.sent["ping"] > before)
         ends.start_ours()
@@ -111,7 +114,7 @@ def test_a_restart_of_either_end(beside):
 
 
 def test_key_rotation_loses_nothing(beside):
-    """Whoever goes first, nothing is lost."""
+    """No packet is lost, whichever side switches first."""
     ends = beside(protection=PROTECTIONS[-1])
     after = Protection("aes128", "sha1", KEY[::-1])
     for change in (
@@ -133,7 +136,7 @@ def test_both_ends_discover_the_link_mtu(beside):
 
 
 def test_both_ends_discover_the_path_mtu(beside):
-    """Theirs takes twenty seconds to believe that the first probe is lost."""
+    """libknet takes twenty seconds to declare the first probe lost."""
     ends = beside(path_mtu=1400)
     assert ends.run_until(lambda: 1384 < ends.link().mtu_bytes <= 1400)
     assert ends.run_until(lambda: ends.theirs.status(0).mtu > 1300)

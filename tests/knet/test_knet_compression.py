@@ -1,4 +1,4 @@
-"""Packets that are compressed come out as they were, or not at all."""
+"""A compressed packet either decompresses to the original or is rejected."""
 
 from contextlib import suppress
 
@@ -30,7 +30,7 @@ def test_compression_round_trips(model, part, times, level):
 
 
 def test_the_usual_level_makes_packets_smaller(model):
-    """The configuration says 0 where it says nothing."""
+    """The compression level defaults to 0."""
     network = Network(2, compression=model)
     node, data = network.nodes[1], packet(b"again and " * 3000)
     assert len(node.say(data)) == 1
@@ -53,7 +53,7 @@ def test_oversized_or_truncated_data_is_dropped(model):
         with pytest.raises(BadPacket, match="too long"):
             expander.expand(compression.compress(bytes(size), level), number)
     if not model.startswith("lz4"):
-        # A bare block of LZ4 does not say where it ends.
+        # Not for LZ4, whose raw blocks have no end marker.
         for end in range(len(most)):
             with pytest.raises(BadPacket, match="damaged"):
                 expander.expand(most[:end], number)

@@ -1,5 +1,4 @@
-"""Datagrams of strangers, of nodes that have gone mad, and of everybody at once: they change nothing but counters, and
-take no more than their share of memory."""
+"""Datagrams from unknown senders, faulty nodes and floods change only counters and use bounded memory."""
 
 import sys
 from collections import Counter
@@ -18,7 +17,7 @@ AES256 = Protection("aes256", "sha256", bytes(range(256)))
 
 
 def state(node):
-    """All that a node knows, down to each number."""
+    """Return a deep snapshot of the node's state."""
     seen, found = set(), []
     left = [node.knet.peers, node.knet.next_deadline, node.changes, node.heard]
     while left:
@@ -40,7 +39,7 @@ def state(node):
 
 
 def forged(network, count):
-    """Noise, what was once sent with something changed, what is clear, and what is under another key."""
+    """Yield random, corrupted, unencrypted and wrongly keyed datagrams."""
     random = network.random
     other = Network(2, protection=Protection("aes256", "sha256", bytes(256)), start=False)
     for number in range(count):
@@ -78,7 +77,7 @@ def fragment(sender, number, parts, position, data, model=0):
 
 
 def kept_bytes(peer):
-    """Of all messages that are not whole."""
+    """Return the memory held by the peer's incomplete messages."""
     return sum(sum(map(sys.getsizeof, filter(None, each._parts))) for each in peer._unfinished.values())
 
 
@@ -94,7 +93,7 @@ def test_endless_fragments_use_bounded_memory():
 
 
 def test_a_misbehaving_node_does_not_affect_other_senders():
-    """Its parts, numbers and pings are its own."""
+    """Fragments, sequence numbers and pings are tracked per sender."""
     network = Network(3)
     node, random = network.nodes[1], network.random
     said = []
@@ -132,7 +131,7 @@ def test_packets_from_a_wrong_source_address_are_dropped(protection):
 @given(data=st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=60)), max_size=20))
 @settings(max_examples=300)
 def test_arbitrary_bytes_after_a_valid_header_are_tolerated(data):
-    """And the reasons for which something is dropped do not become more and more."""
+    """The number of distinct drop reasons also stays bounded."""
     network = Network(2, start=False)
     node = network.nodes[1]
     for kind, rest in data:
@@ -144,7 +143,7 @@ def test_arbitrary_bytes_after_a_valid_header_are_tolerated(data):
 
 
 def test_replies_are_no_larger_than_requests():
-    """Who asks in another's name cannot have him flooded."""
+    """A spoofed request cannot be used for traffic amplification."""
     network = Network(2)
     node = network.nodes[1]
     asked = answered = 0

@@ -1,4 +1,4 @@
-"""Stores of the cluster's files, each a process beside its daemon."""
+"""Runs a shared-file store process for each daemon."""
 
 import subprocess
 import sys
@@ -21,7 +21,6 @@ class StoreProcess:
         self.start()
 
     def start(self):
-        """Run it."""
         places = ("--state-dir", self._directory / "state", "--run-dir", self.socket.parent)
         with (self._directory / "log").open("a") as log:
             self.process = subprocess.Popen(
@@ -30,7 +29,7 @@ class StoreProcess:
             )
 
     def close(self):
-        """End it."""
+        """Terminate the store and wait for it to exit."""
         self.process.terminate()
         self.process.wait()
 
@@ -40,7 +39,7 @@ class StoreProcess:
             return files.status()
 
     def is_writable(self):
-        """Whether its files can be changed."""
+        """Whether the store accepts writes."""
         try:
             return self.status()["writable"]
         except TotemdClientError:
@@ -49,7 +48,7 @@ class StoreProcess:
 
 @contextmanager
 def stores(daemons, directory):
-    """One for each of these sockets, once files can be changed through all of them."""
+    """Start a store for each daemon socket; yield the stores once all are writable."""
     with ExitStack() as opened:
         found = []
         for number, daemon in enumerate(daemons, 1):

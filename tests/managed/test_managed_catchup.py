@@ -1,4 +1,4 @@
-"""A node that was away gets the configuration of the others, whatever the network does, and only from them."""
+"""A node that was offline fetches the configuration despite network faults, and only from members."""
 
 import random
 from contextlib import suppress
@@ -18,7 +18,7 @@ HANDED = Handover(b"the record " * 50, b"the keys")
 
 
 class Party:
-    """One node of a net without sockets."""
+    """One node of the simulated network."""
 
     def __init__(self, net: "Net", nodeid: int, version: int, identity: Identity | None) -> None:
         self.net = net
@@ -56,7 +56,7 @@ class Party:
 
 
 class Net:
-    """Delivers, loses, doubles and mixes up."""
+    """A simulated network that loses, duplicates and reorders packets."""
 
     def __init__(self, seed: int = 0, loss: float = 0.0) -> None:
         self.random = random.Random(seed)
@@ -72,7 +72,7 @@ class Net:
         return self.parties[nodeid]
 
     def introduce(self) -> None:
-        """Everybody's configuration lists everybody."""
+        """Give every node the public keys of all nodes."""
         for party in self.parties.values():
             party.known = {n: p.identity.public_key for n, p in self.parties.items() if p.identity is not None}
 
@@ -198,7 +198,7 @@ def test_an_unlisted_sender_is_not_trusted() -> None:
 
 
 def test_an_unlisted_node_is_sent_nothing() -> None:
-    """Not even in the open: it may have an old key of the ring, and no more."""
+    """Nothing is sent unencrypted either: the node may hold no more than an old ring key."""
     net = Net()
     stale, member = pair(net)
     stale.machine.behind(2, 8, net.now)
@@ -208,7 +208,7 @@ def test_an_unlisted_node_is_sent_nothing() -> None:
 
 
 def test_the_ring_key_alone_cannot_impersonate_a_member() -> None:
-    """Somebody with the cluster's key, but not with node 2's own, answers in its name."""
+    """An impostor with the cluster key but without node 2's identity key answers as node 2."""
     net = Net()
     stale, _ = pair(net)
     forger = net.add(2, 8)

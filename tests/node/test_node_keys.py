@@ -1,4 +1,4 @@
-"""Keys that a node publishes about itself, and those that act when a client writes them."""
+"""cmap keys that a node publishes about itself, and keys that trigger an action when written."""
 
 from collections.abc import Callable
 
@@ -46,7 +46,7 @@ class Alone:
         self.node.handle_timer(end)
 
     def write(self, key: str, kind: CmapType, value: int | str) -> None:
-        """Set a key and let it act."""
+        """Set a key and run the action that it triggers."""
         self.cmap.set(key, CmapEntry(kind, value))
         self.node.handle_timer(self.now)
 

@@ -1,4 +1,7 @@
-"""Released versions of totemd beside the present one; protocol/9-proof.md says what is promised."""
+"""Fixtures that run released versions of totemd with the current one.
+
+protocol/9-proof.md states the compatibility promise.
+"""
 
 from collections.abc import Iterator
 

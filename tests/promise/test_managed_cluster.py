@@ -1,6 +1,6 @@
-"""A managed cluster, made by the first release's own commands, lives on with the present one.
+"""A managed cluster created by the first release keeps working with the current version.
 
-The tests are its story: each begins with the cluster that the one before has left.
+The tests run in order: each starts with the cluster that the previous one left.
 """
 
 import re
@@ -14,7 +14,10 @@ from totemd_lab.machines import Machine, Machines, cluster_of, ticket
 from totemd_lab.released import PRESENT, Ended, Installed
 
 REFUSED_JOINER: str | None = "install the member's version here"
-"""How a released joiner is refused by present members: it cannot prove who it is ([JOIN-19]). None: it is let in."""
+"""The error that current members give a joiner of the released version, or None if they admit it.
+
+That joiner cannot prove its identity ([JOIN-19]).
+"""
 
 
 COMMANDS = (
@@ -34,13 +37,13 @@ COMMANDS = (
     "expected 9",
     "leave --nonsense",
 )
-"""Of `totemctl cluster`, for all that has not been tried on a ring made by hand."""
+"""The `totemctl cluster` commands that the tests of a manually configured ring do not cover."""
 
 
 @pytest.fixture(scope="module")
 def machines(first_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    """Three released nodes at first."""
-    # Short, because the path of a Unix socket may have 107 bytes.
+    """A cluster that starts with three nodes of the first release."""
+    # Keep the name short: a Unix socket path is limited to 107 bytes.
     made = Machines(tmp_path_factory.mktemp("m"), first_release.python)
     try:
         cluster_of(made, "hake", "ling", "tope")
@@ -51,12 +54,12 @@ def machines(first_release: Installed, tmp_path_factory: pytest.TempPathFactory)
 
 @pytest.fixture(scope="module")
 def said(machines: Machines, first_release: Installed) -> list[Ended]:
-    """What the released commands did with released members."""
+    """The baseline: results of the released totemctl against released members."""
     return answers(machines.all["hake"], first_release)
 
 
 def answers(machine: Machine, by: Installed) -> list[Ended]:
-    """What totemctl of `by` does there."""
+    """Run COMMANDS on the host with the totemctl of version `by`."""
     words = {"file": edited(machine), "version": history_of(machine)[-1].version}
     options = ["--socket", str(machine.socket), "--json", "cluster"]
     return by.run("totemctl", [[*options, *command.format(**words).split()] for command in COMMANDS])
@@ -78,7 +81,7 @@ def test_a_present_node_joins_released_members(machines: Machines, said: list[En
 
 
 def test_nodes_are_removed_and_admitted_by_members_of_both_versions(machines: Machines) -> None:
-    """The ticket was given by the released daemon, and is the present one's to honour."""
+    """The current daemon must honour a ticket that the released daemon issued."""
     among = hake, ling, tope, rudd = members(machines)
     text = ticket(hake)
     restart(hake, among, PRESENT)
@@ -100,7 +103,7 @@ def test_a_second_network_waits_for_the_last_released_member(machines: Machines)
 
 
 def test_cluster_is_upgraded_node_by_node(machines: Machines) -> None:
-    """The configuration and the key are changed by nodes of both versions on the way."""
+    """Nodes of both versions change the configuration and the key during the upgrade."""
     among = hake, ling, tope, _ = members(machines)
     change(hake, among)
     tope.run("rotate-key")
@@ -114,7 +117,7 @@ def test_cluster_is_upgraded_node_by_node(machines: Machines) -> None:
 def test_scripts_get_the_same_json_and_exit_statuses(
     machines: Machines, said: list[Ended], first_release: Installed, version: str
 ) -> None:
-    """Names and types; the values are those of another moment."""
+    """Only names and types are compared, because the values change over time."""
     found = answers(machines.all["hake"], first_release if version == "released" else PRESENT)
     broken = []
     for words, before, now in zip(COMMANDS, said, found, strict=True):
@@ -123,7 +126,7 @@ def test_scripts_get_the_same_json_and_exit_statuses(
 
 
 def test_a_node_is_downgraded_and_catches_up(machines: Machines, first_release: Installed) -> None:
-    """On what the present daemon has stored, and with what present members have changed while it was away."""
+    """The node starts from state stored by the current daemon, and fetches the changes that it missed."""
     among = hake, ling, tope, rudd = members(machines)
     text = ticket(ling)
     restart(ling, among, first_release)
@@ -151,7 +154,7 @@ def test_a_released_node_joins_present_members(machines: Machines, first_release
         assert re.search(REFUSED_JOINER, dace.join(text, status=1))
         assert history_of(among[0]) == before
         assert not any(file.exists() for file in (dace.config, dace.key, dace.state / "identity"))
-        # Nothing was lost: the ticket is as new for the same machine once it is updated.
+        # The ticket is still valid for the same host after it is upgraded.
         dace.python = PRESENT.python
     dace.join(text)
     agreed([*among, dace])

@@ -1,4 +1,4 @@
-"""What seals say to each other: codecs, and what they do with anything else."""
+"""Codecs for the encryption layer's control messages, and their handling of invalid input."""
 
 import pytest
 from hypothesis import given

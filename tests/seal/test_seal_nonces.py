@@ -1,4 +1,4 @@
-"""No key is ever used with the same nonce twice, whatever restarts and whatever keys come and go."""
+"""A nonce is never reused with the same key, across restarts and key changes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ actions = st.lists(
 
 
 class Recorder:
-    """Stands in the place of a cipher; remembers under which key which nonce was used."""
+    """A stand-in cipher that records each key and nonce used."""
 
     used: set[tuple[bytes, bytes]]
 

@@ -1,5 +1,4 @@
-"""A service as CONTRIBUTING.md says how to add one: notes that all members have, however many, and keep on their
-disks."""
+"""An example service that follows CONTRIBUTING.md: any number of notes, stored on every member's disk."""
 
 from enum import IntEnum
 from struct import Struct
@@ -34,10 +33,10 @@ class Notes:
         self._states = {}
         self._state_sent = False
         self._later = []
-        """What was put while the contents were on their way."""
+        """Puts received during the state transfer."""
 
     def put(self, key, text):
-        """False: not now."""
+        """Multicast a note; return False if that is not possible now."""
         if not self._host.has_quorum or self._host.sync_in_progress:
             return False
         return self._multicast(Function.PUT, msgpack.packb([key, text]))
@@ -85,7 +84,7 @@ class Notes:
         self.version, self.notes = msgpack.unpackb(contents)
         self._catch_up()
 
-    # synchronization: versions and digests; the contents follow when it is over
+    # Synchronization exchanges versions and digests; the contents are transferred afterwards.
 
     def membership_changed(self, change):
         self._transfer.stop()
@@ -108,4 +107,4 @@ class Notes:
             self._transfer.send(self._contents())
 
     def sync_abort(self):
-        """The next round begins anew."""
+        """Nothing to undo: the next round starts from scratch."""

@@ -35,7 +35,7 @@ class World:
         self.reloads: list[str | None] = []
 
     def deliver(self) -> None:
-        """What node 1 has queued comes back to it."""
+        """Deliver node 1's queued messages back to it."""
         while self.host.queue:
             message = self.host.queue.pop(0)
             self.cfg.receive(decode_service_header(message).function, 1, message)
@@ -156,7 +156,7 @@ def test_one_objection_is_enough_once_all_have_answered(world: World) -> None:
     world.cfg.reply_to_shutdown(two, agreed=True)
     assert world.codes == [Code.BUSY]
     assert not world.went_down()
-    world.try_shutdown(REQUEST)  # and it can be tried again
+    world.try_shutdown(REQUEST)  # a shutdown can be requested again
     assert one.events[-1] == ShutdownTested(REQUEST, cancelled=False)
 
 
@@ -268,7 +268,7 @@ def test_every_node_reloads_and_the_caller_gets_the_local_result(world: World) -
         ("config.totemconfig_reload_in_progress", 0),
         ("config.reload_in_progress", 0),
     ]
-    world.cfg.receive(3, 2, wire.encode_reload_config(wire.ReloadConfig(1, 1)))  # node 2 asks, whatever it writes
+    world.cfg.receive(3, 2, wire.encode_reload_config(wire.ReloadConfig(1, 1)))  # node 2 asks, but claims to be 1
     assert len(world.host.reloads) == 2
     world.host.reloads[1](None)
     assert world.reloads == [None]
@@ -325,7 +325,7 @@ def test_messages_that_nobody_acts_on(world: World) -> None:
 
 
 class Asking:
-    """Node 1 has all members reload, and hears of them."""
+    """Node 1 requests a reload on all members and collects their results."""
 
     def __init__(self, world: World, *, deaf: tuple[int, ...] = ()) -> None:
         self.outcomes: list[ReloadOutcome] = []

@@ -1,4 +1,4 @@
-"""The service "changes": one change after the other, everywhere at once."""
+"""The "changes" service applies changes one at a time, on all nodes together."""
 
 import pytest
 
@@ -13,7 +13,7 @@ from worlds.service_cluster import FakeHost
 
 
 class Unasked(list[tuple[bytes, str]]):
-    """Questions that nobody hears."""
+    """A queue that discards configuration check requests."""
 
     def append(self, question: tuple[bytes, str]) -> None:
         pass
@@ -65,7 +65,7 @@ def test_a_confirmed_version_is_followed_by_the_next() -> None:
 def test_a_change_with_an_unknown_outcome_is_not_reported_as_rejected() -> None:
     cluster = three()
     ident = cluster.propose(3, cluster.change(3, token="1500"))
-    cluster.step(3)  # PROPOSE is in the order
+    cluster.step(3)  # PROPOSE has been ordered
     cluster.environment[1].answer()  # node 1 has accepted it; nobody else has
     cluster.ring.form({3}, {1, 2})
     cluster.environment[2].refuses = cluster.environment[1].refuses = None
@@ -82,7 +82,7 @@ def test_a_change_with_an_unknown_outcome_is_not_reported_as_rejected() -> None:
 
 
 def test_r12_versions_never_diverge_while_a_member_is_stalled() -> None:
-    """Its disk does not answer: the others go on before long, and it does with them."""
+    """The member's disk hangs. The others soon proceed, and it switches versions with them."""
     cluster = three()
     cluster.environment[2].disk.held = True
     ident = cluster.propose(1, cluster.change(1, token="1500"))
@@ -137,7 +137,7 @@ def test_r05_each_commit_raises_the_version_once_with_identical_bytes() -> None:
 def test_a_commit_seen_by_one_node_is_rolled_forward_by_the_others() -> None:
     cluster = three()
     ident = cluster.propose(1, cluster.change(1, token="1500"))
-    while not any(message[0] == 5 for message in cluster.node(1).host.queue):  # COMMIT, sent by the lowest
+    while not any(message[0] == 5 for message in cluster.node(1).host.queue):  # COMMIT, from the lowest node id
         for nodeid in (1, 2, 3):
             cluster.step(nodeid)
     cluster.ring.form({1}, {2, 3}, last_words=1)
@@ -276,7 +276,7 @@ def test_a_node_that_was_offline_applies_the_transferred_version() -> None:
 
 
 def two_versions_behind() -> tuple[ChangesCluster, list[bytes]]:
-    """Node 1 has made versions 2 and 3 alone; the records of both."""
+    """Commit versions 2 and 3 on node 1 alone; return the cluster and both records."""
     cluster = ChangesCluster({1: 3, 2: 1, 3: 1})
     cluster.ring.form({1}, {2}, {3})
     cluster.settle()
@@ -391,7 +391,7 @@ def test_invalid_stored_state_is_rejected_at_startup() -> None:
 
 
 def decided_at_node_1_alone() -> tuple[ChangesCluster, bytes]:
-    """A change that all have prepared, and whose COMMIT only node 1 has heard; nodes 2 and 3 have another ring."""
+    """Prepare a change on all nodes, but deliver COMMIT only to node 1. Nodes 2 and 3 form another ring."""
     cluster = three()
     ident = cluster.propose(1, cluster.change(1, token="1500"))
     while not any(message[0] == 5 for message in cluster.node(1).host.queue):
@@ -479,7 +479,7 @@ def test_a_quorum_device_vote_does_not_count_for_changes() -> None:
 
 
 def test_a_lone_node_cannot_remove_itself() -> None:
-    """Nobody who stays would have judged the votes, and the others could never have quorum again."""
+    """No remaining node would have validated the votes, and the others could never regain quorum."""
     cluster = ChangesCluster({1: 3, 2: 1})
     cluster.ring.form({1})
     cluster.settle()
@@ -501,13 +501,13 @@ def test_a_node_that_cannot_store_a_change_abstains() -> None:
     assert cluster.outcomes[ident].reasons == {2: FULL}
     assert cluster.versions() == [2, 2, 2]
     cluster.wait(6)
-    # The others remember it, whatever becomes of node 2: it comes back with the old version, and takes the new one.
+    # The others have stored the change. Node 2 restarts with the old version and fetches the new one.
     cluster.crash(2)
     assert cluster.versions(2) == [1]
     cluster.ring.form({2, 3})
     cluster.settle()
     assert cluster.versions(2, 3) == [2, 2]
-    # Only node 3 could store another one now, and it alone would not be remembered by node 1 and node 2.
+    # Only node 3 could store another change, so a later quorum of nodes 1 and 2 would not know it.
     ident = cluster.propose(3, cluster.change(3, join="60"))
     cluster.settle()
     outcome = cluster.outcomes[ident]
@@ -600,7 +600,7 @@ def test_an_in_flight_change_is_rejected_when_its_client_disconnects() -> None:
     cluster.service(3).drop(change.ident)
     cluster.settle()
     assert cluster.outcomes[change.ident].reasons == {3: "the requesting client has disconnected"}
-    # Also where the ring breaks before anybody has heard of it.
+    # The same holds if the ring breaks before any node has received the proposal.
     lost = cluster.change(3, token="1600")
     cluster.propose(3, lost)
     cluster.service(3).drop(lost.ident)

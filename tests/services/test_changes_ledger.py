@@ -1,4 +1,4 @@
-"""What a node finds on its disk after a crash is a state that it can go on from."""
+"""A node can always recover from the state that a crash leaves on its disk."""
 
 from dataclasses import replace
 
@@ -18,7 +18,7 @@ CHANGES = st.builds(
 
 @st.composite
 def ledgers(draw: st.DrawFn) -> Ledger:
-    """Any that a node may have."""
+    """Draw any valid ledger."""
     current = draw(CHANGES)
     previous = draw(st.none() | CHANGES.filter(lambda change: change.version < current.version))
     reverted = previous is not None and draw(st.booleans())
@@ -28,7 +28,7 @@ def ledgers(draw: st.DrawFn) -> Ledger:
 
 
 def files(ledger: Ledger) -> dict[str, bytes]:
-    """In the order in which they are written."""
+    """Return the ledger's files in write order."""
     return {"committed": ledger.active.encode(), "state": ledger.encode()}
 
 

@@ -1,4 +1,4 @@
-"""Which votes and quorum options may follow which: what two components could both have quorum by is refused."""
+"""Changes of votes and quorum options are refused if they could make two components quorate."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from worlds.changes_cluster import ChangesCluster, cluster_text
 
 
 def configuration(votes: dict[int, int], quorum: str = "", node: str = "") -> Configuration:
-    """With more lines for section quorum, and for the last node."""
+    """Return a configuration with extra lines in the quorum section and in the last node's section."""
     text = cluster_text(votes).replace("corosync_votequorum\n", f"corosync_votequorum\n{quorum}\n")
     text = text.replace("    }\n}\nquorum", f"{node}\n    }}\n}}\nquorum")
     return load(text, file="test", resolve=lambda name, version: [name], local_addresses=["10.0.0.1"])
@@ -38,7 +38,7 @@ def test_a_node_joins_only_if_expected_votes_cover_its_future_votes() -> None:
 
 
 def test_the_survivor_of_two_keeps_its_quorum() -> None:
-    """Neither an edit nor a third node's join may take it; two_node ends with the third one's vote."""
+    """Neither an edit nor a join may cost it quorum. two_node ends when the third node gets its vote."""
     two, third = {1: 1, 2: 1}, {1: 1, 2: 1, 3: 0}
     before, joining = configuration(two, "two_node: 1"), configuration(third, "two_node: 1", "joining_votes: 1")
     assert "would lose quorum" in (problem(before, configuration(two), [1]) or "")

@@ -1,4 +1,4 @@
-"""The map of statistics: values that are read when they are asked for, and trackers of what comes and goes."""
+"""The statistics map: values read on demand, and trackers of added and removed keys."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -129,7 +129,7 @@ def test_a_tracked_key_is_polled(desk: Desk) -> None:
 
 
 def test_new_trackers_do_not_postpone_polling(desk: Desk) -> None:
-    """Clients that begin to track again and again must not keep others from hearing."""
+    """Clients that keep adding trackers must not delay other clients' notifications."""
     watcher = Recorder()
     desk.statistics.track(watcher, "stats.one.a", MODIFY)
     planned = desk.host.timers[TIMER]

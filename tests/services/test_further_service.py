@@ -1,4 +1,4 @@
-"""A further service needs its own file and a line in the list of services; the node gives it all the rest."""
+"""A new service needs only its own file and a line in the service list; the node provides the rest."""
 
 import pytest
 from notes_service import FILE, Notes
@@ -69,7 +69,7 @@ def test_a_file_that_could_not_be_read_back_is_not_written():
 
 
 class Alone:
-    """A host whose multicasts come back when asked for."""
+    """A fake host that queues its multicasts until the test delivers them."""
 
     nodeid = 1
 

@@ -1,4 +1,4 @@
-"""The cluster's history: members that stay together know the same events, and nothing hostile gets in."""
+"""The cluster history: members that stay together have the same events, and hostile input is rejected."""
 
 import msgpack
 import pytest

@@ -1,8 +1,9 @@
-"""Never two quorate components, unless an option that says so allows it: static splits and whole histories.
+"""At most one component is quorate, unless an option is documented to allow split brain.
 
-The histories drive one electorate per node through the rules of the service: at each step every node finds itself in
-some component (or down), components synchronize (all NODEINFO in one order), and the verdicts are compared.
-What each option gives up is a test of its own, so that the table in `arithmetic` stays true.
+The tests cover static partitions and whole histories. A history drives one electorate per node through the service's
+rules: at each step every node is in some component (or down), each component synchronizes (all NODEINFO messages in the
+same order), and the quorum verdicts are compared. Each option's trade-off has its own test, so that the table in
+`arithmetic` stays true.
 """
 
 from collections.abc import Sequence
@@ -44,7 +45,7 @@ VotesByNode = dict[int, int]
 
 
 class History:
-    """Some nodes and the components they are in; time passes only by `step` and the other verbs."""
+    """Nodes and their components. Time advances only through `step` and the other methods."""
 
     def __init__(self, options: QuorumSettings, votes: Sequence[int]) -> None:
         self.options = options
@@ -53,10 +54,10 @@ class History:
         self.disk: dict[int, int] = {}
         self.place: dict[int, int] = dict.fromkeys(self.votes, DOWN)
         self.left_over: dict[int, list[NodeInfo]] = {}
-        """What was queued in a round that broke, and comes out first in the next one."""
+        """Messages queued in an interrupted round, which are delivered first in the next round."""
 
     def step(self, places: Sequence[int], *, restarted: frozenset[int] = frozenset(), backwards: bool = False) -> None:
-        """Node i+1 is in component places[i] from here on. Down and up again, or in `restarted`: it starts anew."""
+        """Move node i+1 to component places[i]. A node restarts if it was down or is in `restarted`."""
         for nodeid, place in enumerate(places, start=1):
             if place == DOWN:
                 self.nodes.pop(nodeid, None)
@@ -71,7 +72,7 @@ class History:
         self._write()
 
     def interrupted_step(self, places: Sequence[int], delivered: int) -> None:
-        """Configurations that break again after only some NODEINFO were delivered; nobody starts or stops."""
+        """Form configurations that break after only some NODEINFO messages. No node starts or stops."""
         for nodeid, place in enumerate(places, start=1):
             if nodeid in self.nodes and place != DOWN:
                 self.place[nodeid] = place
@@ -87,7 +88,7 @@ class History:
         return [tuple(sorted(n for n in self.nodes if self.place[n] == place)) for place in sorted(places)]
 
     def quorate(self) -> list[tuple[int, ...]]:
-        """The components in which anybody believes in quorum."""
+        """Return the components in which any node considers itself quorate."""
         return [members for members in self.components() if any(self.nodes[n].quorate for n in members)]
 
     def window_expires(self, nodeid: int) -> None:
@@ -95,7 +96,7 @@ class History:
         self._write()
 
     def leave(self, nodeid: int) -> None:
-        """A clean exit under allow_downscale: the component hears of it, then goes on without the node."""
+        """Exit cleanly under allow_downscale: notify the component, which then continues without the node."""
         members = next(members for members in self.components() if nodeid in members)
         self.nodes[nodeid] = self.nodes[nodeid].with_own_flags(set_=NODE_LEAVING)
         self._tell(members, [nodeid])
@@ -159,7 +160,7 @@ def tie_breakers(draw: st.DrawFn) -> tuple[TieBreaker, tuple[int, ...]]:
 
 @st.composite
 def permitted_options(draw: st.DrawFn, votes: Sequence[int]) -> QuorumSettings:
-    """What the consistency rules of votequorum(5) leave of any choice of options; expected votes are their sum."""
+    """Draw options that satisfy the consistency rules of votequorum(5), with expected votes = sum(votes)."""
     total = sum(votes)
     two_node = draw(st.booleans())
     options = QuorumSettings(
@@ -181,7 +182,7 @@ def permitted_options(draw: st.DrawFn, votes: Sequence[int]) -> QuorumSettings:
     return replace(options, two_node=two_node, expected_votes_tracking=tracking)
 
 
-# --- histories of any kind
+# --- arbitrary histories
 
 
 @given(st.data(), VOTES, st.booleans(), st.booleans(), st.integers(0, 2))
@@ -316,7 +317,7 @@ def test_wait_for_all_never_starts_before_all_votes_were_present(
         assert not history.quorate()
 
 
-# --- what each option gives up: the table in `arithmetic`, line by line
+# --- each option's trade-off: the table in `arithmetic`, row by row
 
 
 def _ones(count: int, **options: object) -> QuorumSettings:
@@ -424,7 +425,7 @@ def test_clean_exits_do_not_make_an_inquorate_component_quorate() -> None:
     assert history.quorate() == []
 
 
-# --- the man page's stories and the rules one by one
+# --- the man page's examples and the individual rules
 
 
 def test_last_man_standing_man_page_example() -> None:
@@ -460,7 +461,7 @@ def test_allow_downscale_man_page_example() -> None:
         history.leave(nodeid)
     assert (history.nodes[1].own.expected_votes, history.nodes[1].quorum) == (3, 2)
     history.leave(3)
-    # Only quorum keeps to the barrier; corosync, too, expects two from here on.
+    # Only the quorum respects the lower bound; corosync also expects two votes from here on.
     assert (history.nodes[1].own.expected_votes, history.nodes[1].quorum) == (2, 2)
     assert history.quorate() == [(1, 2)]
 

@@ -1,4 +1,4 @@
-"""The page: who gets in, what is on it, and what a real browser makes of it."""
+"""The web UI: access control, content, and behaviour in a real browser."""
 
 import json
 import os
@@ -49,7 +49,7 @@ VIEWS = (
 
 @contextmanager
 def ending(process):
-    """Whatever goes wrong meanwhile."""
+    """Terminate the process on exit, even after an error."""
     try:
         yield
     finally:
@@ -75,7 +75,7 @@ def daemon(place):
 
 @pytest.fixture(scope="module")
 def page(place, daemon):
-    """The process, where it listens, and a way to ask it."""
+    """Run the web server; provide its process, its address and a function that sends requests."""
     command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(daemon.path), "web", "serve", "--port", "0"]
     directories = ["--run-dir", str(place), "--state-dir", str(place / "state")]
     with subprocess.Popen([*command, *directories], stderr=subprocess.PIPE, text=True) as process:
@@ -100,7 +100,7 @@ def page(place, daemon):
 
 
 def told(page, capsys, *words):
-    """What a command of `totemctl web` says to programs."""
+    """Run a `totemctl web` command and return its JSON output."""
     assert ctl.main(["web", *words, "--socket", str(page.socket), "--json"]) == 0
     return json.loads(capsys.readouterr().out)
 
@@ -131,7 +131,7 @@ def test_a_user_cannot_evict_the_sessions_of_others():
 
 
 def test_a_user_with_many_connections_cannot_lock_others_out():
-    """The oldest of its connections ends, nobody else's does."""
+    """Only that user's oldest connections are closed."""
     with ExitStack() as opened:
         listening = opened.enter_context(socket.create_server(("127.0.0.1", 0)))
         port = listening.getsockname()[1]
@@ -200,7 +200,7 @@ def test_concurrent_views_share_daemon_requests(page, session, daemon):
     daemon.seen.clear()
     for _ in range(20):
         page.ask("/view/", Authorization=f"Bearer {session}")
-    # One each two seconds.
+    # At most one status request every two seconds.
     assert len([do for do, _ in daemon.seen if do == "status"]) <= 10
 
 

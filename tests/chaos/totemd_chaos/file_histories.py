@@ -1,4 +1,4 @@
-"""What programs have done with the cluster's files and locks, and whether all of it can be as they were told."""
+"""Histories of client calls on shared files and locks, and their linearizability check."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -8,40 +8,40 @@ from typing import TypeAlias
 from totemd_chaos.linearizable import Call, Do, unexplained
 
 SHOWN = 8
-"""Calls in front of one that cannot be explained."""
+"""The number of earlier calls to show with a call that cannot be linearized."""
 
 
 @dataclass(frozen=True)
 class Put:
-    """A content was put, which no other one is equal to. `version` 0: it is not known."""
+    """A write of unique content. `version` is 0 if unknown."""
 
     data: str
     version: int = 0
     over: str | None = None
-    """Only if there was that (empty: nothing)."""
+    """For a conditional write, the expected content (empty: no file)."""
 
 
 @dataclass(frozen=True)
 class Clash:
-    """It was refused to put something, as there was something else than `over`."""
+    """A conditional write was refused because the content differed from `over`."""
 
     over: str
 
 
 @dataclass(frozen=True)
 class Read:
-    """What was there (empty: nothing)."""
+    """A read and its result (empty: no file)."""
 
     data: str
     version: int
 
 
 FileState: TypeAlias = tuple[str, int]
-"""The content, and the last version that is known."""
+"""The content and the last known version."""
 
 
 def file_after(state: FileState, action: Put | Clash | Read) -> FileState | None:
-    """A file: what is read is what was put last, and versions rise."""
+    """The sequential model of a file: a read returns the last write, and versions increase."""
     data, version = state
     match action:
         case Put():
@@ -55,38 +55,38 @@ def file_after(state: FileState, action: Put | Clash | Read) -> FileState | None
 
 @dataclass(frozen=True)
 class Took:
-    """Somebody has the lock by that token."""
+    """The lock was acquired with this fencing token."""
 
     token: int
 
 
 @dataclass(frozen=True)
 class Kept:
-    """Its lease began anew."""
+    """The lease was renewed."""
 
     token: int
 
 
 @dataclass(frozen=True)
 class Lost:
-    """It was told that the lock is not theirs any more."""
+    """The client was told that it no longer holds the lock."""
 
     token: int
 
 
 @dataclass(frozen=True)
 class Freed:
-    """It gave the lock back, or the lease has passed."""
+    """The lock was released, or its lease expired."""
 
     token: int
 
 
 LockState: TypeAlias = tuple[int, int]
-"""The token that has it, or 0, and the last one."""
+"""The holder's fencing token (0 if the lock is free), and the last token issued."""
 
 
 def lock_after(state: LockState, action: Took | Kept | Lost | Freed) -> LockState | None:
-    """A lock: one token has it at a time, and the next one is larger."""
+    """The sequential model of a lock: one holder at a time, and fencing tokens increase."""
     held, last = state
     match action:
         case Took():
@@ -100,20 +100,20 @@ def lock_after(state: LockState, action: Took | Kept | Lost | Freed) -> LockStat
 
 
 class Histories:
-    """Calls by the file or lock that they were of. Programs add to it from threads of their own."""
+    """Calls grouped by file or lock. Clients append to them from their own threads."""
 
     def __init__(self) -> None:
         self.files: dict[str, list[Call]] = {}
         self.locks: dict[str, list[Call]] = {}
 
     def count(self) -> tuple[int, int]:
-        """How many requests were answered, and of how many changes nobody knows whether they were made."""
+        """Return the number of answered requests and the number of writes with an unknown outcome."""
         calls = [call for history in (*self.files.values(), *self.locks.values()) for call in history]
         unknown = sum(call.ended == inf and isinstance(call.action, Put) for call in calls)
         return sum(call.ended < inf for call in calls), unknown
 
     def judge(self) -> Iterator[str]:
-        """What cannot have been."""
+        """Yield a description of each linearizability violation."""
         for path, calls in self.files.items():
             yield from _judge(f"file {path}", calls, ("", 0), file_after)
         for name, calls in self.locks.items():

@@ -1,8 +1,9 @@
-"""What is known to be amiss with real nodes (corosync 3.1.7), so that the others are judged in spite of it.
+"""Allows for known defects of corosync 3.1.7, so that the other nodes can still be checked.
 
-A real node that has sent a part of a message when its ring ends sends the rest on the next ring (protocol/, chapter
-"Groups", [GRP-18]). Members that came along with it deliver the message there; those that are new have not heard its
-beginning and cannot. Such a message is *torn*: nobody can be held to it. It is its sender's first one on the ring.
+If a ring ends after corosync has sent part of a message, it sends the rest on the next ring (protocol/, chapter
+"Groups", [GRP-18]). Members from the same old ring deliver the message there. New members missed its beginning and
+cannot. Such a message is *torn*, and no node is required to deliver it. It is always its sender's first message on the
+ring.
 """
 
 from totemd.ids import NodeId
@@ -11,12 +12,12 @@ from totemd.sim.history import Accepted, Delivered, Event, GroupChanged, History
 
 
 def torn_messages(history: History, real: frozenset[NodeId]) -> frozenset[MessageId]:
-    """Messages of these nodes that some members of a ring have not delivered and could not."""
+    """Return the messages from the `real` nodes that some ring members were unable to deliver."""
     return frozenset(message for message in _torn(read(history), real))
 
 
 def without(history: History, messages: frozenset[MessageId]) -> History:
-    """The history as if these had never been sent."""
+    """Return the history as if `messages` had never been sent."""
     return [event for event in history if not _is_of(event, messages)]
 
 
@@ -38,10 +39,10 @@ def _torn(chronicle: IndexedHistory, real: frozenset[NodeId]) -> set[MessageId]:
 
 
 def _view_at(span: Span, message: MessageId) -> frozenset[Process] | None:
-    """Who was in the group where the life delivered the message; None: it did not."""
+    """Return the group membership in which this incarnation delivered the message, or None if it did not."""
     view: frozenset[Process] = frozenset()
     spans = span.story.spans
-    # A ring need not change the group: then the view is that of a ring before.
+    # A new ring need not change the group; the view of an earlier ring then still applies.
     for event in (event for one in spans[: spans.index(span)] for event in one.events):
         if isinstance(event, GroupChanged):
             view = frozenset(event.members)
@@ -54,15 +55,18 @@ def _view_at(span: Span, message: MessageId) -> frozenset[Process] | None:
 
 
 def _could_not(chronicle: IndexedHistory, span: Span, head: Delivered) -> bool:
-    """Whether the life has not delivered its sender's first message of the ring, and was not with the sender all the
-    time since that had sent another message: there may be rings in between on which nothing was sent."""
+    """Whether this incarnation was unable to deliver `head`, its sender's first message on the ring.
+
+    True if it did not deliver the message and was separated from the sender at some point since the sender's previous
+    message. There may be rings in between on which nothing was sent.
+    """
     if any(event.message == head.message for event in span.delivered()):
         return False
     spans = span.story.spans
     for index in range(spans.index(span) - 1, -1, -1):
         before = spans[index]
         if before.transition is None:
-            # What was before is not known.
+            # The earlier history is unknown.
             return False
         if head.sender[0] not in before.transition.members:
             return True

@@ -1,4 +1,4 @@
-"""totemd-files beside each of our daemons, each with a small disk of its own that can be full."""
+"""A totemd-files store for each totemd node, each on a small disk that can be filled."""
 
 import os
 import signal
@@ -15,14 +15,14 @@ DISK_BYTES = 128 * 1024 * 1024
 """The journal has a quarter of it at most; the rest is for the database with its older versions."""
 
 AWAY_S = 0.5
-"""After so long a store is started again that has ended by itself, as the machine's service manager would do it."""
+"""Delay before restarting a store that exited by itself, as a service manager would."""
 
 
 class Store:
-    """One of them. Nothing is started by the constructor."""
+    """The store of one node. The constructor does not start it."""
 
     def __init__(self, node: TotemdNode, *, founds: bool) -> None:
-        """`founds`: new files begin here, though not all nodes have stores."""
+        """With `founds`, this store initializes the file system although not all nodes have stores."""
         self.nodeid = node.nodeid
         self.socket = node.directory / "files" / "files.sock"
         self.log = node.directory / "files.log"
@@ -37,7 +37,7 @@ class Store:
         self.faults: list[str] = []
 
     def tick(self) -> None:
-        """Note its end, and start it when that is due."""
+        """Detect that the process has exited, and start it when due."""
         now = time.monotonic()
         if self._process is not None and not self._process.running():
             if not self._is_killed:
@@ -53,13 +53,13 @@ class Store:
             self._is_killed = False
 
     def kill(self, away_s: float) -> None:
-        """SIGKILL; it is started again after so long."""
+        """Send SIGKILL and schedule a restart after `away_s`."""
         self._is_killed = True
         self._start_at = time.monotonic() + away_s
         self.signal(signal.SIGKILL)
 
     def signal(self, number: signal.Signals) -> None:
-        """Send it a signal, if it runs."""
+        """Send a signal to the store, if it is running."""
         if self._process is not None:
             self._process.signal(number)
 
@@ -69,19 +69,18 @@ class Store:
         return Path(f"/proc/{self._node.place.pid}/root{self._state}/filler")
 
     def fill_disk(self) -> None:
-        """Have no room on it any more."""
         with self._filler.open("wb") as file, suppress(OSError):
             while True:
-                # It goes on writing meanwhile.
+                # The store keeps writing, so measure the free space again.
                 free = os.statvfs(self._filler.parent)
                 os.posix_fallocate(file.fileno(), file.seek(0, os.SEEK_END), max(1, free.f_bavail) * free.f_frsize)
 
     def free_disk(self) -> None:
-        """Have room again."""
+        """Undo `fill_disk`."""
         self._filler.unlink(missing_ok=True)
 
     def is_writable(self) -> bool:
-        """Whether files can be changed through it, and its disk takes that."""
+        """Whether the store accepts writes and reports no disk error."""
         try:
             with open_files(self.socket) as files:
                 status = files.status()
@@ -93,7 +92,7 @@ class Store:
         return self.log.read_text(errors="replace") if self.log.exists() else ""
 
     def complaints(self) -> Iterator[str]:
-        """What is wrong with it in the end."""
+        """Yield the store's unexpected exits and the first traceback in its log."""
         yield from self.faults
         text = self._said()
         place = text.find("Traceback")
@@ -101,13 +100,13 @@ class Store:
             yield f"the store of node {self.nodeid} logged: {text[place : place + 3000]}"
 
     def close(self) -> None:
-        """Kill it. Idempotent."""
+        """Kill the store. Idempotent."""
         if self._process is not None:
             self._process.close()
 
 
 def stores_of(nodes: Iterable[Node]) -> dict[int, Store]:
-    """By node; real ones have none."""
+    """Create the stores, by node id. corosync nodes get none."""
     all_nodes = list(nodes)
     ours = [node for node in all_nodes if isinstance(node, TotemdNode)]
     are_all = len(ours) == len(all_nodes)
@@ -115,7 +114,7 @@ def stores_of(nodes: Iterable[Node]) -> dict[int, Store]:
 
 
 def differences(stores: Iterable[Store]) -> Iterator[str]:
-    """What the copies say when they compare what they have, in memory and on disk."""
+    """Verify the replicas against each other, in memory and on disk, and yield the problems."""
     try:
         with open_files(next(iter(stores)).socket) as files:
             found = files.verify()

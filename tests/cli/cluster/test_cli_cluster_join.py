@@ -1,4 +1,4 @@
-"""`totemctl cluster join`: what it writes where, what it keeps of a try that failed, and what it refuses to ask for."""
+"""`totemctl cluster join`: the files it writes, what a failed attempt leaves, and what it refuses."""
 
 import json
 import signal
@@ -54,7 +54,7 @@ def test_the_operator_may_allow_custom_paths(tmp_path: Path) -> None:
 
 
 def test_received_keys_are_reserialized_before_writing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not the bytes that came: whatever has 32 bytes or more is a key."""
+    """The received bytes must not be written verbatim: any 32 bytes or more parse as a key."""
     raw = b"* * * * * root touch /tmp/owned #" + b"x" * 95
     world = World()
     files = files_in(tmp_path, str(tmp_path / "key"))
@@ -73,7 +73,7 @@ def test_a_join_resumes_only_for_the_same_cluster(tmp_path: Path) -> None:
     files.begin_joining(identity(2), "sea")
     assert files.has_begun("sea")
     assert not files.has_begun("lake")
-    # Another key file, in which nobody looked for what is there already.
+    # A different key file, which has not been checked for existing content.
     other = files_in(tmp_path, str(tmp_path / "other"))
     assert other.has_begun("sea")
     other.key.write_bytes(b"mine")
@@ -160,7 +160,7 @@ def test_an_interrupted_join_reports_its_remaining_state(tmp_path, monkeypatch, 
     said = capsys.readouterr().err
     assert "totemctl: interrupted; " in said
     assert told in said
-    # With it this machine would pass for a node, and nobody could create a cluster here, or join another one.
+    # A leftover identity would make this host look like a node, and block `create` or another join.
     assert (tmp_path / "state" / "identity").exists() == reported
     assert ctl.main(["--json", "cluster", "join", ticket, "--socket", f"{tmp_path}/socket", *where]) == 128 + number
     error = json.loads(capsys.readouterr().err)
@@ -169,7 +169,7 @@ def test_an_interrupted_join_reports_its_remaining_state(tmp_path, monkeypatch, 
 
 
 def test_a_join_killed_early_leaves_no_node(tmp_path, capsys):
-    """Nothing could be cleaned up: the power may have failed."""
+    """Simulates a join that had no chance to clean up, as after a power failure."""
     files = files_in(tmp_path, str(tmp_path / "k"))
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     files.begin_joining(identity(2), "lake")
@@ -178,7 +178,7 @@ def test_a_join_killed_early_leaves_no_node(tmp_path, capsys):
     assert "this ticket has expired" in capsys.readouterr().err
     files.begin_joining(identity(2), "sea")
     assert ctl.main(["cluster", "create", "sea", "--address", "127.9.8.1", "--transport", "udpu", *where]) == 0
-    # What was created is not written anew by going on.
+    # A resumed join must not overwrite the created cluster.
     assert not files.has_begun("sea")
 
 
@@ -215,7 +215,7 @@ def test_join_on_a_member_explains_what_a_ticket_is_for(tmp_path, monkeypatch, c
 
 
 def test_an_expired_ticket_is_reported_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Its member does not listen any more; without a word of it that would be tried again for two minutes."""
+    """The issuing member no longer listens, so the join would otherwise retry for two minutes."""
     ticket = replace(World().issue(), contacts=(("127.0.0.1", 1),), expires=1_000_000)
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 1
@@ -228,7 +228,6 @@ def test_an_expired_ticket_is_reported_at_once(tmp_path: Path, capsys: pytest.Ca
 def test_a_retry_is_reported_once_with_its_cause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Once, however often it is tried."""
     arguments: Any = SimpleNamespace(json=False)
     attempt = cluster_join._Attempt(arguments, World().issue(), identity(2), "n2", files_in(tmp_path))
     outcomes: list[JoinFailed | Finish] = [JoinFailed("no way", again=True) for _ in range(3)]

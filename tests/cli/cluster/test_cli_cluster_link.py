@@ -22,7 +22,7 @@ def run(daemon):
 
 
 def with_links(node):
-    """The same node of a ring with two networks, the second of which does not reach n3."""
+    """Add two links to a node's entry. The second link is down for n3."""
     up = node["name"] != "n3"
     more = {"reason": None if up else "the other end does not answer", "latency_ms": 0.25 if up else None}
     first = {"number": 0, "address": node["address"], "up": True, "reason": None, "latency_ms": 1.0, "mtu_bytes": None}
@@ -67,7 +67,7 @@ def test_a_network_is_added(run, daemon, capsys):
 
 
 def test_a_network_that_was_added_is_not_shown_as_down(run, daemon, capsys):
-    """Nor refused to be taken away again: the first pings are answered before the command ends."""
+    """The command waits for the first ping replies, so the link can also be removed again at once."""
     shown = [{"nodes": [with_links(node) for node in NODES["nodes"][:count]]} for count in (3, 3, 2)]
     daemon.on("cluster_add_link", {"number": 1, "version": 7, "problems": []})
     daemon.handlers["nodes"] = lambda connection, ident, arguments: shown.pop(0) if shown[1:] else shown[0]

@@ -1,4 +1,4 @@
-"""Effects of the replicated configuration on the disk: in order, in threads, answered, and tried again until done."""
+"""Disk effects of the replicated configuration: run in order in threads, answered, and retried."""
 
 import os
 import threading
@@ -24,7 +24,7 @@ WAIT_S = 10.0
 
 
 class Files:
-    """A disk that is slow, or fails, when a test says so."""
+    """A fake disk that the test can stall or make fail."""
 
     def __init__(self) -> None:
         self.file = Path("/etc/corosync/corosync.conf")
@@ -63,7 +63,7 @@ class Files:
 
 
 class World:
-    """A keeper and what it tells."""
+    """A ConfigurationWriter and the results that it reports."""
 
     def __init__(self, path: Path) -> None:
         self.files = Files()
@@ -94,7 +94,7 @@ class World:
                 await trio.sleep(0.005)
 
     def logged(self) -> str:
-        """All that was logged; nothing can be logged after."""
+        """Close the logger and return the whole log."""
         self.logger.close()
         return self.log.read_text()
 
@@ -143,7 +143,7 @@ async def test_a_slow_write_does_not_block_reads(world: World, nursery: trio.Nur
 
 @pytest.mark.trio
 async def test_worker_is_busy_until_the_write_is_on_disk(world: World, nursery: trio.Nursery) -> None:
-    """Whoever ends the daemon waits for that; looks at the file hold nobody up."""
+    """Daemon shutdown waits for pending writes, but not for checks of the file."""
     nursery.start_soon(world.keeper.run)
     await trio.testing.wait_all_tasks_blocked()
     for number in range(1, 51):
@@ -179,7 +179,7 @@ async def test_failed_writes_are_retried_and_logged_once(world: World, nursery: 
 
 @pytest.mark.trio
 async def test_nothing_is_stored_while_the_last_version_is_not_written(world: World, nursery: trio.Nursery) -> None:
-    """Whoever wants to is told at once, and the keys that came with that version are not forgotten."""
+    """A store request fails at once, and the keys of the unwritten version are kept."""
     nursery.start_soon(world.keeper.run)
     world.files.failures += [MachineError("cannot write: Read-only file system")] * 1000
     world.keeper.perform(WriteConfiguration("first", b"keys"))

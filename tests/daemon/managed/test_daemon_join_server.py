@@ -1,4 +1,4 @@
-"""The door for joining nodes: who is cut off, and who is turned away, when many are there."""
+"""The join server under load: which connections it drops and which it refuses."""
 
 import ssl
 from types import SimpleNamespace

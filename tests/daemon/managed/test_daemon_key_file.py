@@ -1,4 +1,4 @@
-"""A managed node's key file: the cluster's key ring gets there, and nothing else is ever overwritten."""
+"""A managed node writes the cluster's key ring to its key file, and never overwrites anything else."""
 
 import random
 from pathlib import Path
@@ -14,13 +14,13 @@ make = random.Random(11).randbytes
 FIRST = KeyRing(new_key(make))
 SECOND = FIRST.sending_with(new_key(make))
 FAR = KeyRing(new_key(make))
-"""Later than all that the first one knows."""
+"""A key ring newer than every key in FIRST."""
 
 PRECIOUS = b"root:x:0:0:root:/root:/bin/bash\ndaemon:x:1:1:daemon:/usr/sbin:/usr/sbin/nologin\n"
 
 
 class Place:
-    """One node's key file, and the text that names it."""
+    """One node's key file, and the configuration text that refers to it."""
 
     def __init__(self, path: Path) -> None:
         self.state, self.path, self.other = path, path / "key", path / "other"
@@ -47,13 +47,13 @@ def test_the_active_key_file_is_replaced_despite_missed_rotations(place: Place) 
     file.use()
     file.write(FAR.to_bytes())
     assert place.path.read_bytes() == FAR.to_bytes()
-    # The next life knows what this one wrote, before it has used it.
+    # After a restart, the node recognizes a key file that it wrote but has not used yet.
     place.start().finish(FIRST.to_bytes())
     assert KeyRing.parse(place.path.read_bytes()) == FAR.sending_with(FIRST.sending)
 
 
 def test_a_previously_used_key_file_is_replaced_at_startup(place: Place) -> None:
-    """With the new key; former ones of others are not for this node, and its own stay."""
+    """The node gets the new key and keeps its own former key, but not the other nodes' retired keys."""
     place.start().use()
     others = KeyRing(FAR.sending, retired=(new_key(make),))
     place.start().finish(others.to_bytes())
@@ -80,7 +80,7 @@ def test_unrelated_files_are_not_overwritten_at_startup(place: Place, content: b
 
 
 def test_a_renamed_key_file_is_written_by_the_next_start(place: Place) -> None:
-    """Also on a node that was away when the others agreed to it."""
+    """This also applies to a node that was offline when the others agreed to the rename."""
     file = place.start()
     file.use()
     file.follow(place.text(place.other))

@@ -1,4 +1,4 @@
-"""What takes time is answered whatever becomes of it."""
+"""A slow request always gets a reply, whatever its outcome."""
 
 from collections.abc import Callable
 from typing import Any, cast
@@ -55,7 +55,7 @@ async def test_success() -> None:
 
 
 async def test_a_queued_change_is_dropped_when_its_client_disconnects() -> None:
-    """And none is proposed after that: the work ends where it stands."""
+    """The request stops there and proposes no further change."""
     answers: list[Any] = []
     gone: list[Any] = []
 

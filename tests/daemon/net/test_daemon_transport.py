@@ -48,7 +48,7 @@ def lacks_some(seq: int) -> bool:
 
 
 class Ends:
-    """The transports of some nodes, and what the machine refused to send for them."""
+    """The transports of several nodes, and the sends that the kernel refused."""
 
     def __init__(self, opened: ExitStack) -> None:
         self._opened = opened
@@ -65,7 +65,7 @@ class Ends:
         return transport
 
     def wait(self, transport: Transport) -> bool:
-        """Wait until a datagram is there; False: none came."""
+        """Wait for a datagram; return False on timeout."""
         return bool(self._epolls[transport].poll(WAIT_S))
 
     def receive(
@@ -157,7 +157,7 @@ def test_multicast_reaches_all_others_and_unicast_one(ends: Ends, port: int, kin
 
 
 def test_multicast_source_port_is_mcastport_minus_one(ends: Ends, port: int) -> None:
-    """As corosync's do, whose firewalls expect it (corosync.conf(5), mcastport)."""
+    """Firewall rules written for corosync expect this port (corosync.conf(5), mcastport)."""
     transport = ends.open(configurations(port, "udp")[0])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
         listener.settimeout(WAIT_S)
@@ -236,7 +236,7 @@ def test_flood_of_tokens_does_not_keep_messages_out(ends: Ends, port: int) -> No
 
 @pytest.mark.parametrize("kind", ["udp", "udpu"])
 def test_port_belongs_to_one_daemon(ends: Ends, port: int, kind: str) -> None:
-    """Two on one port would take each other's tokens."""
+    """Two daemons on one port would receive each other's tokens."""
     configuration = configurations(port, kind)[0]
     ends.open(configuration)
     with pytest.raises(MachineError, match=f"{ADDRESSES[0]} port {port} .*already in use.*another daemon"):
@@ -277,7 +277,7 @@ def test_send_errors_are_counted_and_reported(ends: Ends, port: int) -> None:
     assert transport.send_errors == {"Message too long": 1}
     assert transport.statistics() == {"send_errors": {"Message too long": 1}, "receive_errors": {}}
     assert ends.refused == [(ADDRESSES[1], "Message too long")]
-    # Nobody listens there; UDP does not mind, and neither do we.
+    # Sending to a UDP port without a listener is not an error.
     transport.unicast(2, b"x")
     assert silent(transport)
 
@@ -334,7 +334,7 @@ def test_new_nodelist_is_sent_to(ends: Ends, port: int) -> None:
 
 
 def packets(count: int) -> list[bytes]:
-    """Of a visit of the token: full ones, and one that is not."""
+    """Return the packets of one token visit: `count` full ones and a short one."""
     head = bytes((0, 0, 0, PacketType.MCAST))
     return [head + number.to_bytes(4, "big") + bytes(1464) for number in range(count)] + [head + b"last"]
 

@@ -28,7 +28,7 @@ def database(tmp_path):
 
 
 def applied(state, *timed_steps):
-    """Steps, each with its time, as they wait for the disk."""
+    """Apply (time, step) pairs and return them as pending disk writes."""
     found = Unwritten()
     for time_ns, step in timed_steps:
         one = Unwritten()
@@ -113,7 +113,7 @@ def test_every_change_advances_the_ctime_and_a_restart_keeps_it(tmp_path):
         for step in ({"mode": 0o600}, {"mtime_ns": 5}, {"mtime_ns": 2**62}, {"do": "rename", "to": "/b"}):
             files.change([{"do": "rights", "path": first.ident, **step}])
             seen.append(files.stat(first.ident).ctime_ns)
-        # The journal alone has what follows.
+        # Flush, so that the following changes are only in the journal.
         files.old_versions("/")
         lonely.store.replica._wall_ns = lambda: began - DAY_NS
         files.put("/b", b"from a node whose clock is behind")

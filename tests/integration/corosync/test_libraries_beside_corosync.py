@@ -1,7 +1,7 @@
-"""corosync's own libraries, unmodified, give the same results and events on a totemd cluster as on a real one.
+"""corosync's unmodified libraries give the same results and events with totemd as with corosync.
 
-Every scenario leads programs in C (tests/integration/clients) through the same calls on both clusters, and compares
-what they write down. DELIBERATE lists what totemd does better, with the reason; anything else that differs fails.
+Each scenario drives C programs (tests/integration/clients) through the same calls on both clusters and compares their
+transcripts. DELIBERATE lists totemd's intended improvements with their reasons; any other difference fails.
 """
 
 import itertools
@@ -24,12 +24,12 @@ scenarios: list[Scenario] = []
 
 
 def ascending(match: re.Match[str]) -> str:
-    """The same list, sorted by node."""
+    """Sort the matched list by node id."""
     return f"{match[1]}[{' '.join(sorted(match[2].split(), key=lambda entry: int(entry.split(':')[0])))}]"
 
 
 def by_track(match: re.Match[str]) -> str:
-    """The events of one change, sorted."""
+    """Sort the events that belong to the same change."""
     lines = match[0].splitlines(keepends=True)
     groups = itertools.groupby(lines, key=lambda line: line.partition(" event ")[2])
     return "".join(line for _, group in groups for line in sorted(group))
@@ -44,7 +44,7 @@ DELIBERATE = [
 
 
 def scenario(play: Scenario) -> Scenario:
-    """Have the function played on both clusters."""
+    """Register a scenario to run on both clusters."""
     scenarios.append(play)
     return play
 
@@ -75,20 +75,20 @@ def calls(player: Player, *lines: str) -> None:
 
 
 def all_see(players: list[Player], pattern: str) -> None:
-    """All get such an event."""
+    """Wait until each player gets a matching event."""
     for player in players:
         player.event(pattern)
 
 
 def crash(lab: Lab, *nodeids: int) -> None:
-    """Kill daemons and wait until the others have missed them."""
+    """Kill daemons and wait until the others form a ring without them."""
     for nodeid in nodeids:
         lab.node(nodeid).kill()
     lab.wait_formed()
 
 
 def back(lab: Lab, *nodeids: int) -> None:
-    """Start daemons and wait until all is as it was."""
+    """Restart daemons and wait until the cluster is ready."""
     lab.start([lab.node(nodeid) for nodeid in nodeids])
     wait_ready(lab)
 
@@ -252,7 +252,7 @@ def cpg_sender_that_does_not_stop(stage: Stage) -> None:
     a.begin("burst 0 4000 1000")
     calls(b, "burst 0 10 100000")
     a.result()
-    # The order of the two bursts is not the same twice; every sender's own is.
+    # The bursts interleave differently in each run; only the per-sender order is fixed.
     totals = [player.call("counted 0 4010") for player in players]
     assert totals[0] == totals[1] == totals[2]
     stage.ignore("counted")
@@ -371,7 +371,7 @@ def cmap_errors(stage: Stage) -> None:
     a = stage.player("A", "cmap", 1)
     calls(a, "open 0 9", "open 0", "context 0", "context 0 9", "context 0", "dispatch 0 2", "dispatch 0 4")
     for kind in range(14):
-        # A real node takes an unknown type if the value is empty.
+        # corosync accepts an unknown type if the value is empty.
         lengths = (0, 1, 2, 3, 4, 5, 8, 9) if 0 < kind < 13 else (1, 4)
         calls(a, *[f"set 0 e.{kind} {kind} abcdefghi {length}" for length in lengths], f"get 0 e.{kind} 100")
     calls(a, "set 0 e.max 12 v 16384", "get 0 e.max", "set 0 e.max 12 v 16385", "get 0 e.max", "delete 0 e.max")

@@ -1,4 +1,4 @@
-"""Doctors on machines whose network is not fit for a ring: each finds what is wrong, from both ends."""
+"""`totemctl cluster doctor` on faulty networks: the nodes at both ends find the fault."""
 
 import json
 import subprocess
@@ -20,7 +20,7 @@ Findings: TypeAlias = dict[str, list[dict[str, str]]]
 
 
 def examine(lab: Lab, *nodeids: int) -> dict[int, Findings]:
-    """What the doctors of these nodes (all) say, by node and by check; they work at the same time."""
+    """Run the doctor concurrently on these nodes (default: all); return the findings by node and check."""
     started = {}
     for node in map(lab.node, nodeids) if nodeids else lab.nodes:
         assert isinstance(node, TotemdNode)
@@ -46,7 +46,7 @@ def verdicts(findings: Findings, check: str) -> set[str]:
 
 
 def test_a_healthy_network(make_lab: LabMaker) -> None:
-    """Without daemons by probes alone, and beside a ring by its own evidence as well."""
+    """The doctor uses only probes without daemons, and also the ring's evidence with them."""
     lab = make_lab("TT", RingSettings("udp"))
     for findings in examine(lab).values():
         assert verdicts(findings, "multicast") == verdicts(findings, "mtu") == {"ok"}, findings
@@ -61,7 +61,7 @@ def test_a_healthy_network(make_lab: LabMaker) -> None:
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 def test_a_healthy_ring_over_ipv6_has_no_problem(make_lab: LabMaker, transport: str) -> None:
-    """Packets that leave in fragments arrive, too."""
+    """Fragmented packets also arrive."""
     network = "fd00:78::{}"
     lab = make_lab(
         "TTT",

@@ -1,4 +1,4 @@
-"""Links that are cut between some nodes only: one node stays out and says why, the others work, and it comes back."""
+"""Partial partitions: one node is excluded and reports why, the others keep working, and it rejoins."""
 
 import time
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.root
 SETTINGS = RingSettings(token_ms=600, token_coefficient_ms=0)
 WAIT_S = 10.0
 STAYS_S = 4.0
-"""Long enough for several of the rings that would be made and lost again."""
+"""Long enough for an unstable ring to form and break several times."""
 
 
 def warnings(node: Node) -> set[tuple[str, tuple[int, ...]]]:
@@ -45,7 +45,7 @@ def test_one_node_stays_out_while_a_link_is_cut(
     assert ring.quorate, lab.describe()
     time.sleep(STAYS_S)
     assert [node.view() for node in others] == [ring] * len(others), lab.describe()
-    # The ends of a link that is cut both ways know only what they do not hear themselves.
+    # If a link is cut both ways, each end knows only that its own incoming direction has failed.
     expected = [{one for one in said if one != unknown.get(node.nodeid)} for node in lab.nodes]
     assert [warnings(node) for node in lab.nodes] == expected
     left_out = lab.node(3).view()

@@ -23,11 +23,11 @@ from totemd_lab.upstream import again_when_a_real_node_aborts
 pytestmark = [pytest.mark.root, pytest.mark.corosync]
 
 STEP_S = 60.0
-"""What a busy machine may take to replace a node."""
+"""Time allowed for a busy host to replace a node's daemon."""
 
 
 class Talk:
-    """A program linked with libcpg on each of some nodes. Messages are told apart by their lengths."""
+    """A libcpg client on each of the given nodes. Messages are identified by their lengths."""
 
     def __init__(self, nodes: Sequence[Node], programs: Path, files: Iterator[Path]) -> None:
         self.players = [Player(node, [str(programs / "cpg")], next(files)) for node in nodes]
@@ -39,13 +39,13 @@ class Talk:
             player.event(r"members 0 talk.*\[\d+:\d+:0 \d+:\d+:0\]")
 
     def say(self, number: int) -> None:
-        """One message from each, of two lengths that no other has."""
+        """Send one message of a unique length from each client."""
         for length, player in enumerate(self.players, 2 * number):
             assert player.call(f"send 0 {length} 0").startswith("1"), player.text()
             self.said.add(length)
 
     def close(self) -> None:
-        """Nobody has missed anything, and all have heard the same order."""
+        """Check that all clients received every message in the same order, then kill them."""
         assert wait_until(lambda: all(set(heard(player)) == self.said for player in self.players), 20.0)
         one, other = map(heard, self.players)
         assert one == other
@@ -59,7 +59,7 @@ def heard(player: Player) -> list[int]:
 
 
 def replace(lab: Lab, old: Node, kind: type[CorosyncNode | TotemdNode], talk: Talk, numbers: Iterator[int]) -> None:
-    """Stop one daemon and start the other kind's with the same files, while the other nodes talk."""
+    """Replace a daemon with the other kind, using the same files, while the other nodes send messages."""
     others = [node for node in lab.nodes if node is not old]
 
     def go_on() -> bool:
@@ -101,20 +101,20 @@ def test_node_by_node_and_back(make_lab: LabMaker, programs: Path, tmp_path: Pat
 
 
 class KnetRoom(MachineRoom):
-    """Machines of a cluster as pcs writes it."""
+    """Hosts with a knet configuration like the one that pcs writes."""
 
     SETTINGS = RingSettings("knet", token_ms=1000, totem={"crypto_cipher": "aes256", "crypto_hash": "sha256"})
 
 
 def booted(test: Callable[..., None]) -> Callable[..., None]:
-    """A test on booted machines."""
+    """Mark a test that needs booted hosts and pacemaker."""
     without = pytest.mark.skipif(not INSTALLED, reason="needs Debian's pacemaker and pacemaker-cli-utils")
     return pytest.mark.systemd(pytest.mark.slow(without(test)))
 
 
 @pytest.fixture
 def machines() -> Iterator[list[BootedMachine]]:
-    """Three, with a key and nothing that runs."""
+    """Three hosts with an authkey and no cluster daemon running."""
     with closing(KnetRoom()) as room:
         made = [boot(room, number, 3) for number in (1, 2, 3)]
         for machine in made:
@@ -124,7 +124,7 @@ def machines() -> Iterator[list[BootedMachine]]:
 
 
 def adopt(machines: list[BootedMachine]) -> None:
-    """Make a managed cluster of their ring."""
+    """Convert the hosts' ring into a managed cluster."""
     outputs = [machine.out / "adopt" for machine in machines]
     command = "nohup totemctl --json cluster adopt {} >/lab/out/adopt 2>&1 &"
     told(machines[0], "sh", "-c", command.format("--yes"))
@@ -141,7 +141,7 @@ def adopt(machines: list[BootedMachine]) -> None:
 
 
 def go_back(machines: list[BootedMachine]) -> None:
-    """To the ring that they were in before."""
+    """Undo the adoption and wait for the original ring."""
     for machine in machines:
         told(machine, "totemctl", "cluster", "adopt", "--undo", "--yes")
     assert wait_until(lambda: all(map(is_whole, machines)), 60, 0.5), machines[0].journal()
@@ -152,7 +152,7 @@ def is_whole(machine: BootedMachine) -> bool:
 
 
 def all_online(machines: list[BootedMachine]) -> None:
-    """In pacemaker's eyes, on each."""
+    """Wait until pacemaker on each host shows all nodes online."""
 
     def seen() -> bool:
         return all("Online: [ n1 n2 n3 ]" in machine.run("crm_mon", "-1")[1] for machine in machines)
@@ -162,7 +162,7 @@ def all_online(machines: list[BootedMachine]) -> None:
 
 @booted
 def test_a_resource_keeps_running_throughout_the_migration(machines: list[BootedMachine]) -> None:
-    """What the page says, with pacemaker: to totemd, to a managed cluster, and back."""
+    """Follow docs/migration.md with pacemaker: to totemd, to a managed cluster, and back."""
     for machine in machines:
         told(machine, "systemctl", "enable", "corosync.service", "pacemaker.service")
         told(machine, "systemctl", "start", "corosync.service", "pacemaker.service")
@@ -173,7 +173,7 @@ def test_a_resource_keeps_running_throughout_the_migration(machines: list[Booted
     told(one, "cibadmin", "--create", "--scope=resources", f"--xml-text={RESOURCE}")
     assert wait_until(lambda: place_of_resource(one) is not None, 60, 0.5), one.run("crm_mon", "-1")[1]
     there = machines[int(str(place_of_resource(one))[1:]) - 1]
-    # Its agent writes it when it is started.
+    # The resource agent writes this file when the resource starts.
     state = ["find", "/run", "-name", "Dummy-*", "-printf", "%C@ %p"]
     begun = told(there, *state)
     assert "Dummy" in begun
@@ -192,7 +192,7 @@ def test_a_resource_keeps_running_throughout_the_migration(machines: list[Booted
 
 
 def replace_all(machines: list[BootedMachine], *undo: str) -> None:
-    """One daemon after the other."""
+    """Replace the daemons one host at a time."""
     for machine in machines:
         status, text = machine.run("totemctl", "replace-corosync", "--now", *undo, timeout_s=240)
         assert status == 0, text + machine.journal()

@@ -1,5 +1,8 @@
-"""What a user of a `uidgid` section may do by corosync's libraries: as with corosync, but for what gives him rights on
-the machine; and in a managed cluster votes are its administrators' matter."""
+"""Permissions of a `uidgid` user through corosync's libraries.
+
+They match corosync's, except for operations that would grant privileges on the host. In a managed cluster, only
+administrators may change votes.
+"""
 
 import pytest
 
@@ -35,7 +38,7 @@ def a_world(*, managed: bool) -> World:
 
 
 def codes(world: World, credentials: Credentials, key: str) -> set[Code]:
-    """Of setting, adjusting and deleting a number."""
+    """Return the result codes of setting, adjusting and deleting a numeric key."""
     client = LibraryClient(world.services, cmap.SERVICE, credentials)
     name = len(key).to_bytes(8, "little") + key.encode().ljust(256, b"\0")
     value = (4).to_bytes(8, "little") + (6).to_bytes(8, "little") + bytes(4)
@@ -99,9 +102,9 @@ def test_internal_groups_are_restricted() -> None:
     world.settle()
     assert [[message[-1:] for message in member.take()] for member in members] == [[b"y"], [b"y"]]
     assert listed.take() == []
-    # Who is there may be known.
+    # The user may still read the membership.
     answer = listed.ask(MEMBERSHIP, name)
     assert answer is not None
     assert answer[24] == len(members)
-    # The connection is good for another group.
+    # The connection can still join another group.
     assert listed.result(JOIN, join.replace(b"totemd.files", b"Totemd.files"))[1] is Code.OK

@@ -1,4 +1,4 @@
-"""libcpg's requests and events: layouts against definitions of their own, behaviour at a node without a ring."""
+"""libcpg requests and events: layouts against independent definitions, and behaviour without a ring."""
 
 import os
 from collections.abc import Sequence
@@ -96,7 +96,7 @@ def name(group: bytes) -> dict[str, object]:
 
 
 def parse(layout: Any, message: bytes) -> Any:
-    """The fields; the id and the size must be right, and no padding may leak anything."""
+    """Parse a message, checking its header and that the padding leaks no data."""
     fields = layout.parse(message)
     assert fields.header.size == len(message)
     assert fields.header.error == Code.OK
@@ -171,7 +171,7 @@ def test_lists_never_exceed_what_libcpg_has_room_for() -> None:
 
 
 class Client(LibraryClient):
-    """A connection of libcpg."""
+    """A libcpg connection."""
 
     def __init__(self, world: World, pid: int = 100, credentials: Credentials = ROOT) -> None:
         super().__init__(world.services, SERVICE, credentials)
@@ -193,7 +193,7 @@ class Client(LibraryClient):
         return self.result(12, PARTIAL.build(fields), header=24)
 
     def iterate(self, kind: int, group: bytes = b"") -> bytes:
-        """The handle, as eight bytes."""
+        """Start an iteration and return its eight-byte handle."""
         answer = self.ask(5, ITERATE.build({"group": name(group), "type": kind}))
         assert answer is not None
         assert len(answer) == 32
@@ -201,7 +201,7 @@ class Client(LibraryClient):
         return answer[24:]
 
     def entries(self, handle: bytes) -> list[tuple[bytes, int, int]]:
-        """All that is left of the iteration."""
+        """Return the remaining entries of the iteration."""
         found: list[tuple[bytes, int, int]] = []
         while True:
             answer = self.ask(6, handle)
@@ -230,7 +230,7 @@ def world() -> World:
 
 
 def joined(world: World, group: bytes, pid: int = 100) -> Client:
-    """A client that is in, all events taken."""
+    """Return a client that has joined the group and consumed all its events."""
     client = Client(world, pid)
     assert client.join(group) == (0, Code.OK)
     world.settle()
@@ -421,7 +421,7 @@ def test_iterations(world: World) -> None:
     for group, pid in ((b"a", 1), (b"c", 1), (b"d", 5), (b"d", 2), (b"d", 7)):
         joined(world, group, pid)
     names, group, everything, none = one.iterate(1), one.iterate(2, b"b"), one.iterate(3), one.iterate(2, b"unknown")
-    joined(world, b"b", 9)  # they are snapshots
+    joined(world, b"b", 9)  # iterations are snapshots
     assert one.entries(names) == [(b"b", 0, 0), (b"d", 0, 0), (b"c", 0, 0), (b"a", 0, 0)]
     assert one.entries(group) == [(b"b", 1, 3)]
     d = [(b"d", 1, 2), (b"d", 1, 7), (b"d", 1, 5)]
@@ -502,7 +502,7 @@ def test_short_requests_are_refused(world: World, function: int) -> None:
 
 @pytest.fixture
 def memory(world: World, tmp_path: Path) -> FileBuffers:
-    """A directory as /dev/shm is one."""
+    """Use a temporary directory in place of /dev/shm."""
     buffers = FileBuffers(str(tmp_path))
     world.services.shared_buffers = buffers
     return buffers

@@ -1,4 +1,4 @@
-"""libquorum's requests and events: layouts against definitions of their own, behaviour at a node without a ring."""
+"""libquorum requests and events: layouts against independent definitions, and behaviour without a ring."""
 
 from typing import Any
 
@@ -95,7 +95,7 @@ def test_layout_of_the_nodelist(
 
 
 class Client(LibraryClient):
-    """A connection of libquorum that has said its model."""
+    """A libquorum connection that has declared its model."""
 
     def __init__(self, world: World, model: int) -> None:
         super().__init__(world.services, SERVICE)

@@ -1,4 +1,4 @@
-"""libvotequorum's requests and events: layouts against definitions of their own, every code, the order of events."""
+"""libvotequorum requests and events: layouts against independent definitions, result codes, event order."""
 
 from dataclasses import replace
 from struct import pack
@@ -83,7 +83,7 @@ U32S = st.integers(0, 2**32 - 1)
 
 
 def event(message: bytes) -> tuple[Any, ...]:
-    """An event's fields; its header must be right, and no padding may leak anything."""
+    """Parse an event, checking its header and that the padding leaks no data."""
     header = HEADER.parse(message)
     layout = EVENTS[header.id]
     fields = layout.parse(message)
@@ -99,7 +99,7 @@ def event(message: bytes) -> tuple[Any, ...]:
 
 
 class VotingClient(LibraryClient):
-    """A client of libvotequorum at a world."""
+    """A libvotequorum client connected to a `World`."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world.services, SERVICE)
@@ -126,7 +126,7 @@ class VotingClient(LibraryClient):
         return self.ask(REGISTER, device.ljust(256, b"\0"))
 
     def registered(self, device: bytes = b"net") -> Code:
-        """Register, and what came of it."""
+        """Register a quorum device and return the result code."""
         assert self.register(device) is None
         self.world.settle()
         (answer,) = self.later
@@ -150,7 +150,7 @@ def world() -> World:
 
 
 def two_nodes(world: World) -> RingId:
-    """Node 2 is here, too, and the cluster quorate."""
+    """Add node 2 to the ring, which makes the cluster quorate."""
     ring = world.begin_ring(1, 2)
     world.finish_ring((2, encode_nodeinfo(NodeInfo(2, 1, 3, 0))))
     return ring
@@ -205,7 +205,7 @@ def test_expected_votes_are_set_for_all(world: World) -> None:
     client.track(CHANGES_ONLY)
     assert client.status(SETEXPECTED, pack("=Ixxxx", 1)) is Code.INVALID_PARAM
     assert client.status(SETEXPECTED, pack("=Ixxxx", 0)) is Code.INVALID_PARAM
-    assert client.status(SETEXPECTED, pack("=Ixxxx", 4)) is Code.INVALID_PARAM  # quorate now, and would not be
+    assert client.status(SETEXPECTED, pack("=Ixxxx", 4)) is Code.INVALID_PARAM  # would lose quorum
     assert client.status(SETEXPECTED, pack("=Ixxxx", 2)) is Code.OK
     assert client.events() == []
     world.settle()

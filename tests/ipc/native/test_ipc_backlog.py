@@ -1,4 +1,4 @@
-"""What waits for all clients together is bounded, and who has the most is cut off first."""
+"""The total backlog of all clients is bounded; the client with the largest is disconnected first."""
 
 from functools import partial
 
@@ -15,7 +15,7 @@ ONE, ALL = 1000, 2500
 
 
 class Clock:
-    """Time that goes on when it is told to."""
+    """A manually advanced clock."""
 
     now = 0.0
 

@@ -1,4 +1,4 @@
-"""Quiet multicasts: no word when they are queued, and patience while there is no room."""
+"""Quiet multicasts get no reply when queued, and wait while the queue is full."""
 
 from typing import Any
 

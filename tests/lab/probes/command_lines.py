@@ -1,8 +1,9 @@
 """Runs many command lines of one installed program, without starting Python for each.
 
-python command_lines.py PROGRAM <LINES, a JSON list of lists of words; prints a JSON list of [status, output, errors].
+    python command_lines.py PROGRAM <LINES
 
-Each is run by a process of its own, forked from this one, which has imported what they need.
+LINES is a JSON list of argument lists. Prints a JSON list of [status, output, errors]. Each command runs in a process
+forked from this one, which has already imported the modules.
 """
 
 import gc
@@ -20,7 +21,7 @@ import totemd.cli
 
 
 def run(program: str, words: list[str]) -> list[int | str]:
-    """One command line, to its end."""
+    """Run one command line in a child process; return [status, output, errors]."""
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as errors:
         child = os.fork()
         if child == 0:
@@ -34,7 +35,7 @@ def run(program: str, words: list[str]) -> list[int | str]:
 
 
 def become(program: str, words: list[str]) -> NoReturn:
-    """What the interpreter does with a script."""
+    """Run the script in this process as the interpreter would, then exit."""
     sys.argv = [program, *words]
     status: object = 0
     try:
@@ -50,9 +51,8 @@ def become(program: str, words: list[str]) -> NoReturn:
 
 
 def main() -> None:
-    """The command."""
     program, lines = sys.argv[1], json.load(sys.stdin)
-    # What is imported here the children of this process need not import.
+    # Import once here, so that the forked children do not have to.
     for module in pkgutil.walk_packages(totemd.cli.__path__, "totemd.cli."):
         if not module.name.startswith("totemd.cli.web."):
             import_module(module.name)

@@ -1,4 +1,4 @@
-"""A program that uses libcpg.so.4 and libquorum.so.5 in the ways that their users do, and prints what comes of it.
+"""Exercises libcpg.so.4 and libquorum.so.5 as real clients do, and prints the results.
 
     cpg_probe.py SCENARIO     one of the functions of SCENARIOS
     cpg_probe.py exchange N   one of N members on N nodes
@@ -81,7 +81,7 @@ def text(group: Name) -> bytes:
 
 
 def shown(data: bytes) -> str:
-    """Short data as it is, long data by its length and sum."""
+    """Format short data literally, and long data as its length and hash."""
     return repr(data) if len(data) <= 40 else f"{len(data)} bytes {hashlib.sha256(data).hexdigest()[:12]}"
 
 
@@ -115,7 +115,7 @@ class Cpg:
         say(f"{self.label}:", *words)
 
     def call(self, function: str, *given: Any) -> int:
-        """Retries what is to be tried again."""
+        """Call a libcpg function, retrying on TRY_AGAIN."""
         deadline = time.monotonic() + PATIENCE_S
         while True:
             code: int = self.lib[f"cpg_{function}"](self.handle, *given)
@@ -164,7 +164,7 @@ class Cpg:
         return code
 
     def wait(self, condition: Callable[[], bool]) -> None:
-        """Dispatch until it holds."""
+        """Dispatch events until the condition holds."""
         deadline = time.monotonic() + PATIENCE_S
         while not condition():
             if time.monotonic() > deadline:
@@ -177,7 +177,7 @@ class Cpg:
                     sys.exit(1)
 
     def quiet_now(self, pause_s: float = 0.3) -> None:
-        """Dispatch all that comes without being waited for."""
+        """Dispatch events until none arrives for `pause_s`."""
         while select.select([self.fileno()], [], [], pause_s)[0]:
             self.dispatch(ONE)
 
@@ -282,7 +282,7 @@ class Other:
 
 
 def member(group: bytes) -> None:
-    """A process that is in a group until its input ends."""
+    """Join a group and stay in it until stdin closes."""
     sys.stdout = open(os.devnull, "w")  # noqa: SIM115 - for good
     connection = Cpg("member", quiet=True)
     connection.join(group)
@@ -351,7 +351,7 @@ def groups() -> None:
 
 
 def names() -> None:
-    """Members with names as resource managers have them, and what corosync-cpgtool says of them."""
+    """Join groups named like those of resource managers, and print corosync-cpgtool's output."""
     connections = []
     for number, group in enumerate((b"crmd\0", b"stonith-ng\0", b"back\\slash", b"\xff\x01\n")):
         connection = Cpg(f"c{number}", quiet=True)
@@ -422,7 +422,7 @@ def zero_copy() -> None:
 
 
 def zero_copy_many() -> None:
-    """More buffers than a connection may have: those that it may not have say so when they are used."""
+    """Allocate more buffers than a connection may have. The excess buffers fail when they are used."""
     one = Cpg("one")
     one.join(b"zero")
     one.expect_members(1)
@@ -452,7 +452,7 @@ def flood() -> None:
     vector = IoVector(c.cast(vector_data, c.c_void_p), 60000)
     accepted = refused = 0
     deadline = time.monotonic() + PATIENCE_S
-    # Without a look at what comes back, until the daemon has said no often enough.
+    # Send without reading deliveries, so that the daemon applies backpressure.
     while accepted < 400 and time.monotonic() < deadline:
         code = one.lib.cpg_mcast_joined(one.handle, 2, c.byref(vector), 1)
         if code == OK:
@@ -471,7 +471,7 @@ def flood() -> None:
 
 
 def exchange(count: int) -> None:
-    """One of `count` members on as many nodes, who all send; the history must be the same everywhere."""
+    """Run one of `count` senders, each on its own node. All must record the same history."""
     one = Cpg("one", quiet=True)
     history: list[tuple[int, int, str]] = []
     one.heard = lambda nodeid, data: history.append((nodeid, len(data), hashlib.sha256(data).hexdigest()[:12]))
@@ -484,7 +484,7 @@ def exchange(count: int) -> None:
         data = os.urandom(size)
         sent.append((size, hashlib.sha256(data).hexdigest()[:12]))
         deadline = time.monotonic() + PATIENCE_S
-        # A membership that changes meanwhile would interrupt a large message.
+        # A concurrent membership change would interrupt a large message.
         while one.lib.cpg_mcast_joined(one.handle, 2, c.byref(_vector(data)), 1) == TRY_AGAIN:
             one.quiet_now(0.001)
             if time.monotonic() > deadline:
@@ -494,14 +494,14 @@ def exchange(count: int) -> None:
         say("history", *entry)
     own = sorted(entry[1:] for entry in history if entry[0] == one.nodeid())
     say("as sent" if own == sorted(sent) else f"not as sent: {sent}")
-    # Nobody goes before all have everything.
+    # Barrier: no member leaves until all have received every message.
     one.mcast(b"end")
     one.wait(lambda: len(history) >= goal + count)
     one.finalize()
 
 
 def _vector(data: bytes) -> IoVector:
-    """The data lives as long as the vector."""
+    """Return an iovec that keeps its data alive."""
     vector = IoVector(length=len(data))
     vector.kept = c.create_string_buffer(data, len(data))
     vector.base = c.addressof(vector.kept)

@@ -1,6 +1,6 @@
-"""A client of libqb's sockets that does as it is told, right or wrong; and one that is libqb itself.
+"""Two libqb clients: a raw one that can violate the protocol, and a wrapper around libqb itself.
 
-Run as a program beside a daemon: `qb_raw.py PART NUMBER`, see PARTS.
+Run on a daemon's node as `qb_raw.py PART NUMBER`; see PARTS.
 """
 
 import array
@@ -23,28 +23,28 @@ MESSAGE_MAX = 1048576
 DATA_SIZE = 1052672
 COMMITTED = 0xA1A1A1A1
 DELIVER = 5
-"""Event of cpg."""
+"""The id of cpg's deliver event."""
 LOCAL_GET = 4
-"""Request of cpg without fields; its answer has 32 bytes."""
+"""A cpg request without fields. Its response is 32 bytes long."""
 
 
 def request(ident: int, body: bytes = b"", size: int | None = None) -> bytes:
-    """A request with a header that tells the truth, or says `size`."""
+    """Encode a request. `size` overrides the true size in the header."""
     return REQUEST.pack(ident, REQUEST.size + len(body) if size is None else size) + body
 
 
 def join_request(group: bytes, pid: int) -> bytes:
-    """Of cpg."""
+    """Encode a cpg join request."""
     return request(0, struct.pack("=I4x128sII", len(group), group, pid, 0).ljust(152, b"\0"))
 
 
 def multicast_request(body: bytes) -> bytes:
-    """Of cpg; it has no response."""
+    """Encode a cpg multicast request, which has no response."""
     return struct.pack("=i4xi4xi4xI4xI4x", 2, 40 + len(body), 0, 0, len(body)) + body
 
 
 class RawClient:
-    """A connection by shared memory whose every byte is open to us."""
+    """A shared-memory connection with direct access to every byte."""
 
     def __init__(self, service: str) -> None:
         self.stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -60,14 +60,14 @@ class RawClient:
                 for part in ("header", "data"):
                     self.files[f"{name}-{part}"] = os.open(f"{path}-{part}", os.O_RDWR)
         self.place = 0
-        """Of the next request, in words."""
+        """The offset of the next request, in words."""
 
     def write(self, file: str, offset: int, data: bytes) -> None:
-        """Change shared memory."""
+        """Write to shared memory."""
         os.pwrite(self.files[file], data, offset)
 
     def put(self, message: bytes, length: int | None = None, mark: int = COMMITTED, *, announce: bool = True) -> None:
-        """Put a chunk into the ring of requests, not minding its end, and announce it."""
+        """Write a chunk to the request ring, without wrapping around, and notify the daemon if `announce`."""
         chunk = struct.pack("=II", len(message) if length is None else length, mark) + message
         self.write("request-data", self.place * 4, chunk)
         self.place += -(-len(chunk) // 4)
@@ -77,7 +77,7 @@ class RawClient:
             self.notify()
 
     def notify(self, count: int = 1) -> None:
-        """Bytes in the stream."""
+        """Send `count` notification bytes on the socket."""
         self.stream.send(bytes(count))
 
     def closed(self, timeout_s: float = 10.0) -> bool:
@@ -93,7 +93,6 @@ class RawClient:
         return True
 
     def close(self) -> None:
-        """Go."""
         self.stream.close()
         for descriptor in self.files.values():
             os.close(descriptor)
@@ -116,7 +115,7 @@ class QbClient:
             raise OSError(ctypes.get_errno(), "qb_ipcc_connect")
 
     def call(self, message: bytes, size: int, timeout_ms: int = 20000) -> bytes:
-        """A request and its response of up to `size` bytes. OSError as libqb has it."""
+        """Send a request and return up to `size` bytes of response. Raises OSError with libqb's errno."""
         answer = ctypes.create_string_buffer(size)
         vector = _Vector(message, len(message))
         got = self._qb.qb_ipcc_sendv_recv(
@@ -127,12 +126,12 @@ class QbClient:
         return answer.raw[:got]
 
     def send(self, message: bytes) -> int:
-        """A request without response; a negative errno."""
+        """Send a request that has no response. Returns a negative errno on failure."""
         self._qb.qb_ipcc_send.restype = ctypes.c_ssize_t
         return int(self._qb.qb_ipcc_send(self._connection, message, ctypes.c_size_t(len(message))))
 
     def event(self, timeout_ms: int = 10000) -> bytes:
-        """The next event. OSError as libqb has it."""
+        """Return the next event. Raises OSError with libqb's errno."""
         got = self._qb.qb_ipcc_event_recv(
             self._connection, self._event, ctypes.c_size_t(MESSAGE_MAX), ctypes.c_int32(timeout_ms)
         )
@@ -146,7 +145,7 @@ class QbClient:
 
 
 def check_answer(answer: bytes) -> None:
-    """Of LOCAL_GET."""
+    """Check the response to LOCAL_GET."""
     ident, size, error, nodeid = struct.unpack("=i4xi4xi4xI", answer[:28])
     assert (ident, size, error, nodeid) == (7, 32, 1, 1), (ident, size, error, nodeid)
 
@@ -167,7 +166,7 @@ def _connect(count: int) -> None:
         if number % 7:
             client.close()
         else:
-            # as a process that just ends
+            # Simulate a process that exits without disconnecting.
             pid = os.fork()
             if not pid:
                 os._exit(0)
@@ -203,7 +202,7 @@ def _truncate(client: RawClient, *names: str) -> None:
 
 
 def _misbehave(client: RawClient, how: int, chance: random.Random) -> bool:
-    """Do one wrong thing; whether the daemon must close the connection."""
+    """Commit one protocol violation; return whether the daemon must close the connection."""
     if how == 0:
         client.put(request(LOCAL_GET), announce=False)
         _truncate(client, "request-header")
@@ -269,7 +268,7 @@ WAYS = 14
 
 
 def _strangers() -> None:
-    """Those who never get as far as rings."""
+    """Open connections that fail the handshake, before any ring buffers exist."""
     for first in (b"", b"\xff" * 24, bytes(24), b"GET / HTTP/1.1\r\n\r\nHost: x\r\n"):
         stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         stream.connect(b"\0cpg".ljust(108, b"\0"))
@@ -296,7 +295,7 @@ def _hostile(count: int) -> None:
 
 
 def _take(seconds: float) -> None:
-    """Have a service's name."""
+    """Occupy the quorum service's socket name."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listener.bind(b"\0quorum".ljust(108, b"\0"))
     print("bound", flush=True)
@@ -304,7 +303,7 @@ def _take(seconds: float) -> None:
 
 
 def _stream(count: int, size: int) -> None:
-    """Multicast without a pause, read nothing meanwhile, and then find everything in its order."""
+    """Multicast continuously without reading, then check that all messages are delivered in order."""
     client = QbClient("cpg")
     client.call(join_request(b"stream", os.getpid()), 24)
     for number in range(count):
@@ -333,7 +332,7 @@ def _kind(_: int) -> None:
 
 
 def _user(uid: int) -> None:
-    """What a user other than root is told, as errno(3)."""
+    """Connect as a non-root user and print the resulting errno."""
     os.setgid(uid)
     os.setuid(uid)
     client = RawClient("cpg")

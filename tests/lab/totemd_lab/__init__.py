@@ -1,7 +1,7 @@
-"""The laboratory: real daemons in network namespaces of their own, for the integration tests and the benchmark.
+"""The lab: real daemons in separate network namespaces, for integration tests and benchmarks.
 
-`places` makes the namespaces and the bridge between them, `nodes` runs a daemon of either kind in one, `ring` puts
-nodes with a common configuration on one network, `loads` drives process groups, `network` drops and partitions.
-Nothing here outlives the Python process that started it: every child is killed with its parent, and unnamed
-namespaces vanish with their last process.
+`places` creates the namespaces and their bridge, `nodes` runs corosync or totemd in a namespace, `ring` puts nodes with
+a common configuration on one network, `loads` drives process groups, and `network` injects loss and partitions. Nothing
+outlives the Python process that started it: every child is killed with its parent, and unnamed namespaces vanish with
+their last process.
 """

@@ -1,6 +1,6 @@
-"""The same cluster twice: once of real nodes and once of totemd, for tests that do one thing to both and compare.
+"""Differential testing: run the same script on a corosync cluster and on a totemd cluster.
 
-What is compared is text, after masks have taken out what has to differ; every mask names its reason.
+The outputs are compared as text after expected differences have been masked. Every mask states its reason.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from totemd_lab.ring import Lab, wait_until, waiting_is_vain_if
 from totemd_lab.upstream import ATTEMPTS, aborted, lies_aborted
 
 SUBJECT = os.environ.get("TOTEMD_LAB_SUBJECT", "T")
-"""The kind put beside corosync. "C" plays corosync against itself: what differs then is the tests' own noise."""
+"""The kind of daemon compared with corosync. "C" compares corosync with itself, to reveal test noise."""
 
 NODES = 3
 SETTINGS = RingSettings(token_ms=800, token_coefficient_ms=0)
@@ -29,7 +29,7 @@ PATIENCE_S = 15.0
 
 @dataclass(frozen=True)
 class Mask:
-    """A part of the text that may differ: what matches `pattern` (per line, "$" is a line's end) is replaced."""
+    """An allowed difference: matches of `pattern` are replaced ("$" matches at the end of each line)."""
 
     pattern: str
     replacement: str | Callable[[re.Match[str]], str]
@@ -37,20 +37,20 @@ class Mask:
 
 
 def masked(text: str, masks: Iterable[Mask]) -> str:
-    """The text with everything that may differ taken out."""
+    """Apply the masks to the text."""
     for mask in masks:
         text = re.sub(mask.pattern, mask.replacement, text, flags=re.MULTILINE)
     return text
 
 
 def difference(expected: str, got: str) -> str:
-    """How the real cluster's text and the other's differ; empty if they do not."""
+    """Return a unified diff of corosync's and totemd's output; empty if they are equal."""
     lines = difflib.unified_diff(expected.splitlines(), got.splitlines(), "corosync", "totemd", lineterm="", n=4)
     return "\n".join(lines)
 
 
 class Cluster:
-    """One of the two: a formed ring whose clients of corosync's sockets are served."""
+    """One of the two clusters: a formed ring that serves corosync's IPC sockets."""
 
     def __init__(self, directory: Path, kind: str, settings: RingSettings) -> None:
         self._directory = directory
@@ -71,7 +71,7 @@ class Cluster:
         return lab
 
     def play(self, script: Callable[[Lab], str]) -> str:
-        """Play a script on the cluster, again on a new one if a real node has aborted by its own defect."""
+        """Run a script. Retry on a new cluster if corosync aborts because of its own bug."""
         for _ in range(ATTEMPTS - 1):
             try:
                 with waiting_is_vain_if(lambda: lies_aborted(self.lab)):
@@ -85,7 +85,7 @@ class Cluster:
         return self._anonymous(script(self.lab))
 
     def repair(self) -> None:
-        """Start what an earlier script has left ended."""
+        """Restart the nodes that an earlier script left stopped."""
         missing = [node for node in self.lab.nodes if not node.running()]
         if missing:
             self.lab.start(missing)
@@ -95,7 +95,6 @@ class Cluster:
         return text.replace(str(self.lab.directory), "DIRECTORY")
 
     def close(self) -> None:
-        """Remove it."""
         self.lab.close()
 
 
@@ -111,20 +110,20 @@ class Beside:
             raise
 
     def compare(self, script: Callable[[Lab], str], masks: Sequence[Mask] = ()) -> None:
-        """Play the script on both and compare its text. Raises AssertionError with the lines that differ."""
+        """Run the script on both clusters. Raises AssertionError with a diff if the outputs differ."""
         expected = masked(self.real.play(script), masks)
         got = masked(self.subject.play(script), masks)
         if found := difference(expected, got):
             raise AssertionError(f"not the same:\n{found}")
 
     def close(self) -> None:
-        """Remove both."""
+        """Remove both clusters."""
         self.real.close()
         self.subject.close()
 
 
 def wait_ready(lab: Lab) -> None:
-    """Wait until the running nodes are one ring and every service's socket of each is served."""
+    """Wait until the running nodes form one ring and each serves its IPC sockets."""
     lab.wait_formed()
 
     def served(node: Node) -> bool:
@@ -136,7 +135,7 @@ def wait_ready(lab: Lab) -> None:
 
 @dataclass(frozen=True)
 class Output:
-    """What a command has done."""
+    """A command's exit status and output."""
 
     status: int
     out: str
@@ -149,20 +148,20 @@ class Output:
 
 
 def tool(node: Node, argv: Sequence[str], text_in: str = "", timeout_s: float = 20.0) -> Output:
-    """Run a command beside the node to its end."""
+    """Run a command to completion in the node's namespaces."""
     result = run(node.place, argv, text_in=text_in, check=False, timeout_s=timeout_s)
     return Output(result.returncode, result.stdout, result.stderr)
 
 
 class Located(Protocol):
-    """What commands can be run beside."""
+    """Anything that has a `place` in which commands can run."""
 
     @property
     def place(self) -> Place: ...
 
 
 class Watch:
-    """A command that goes on printing until it is ended; it can be given lines to read."""
+    """A long-running command with captured output and a pipe for input."""
 
     def __init__(self, node: Located, argv: Sequence[str], output: Path, *, errors: bool = True) -> None:
         self._output = output
@@ -177,19 +176,19 @@ class Watch:
         self._marks: dict[str, int] = {}
 
     def text(self) -> str:
-        """What it has printed so far."""
+        """Return the output so far."""
         return self._output.read_text(errors="replace")
 
     def say(self, line: str) -> None:
-        """Give it a line."""
+        """Write a line to the command's stdin."""
         assert self._popen.stdin is not None
         self._popen.stdin.write(f"{line}\n".encode())
         self._popen.stdin.flush()
 
     def wait_for(self, pattern: str, timeout_s: float = PATIENCE_S, reader: str = "") -> str:
-        """Wait until something new has been printed that matches. Returns it. LabError if nothing does.
+        """Wait for new output that matches, and return the match. Raises LabError on timeout.
 
-        What is in front of it is not looked at again by the same `reader`.
+        The next search by the same `reader` starts after the match.
         """
         mark = self._marks.setdefault(reader, 0)
         matched = ""
@@ -207,7 +206,7 @@ class Watch:
         return matched
 
     def wait(self) -> int:
-        """Wait until it ends by itself. Returns its exit status (negative: killed by that signal)."""
+        """Wait for the command to exit; return its status (negative: killed by that signal)."""
         try:
             return self._popen.wait(PATIENCE_S * SLOWNESS)
         except subprocess.TimeoutExpired:

@@ -1,4 +1,4 @@
-"""What tests do with a totemd node's clients, step by step."""
+"""Helpers for tests that use the clients of a totemd node."""
 
 import time
 from collections.abc import Sequence
@@ -10,13 +10,13 @@ from totemd_lab.nodes import Node, TotemdNode
 
 
 def connect(node: Node) -> blocking.BlockingClient:
-    """A client of that node."""
+    """Connect a blocking client to the node."""
     assert isinstance(node, TotemdNode)
     return blocking.connect(node.socket)
 
 
 def wait_members(group: blocking.BlockingGroup, count: int, timeout_s: float = 5.0) -> None:
-    """Take events until the group has `count` members. A join is granted before it has its place in the order."""
+    """Consume events until the group has `count` members. A join returns before the ring has ordered it."""
     deadline = time.monotonic() + timeout_s
     while (event := group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
         if isinstance(event, MembersChanged) and len(event.members) == count:
@@ -35,7 +35,7 @@ def deliveries(group: blocking.BlockingGroup, count: int, timeout_s: float) -> l
 
 
 def one_order(clients: Sequence[blocking.BlockingClient]) -> None:
-    """Messages of all, sent at the same time, small ones and large, arrive at each of them in one order."""
+    """Check that concurrent small and large messages from all clients reach each client in the same order."""
     each = 10
     with ExitStack() as joined:
         groups = [joined.enter_context(client.join("one order")) for client in clients]

@@ -1,4 +1,4 @@
-"""Machines of a managed cluster on loopback, without root: directories of their own, `totemctl cluster`, `totemd`."""
+"""Hosts of a managed cluster on loopback, without root. Each runs totemd and totemctl in its directory."""
 
 import json
 import os
@@ -18,10 +18,10 @@ COMMAND_TIMEOUT_S = 60.0 * SLOWNESS
 
 
 class Machine:
-    """One machine: its files, and the daemon that runs with them."""
+    """One simulated host: its files and its daemon."""
 
     def __init__(self, directory: Path, name: str, number: int, python: str = PYTHON) -> None:
-        """`number` is the last of 127.0.0.NUMBER; `python` the interpreter of the environment whose totemd it has."""
+        """The host's address is 127.0.0.`number`. It runs the totemd that is installed for `python`."""
         self.name = name
         self.python = python
         self.address = f"127.0.0.{number}"
@@ -46,7 +46,7 @@ class Machine:
 
     @property
     def start_command(self) -> str:
-        """For `join --start`: the daemon's process id is left in a file."""
+        """The command for `join --start`. It writes the daemon's process id to a file."""
         log, pid = shlex.quote(str(self.log)), shlex.quote(str(self.directory / "pid"))
         return f"{shlex.join(self.daemon_command)} >>{log} 2>&1 & echo $! >{pid}"
 
@@ -58,11 +58,11 @@ class Machine:
             )
 
     def command(self, *words: str) -> list[str]:
-        """A command of `totemctl cluster` on this machine."""
+        """Return the argv of `totemctl cluster WORDS` for this host."""
         return [self.python, "-m", "totemd.cli.ctl", "--socket", str(self.socket), "cluster", *words]
 
     def run(self, *words: str, status: int | None = 0, text: str | None = None) -> str:
-        """Run `totemctl cluster WORDS`; what it printed, errors included. AssertionError if it ends otherwise."""
+        """Run `totemctl cluster WORDS`, assert the exit status, and return stdout and stderr."""
         done = subprocess.run(
             self.command(*words), capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False, input=text
         )
@@ -72,35 +72,35 @@ class Machine:
         return output
 
     def ask(self, *words: str) -> Any:
-        """The JSON that a command prints."""
+        """Run `totemctl cluster WORDS` and return its JSON output."""
         return json.loads(self.run(*words, "--json"))
 
     def ctl(self, *words: str) -> Any:
-        """The JSON of another command of totemctl; None while there is no answer."""
+        """Run `totemctl WORDS` and return its JSON output, or None if there is none."""
         command = [self.python, "-m", "totemd.cli.ctl", "--socket", str(self.socket), *words, "--json"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
         return json.loads(done.stdout) if done.stdout else None
 
     def join_words(self, ticket: str, *more: str) -> list[str]:
-        """The words of a join of this machine, which starts its daemon."""
+        """Return the arguments of a `join` that also starts this host's daemon."""
         words = ["join", ticket, "--node-name", self.name, "--address", self.address, *self.files]
         return [*words, "--start", self.start_command, "--timeout", "40", *more]
 
     def join(self, ticket: str, *more: str, status: int = 0) -> str:
-        """Join, and have the daemon started by the command."""
+        """Join the cluster, letting the command start the daemon."""
         try:
             return self.run(*self.join_words(ticket, *more), status=status)
         finally:
             self.adopt()
 
     def adopt(self) -> None:
-        """Know the daemon that `join` has started."""
+        """Read the process id of the daemon that `join` started."""
         file = self.directory / "pid"
         if file.exists() and file.read_text().strip():
             self.pid = int(file.read_text())
 
     pid = 0
-    """Of a daemon that `join` has started."""
+    """The process id of a daemon started by `join`."""
 
     @property
     def running(self) -> bool:
@@ -122,7 +122,7 @@ class Machine:
             os.kill(self.daemon.pid if self.daemon is not None else self.pid, number)
 
     def stop(self, number: int = 15) -> None:
-        """End the daemon, and wait until it has."""
+        """Signal the daemon and wait for it to exit."""
         self.signal(number)
         wait_until(lambda: not self.running, STOP_TIMEOUT_S, f"{self.name} ends")
         if self.daemon is not None:
@@ -131,24 +131,24 @@ class Machine:
         (self.directory / "pid").unlink(missing_ok=True)
 
     def log_tail(self, lines: int = 40) -> str:
-        """The end of what the daemon wrote."""
+        """Return the last lines of the daemon's log."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join([f"--- {self.name}:", *text.splitlines()[-lines:]])
 
     def logged(self, words: str) -> bool:
-        """Whether the daemon wrote that."""
+        """Whether the daemon's log contains `words`."""
         return self.log.exists() and words in self.log.read_text(errors="replace")
 
     def status(self) -> Any:
-        """What `totemctl status` says; None while the daemon does not answer."""
+        """Return the daemon's status, or None if it does not answer."""
         return native.ask(self.socket, "status", timeout_s=5)
 
     def members(self) -> list[dict[str, Any]]:
-        """Who is in its ring, without what is measured anew all the time."""
+        """Return the ring members, without the constantly changing reachability measurements."""
         return [{**member, "hearing": None} for member in self.status()["members"]]
 
     def is_settled(self, members: int) -> bool:
-        """Whether it is quorate in a ring of so many, all of which count."""
+        """Whether the node is quorate in a ring of `members` nodes, all of which vote."""
         found = self.status()
         return bool(
             found
@@ -161,7 +161,7 @@ class Machine:
 
 
 class Machines:
-    """Some of them, and an end of all their daemons."""
+    """A set of hosts. Closing it stops all their daemons."""
 
     def __init__(self, directory: Path, python: str = PYTHON) -> None:
         self.directory = directory
@@ -174,14 +174,17 @@ class Machines:
         return machine
 
     def create(self, machine: Machine, *more: str, token_ms: int = 1000) -> None:
-        """A cluster whose first node is `machine`, and its daemon. A node that dies is missed soon; where none does, a
-        longer `token_ms` keeps the ring together on a machine that is busy."""
+        """Create a cluster with `machine` as its first node, and start the daemon.
+
+        The default `token_ms` detects failures quickly. In tests without failures, a longer one keeps the ring stable
+        on a busy host.
+        """
         group = f"239.255.{random.randrange(1, 255)}.{random.randrange(1, 255)}"
         options = ["--node-name", machine.name, "--address", machine.address, "--token-ms", str(token_ms)]
         options += ["--mcast-addr", group, "--mcast-port", str(self.port), *machine.files, *more]
         machine.run("create", "sea", *options)
         text = machine.config.read_text()
-        # As an operator would, before the first start.
+        # Edit the file before the first start, as an operator would.
         text = text.replace("totem {\n", f"totem {{\n    join_port: {self.port}\n    token_coefficient: 0\n", 1)
         text += "system {\n    sched_rr: no\n    qb_ipc: no\n}\n"
         machine.config.write_text(text)
@@ -200,7 +203,7 @@ class Machines:
 
 
 def settled(members: list[Machine], timeout_s: float = 20) -> None:
-    """All of them have one text and are in one ring, in which they count, and nobody is half in."""
+    """Wait until all members have the same configuration, vote in one ring, and none is joining or leaving."""
 
     def done() -> bool:
         texts = {machine.config.read_text() for machine in members}
@@ -216,7 +219,7 @@ def ticket(machine: Machine, *more: str) -> str:
 
 
 def cluster_of(machines: Machines, *names: str) -> list[Machine]:
-    """Machines 1, 2 ... of one cluster."""
+    """Create a cluster of the named hosts, numbered from 1."""
     first, *others = [machines.add(name, number) for number, name in enumerate(names, 1)]
     machines.create(first)
     for machine in others:

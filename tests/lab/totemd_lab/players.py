@@ -1,6 +1,6 @@
-"""Programs linked with corosync's libraries that are led call by call, and what they write down.
+"""Drives programs linked with corosync's libraries call by call, and collects their transcripts.
 
-The programs are in tests/integration/clients; player.h explains their lines.
+The programs are in tests/integration/clients; player.h describes their line format.
 """
 
 import re
@@ -25,23 +25,23 @@ MASKS = [
 
 
 class Player(Watch):
-    """One program of one library."""
+    """A running test program for one library."""
 
     def call(self, line: str) -> str:
-        """Make a call. Returns its result: the status and what the call gives."""
+        """Make a call and return its status and output values."""
         self.begin(line)
         return self.result()
 
     def begin(self, line: str) -> None:
-        """Make a call without waiting for its end."""
+        """Start a call without waiting for its result."""
         self.say(line)
 
     def result(self, timeout_s: float = 4 * PATIENCE_S) -> str:
-        """The result of the call begun."""
+        """Wait for the result of the call started by `begin`."""
         return self.wait_for("^= .*\n", timeout_s, "results")[2:-1]
 
     def event(self, pattern: str) -> None:
-        """Wait for a further event that matches."""
+        """Wait for the next matching event."""
         self.wait_for(rf"^[!~] .*{pattern}.*\n", reader="events")
 
 
@@ -56,14 +56,17 @@ class Stage:
         self._ignored: list[str] = []
 
     def player(self, name: str, library: str, node: int, prefix: Sequence[str] = ()) -> Player:
-        """Start a program. `name` stands for its process id in what is compared."""
+        """Start a program. `name` replaces its process id in the transcript."""
         argv = [*prefix, str(self._programs / library)]
         player = Player(self.lab.node(node), argv, self._directory / name, errors=False)
         self._players[name] = player
         return player
 
     def settle(self, node: int, call: str, pattern: str) -> None:
-        """Repeat a call of libvotequorum on a node, unseen, until its result matches: votes take effect by and by."""
+        """Repeat a libvotequorum call until its result matches, as vote changes take effect asynchronously.
+
+        These calls are left out of the transcript.
+        """
         name = f"_{node}"
         if name not in self._players:
             self.player(name, "votequorum", node).call("open 0")
@@ -78,13 +81,13 @@ class Stage:
             raise LabError(f"{call} never gives {pattern!r} but {results[-1]}")
 
     def ignore(self, pattern: str) -> None:
-        """Leave lines that match, and results of calls that match, out of what is compared."""
+        """Omit matching lines, and the results of matching calls, from the transcript."""
         self._ignored.append(pattern)
 
     def transcript(self) -> str:
-        """What every player has written down: its calls, and the events of every slot by themselves.
+        """Return each player's calls, followed by its events grouped by slot.
 
-        Which of two sockets is read first, and an event before or after a call, is the machine's affair.
+        The order between two sockets, or between an event and a call, depends on scheduling and is not compared.
         """
         text = "".join(f"== {name}\n{_sorted(player.text())}" for name, player in self._shown().items())
         for pattern in self._ignored:

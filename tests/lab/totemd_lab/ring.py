@@ -1,4 +1,4 @@
-"""A ring under test: nodes of both kinds with one configuration on one network."""
+"""A ring under test: corosync and totemd nodes that share a configuration and a network."""
 
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -13,11 +13,14 @@ from totemd_lab.nodes import CorosyncNode, Node, TotemdNode, View
 from totemd_lab.places import SLOWNESS, Bridge, LabError, Machine, Namespace, Place, run
 
 STAGGER_S = 0.3
-"""Between starts in a ring with real nodes. They abort when a join reaches them while a part of them has installed a
-ring and the rest is still in recovery, so no newcomer may come within a millisecond of another."""
+"""Delay between node starts in a ring with corosync.
+
+corosync aborts if a join arrives while some nodes have installed a ring and the rest are still in recovery, so two
+nodes must not join within a millisecond of each other.
+"""
 
 START_MAX_S = 120.0
-"""What a busy machine may take to start the nodes' programs, before any of them can take part in a ring."""
+"""Time allowed for a busy host to start the daemons, before they can join a ring."""
 
 POLL_S = 0.05
 VAIN_LOOK_S = 1.0
@@ -77,7 +80,7 @@ class Lab:
         return self._bridge
 
     def add_stranger(self) -> tuple[Namespace, str]:
-        """A place on the network that no nodelist knows, and its address."""
+        """Add a namespace whose address is in no nodelist; return the namespace and the address."""
         assert self._bridge is not None
         place = Namespace()
         self._places.append(place)
@@ -86,7 +89,7 @@ class Lab:
         return place, address
 
     def configure(self, node: Node, settings: RingSettings, nodeids: Collection[int] | None = None) -> None:
-        """Write a node's configuration file, with these nodes, or all."""
+        """Write a node's configuration file, listing `nodeids` (default: all nodes)."""
         members = [member for member in self.members if nodeids is None or member.nodeid in nodeids]
         text = corosync_conf(members, settings, str(node.state), str(node.directory / "corosync.log"))
         node.conf.write_text(text)
@@ -100,20 +103,20 @@ class Lab:
         return [node for node in self.nodes if node.kind == kind]
 
     def plug(self, node: Node, *, up: bool, link: int = 0) -> None:
-        """Put the node's cable in, or pull it: its address stays, nothing passes."""
+        """Connect or disconnect the node's link. The node keeps its address."""
         assert self._bridge is not None
         [self._bridge, *self._further][link].set_port(node.nodeid, up)
 
     def set_mtu(self, node: Node, mtu_bytes: int) -> None:
-        """What the node's interface carries; the switch carries frames of any size."""
+        """Set the MTU of the node's interface. The switch does not limit the frame size."""
         assert self._bridge is not None
         self._bridge.set_mtu(node.nodeid, 9000)
         run(node.place, ["ip", "link", "set", "eth0", "mtu", str(mtu_bytes)])
 
     def start(self, nodes: Iterable[Node] | None = None) -> float:
-        """Start nodes (default: all): in the same instant, unless corosync is among the ring's nodes.
+        """Start nodes (default: all) simultaneously, or staggered if the ring includes corosync.
 
-        Returns when the last was started, by time.monotonic().
+        Returns the time.monotonic() of the last start.
         """
         pause_s = STAGGER_S if self.of_kind("C") else 0.0
         for index, node in enumerate(self.nodes if nodes is None else nodes):
@@ -127,19 +130,19 @@ class Lab:
         return [node for node in self.nodes if node.running()]
 
     def wait_formed(self, nodes: Sequence[Node] | None = None, timeout_s: float = 20.0) -> View:
-        """Wait until exactly these nodes (default: all that run) form one ring in their own eyes, all of them.
+        """Wait until these nodes (default: all running) all report one ring of exactly these nodes.
 
-        The time counts from when all their programs have started. Returns the common view. Raises LabError with
-        everyone's view and log when it does not happen.
+        The timeout begins once all their daemons have started. Returns the common view. On timeout, raises LabError
+        with each node's view and log.
         """
         chosen = list(self.running() if nodes is None else nodes)
         expected = tuple(node.nodeid for node in chosen)
-        # Most looks end with the first node, and a real one costs a process each time.
+        # Most polls stop at the first node. Prefer totemd, since each query to corosync spawns a process.
         first, *others = sorted(chosen, key=lambda node: node.kind == "C")
         formed: View | None = None
 
         def settled() -> bool:
-            # Looked at once only: by the next look the ring may be under way to another one again.
+            # Keep this view: by the next query the ring may be re-forming.
             nonlocal formed
             view = first.view()
             if view is not None and view.members == expected and all(node.view() == view for node in others):
@@ -153,11 +156,11 @@ class Lab:
         return formed
 
     def describe(self, log_lines: int = 25) -> str:
-        """Everyone's view and the end of everyone's log, for a failure's message."""
+        """Return each node's view and log tail, for a failure message."""
         parts = []
         for node in self.nodes:
             state = str(node.view()) if node.running() else "does not run"
-            # Dropped datagrams can be many, and are seldom what one looks for.
+            # Omit the lines about dropped datagrams, which can be numerous and are rarely relevant.
             lines = [line for line in node.log_text(whole=True).splitlines() if "datagram from" not in line]
             tail = "\n    ".join(lines[-log_lines:])
             parts.append(f"{node!r}: {state}\n    {tail}")
@@ -185,7 +188,7 @@ _vain: list[Callable[[], bool]] = []
 
 @contextmanager
 def waiting_is_vain_if(lost: Callable[[], bool]) -> Iterator[None]:
-    """Meanwhile `wait_until` gives up as soon as this is so."""
+    """Within the context, make `wait_until` give up as soon as `lost()` is true."""
     _vain.append(lost)
     try:
         yield
@@ -194,7 +197,7 @@ def waiting_is_vain_if(lost: Callable[[], bool]) -> Iterator[None]:
 
 
 def wait_until(condition: Callable[[], bool], timeout_s: float, poll_s: float = POLL_S) -> bool:
-    """Poll until the condition holds; the time is stretched by SLOWNESS. Returns whether it came to hold."""
+    """Poll until the condition holds; return False on timeout. The timeout is scaled by SLOWNESS."""
     now = time.monotonic()
     deadline, look_at = now + timeout_s * SLOWNESS, now + VAIN_LOOK_S
     while not condition():

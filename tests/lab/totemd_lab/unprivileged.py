@@ -37,7 +37,7 @@ class _RootFinder:
 
 @contextmanager
 def acting_as(uid: int) -> Iterator[None]:
-    """Have `uid` as user and only group, real and effective, and no capabilities in effect. The caller is root."""
+    """Run with `uid` as real and effective user and only group, and no effective capabilities. Needs root."""
     finder, groups, gids = _RootFinder(), os.getgroups(), os.getresgid()
     sys.meta_path.insert(sys.meta_path.index(PathFinder), finder)
     os.setgroups([])

@@ -1,4 +1,4 @@
-"""The service "changes" of several nodes over an order made in memory, with disks that can be held up and lost."""
+"""The "changes" service on several nodes, with in-memory ordering and disks that can stall or be lost."""
 
 from collections.abc import Callable
 
@@ -18,7 +18,7 @@ from worlds.service_cluster import ClusterNode, FakeHost, ServiceCluster
 
 
 def cluster_text(votes: dict[NodeId, int], version: int = 1, **totem: str) -> str:
-    """A managed cluster's file."""
+    """Return the configuration text of a managed cluster."""
     nodes = "".join(
         f"    node {{\n        nodeid: {i}\n        ring0_addr: 10.0.0.{i}\n        quorum_votes: {n}\n    }}\n"
         for i, n in votes.items()
@@ -32,12 +32,12 @@ def cluster_text(votes: dict[NodeId, int], version: int = 1, **totem: str) -> st
 
 
 def first_change(text: str) -> Change:
-    """What all nodes begin with."""
+    """Return the initial change that all nodes start from."""
     return Change(digest(text), "create", 1, 1, text, "test")
 
 
 class Disk:
-    """What survives a crash. While it is held up nothing becomes durable."""
+    """The state that survives a crash. No write becomes durable while `held` is set."""
 
     def __init__(self, text: str) -> None:
         self.files = {"committed": first_change(text).encode()}
@@ -47,7 +47,7 @@ class Disk:
         self.order = WriteOrder()
 
     def write(self, name: str, data: bytes) -> str | None:
-        """The file, or why it cannot be written."""
+        """Write a file; return an error message, or None on success."""
         error = self.refuses or self.order.objection(name)
         self.order.written(name, stored=not error)
         if error:
@@ -57,7 +57,7 @@ class Disk:
 
 
 class FakeEnvironment:
-    """`services.changes.Environment` of one node; texts are read when `answer` is called."""
+    """A fake `services.changes.Environment` for one node. Texts are parsed when `answer` is called."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class FakeEnvironment:
         self.in_force: list[int] = []
         self.questions: list[tuple[bytes, str]] = []
         self.refuses: str | None = None
-        """Why this node does not like any text."""
+        """If set, the node rejects every configuration text with this reason."""
         self.written: list[str] = []
         self.rings_wanted = 0
         self.keys = b"the first keys"
@@ -144,7 +144,7 @@ class FakeEnvironment:
         self.keys = key_ring
 
     def answer(self) -> bool:
-        """Answer what was asked and write what is to be written; False if there was nothing."""
+        """Complete the pending checks and writes; return False if there were none."""
         busy = False
         while self.questions:
             ident, text = self.questions.pop(0)
@@ -159,13 +159,13 @@ class FakeEnvironment:
 
 
 class ChangesCluster:
-    """Nodes 1 to `size` with equal votes unless told otherwise."""
+    """A simulated cluster with the nodes and votes given in `votes`."""
 
     def __init__(self, votes: dict[NodeId, int], text: str | None = None) -> None:
         self.text = cluster_text(votes) if text is None else text
         self.disks = {nodeid: Disk(self.text) for nodeid in votes}
         self.device_votes_for: set[NodeId] = set()
-        """The nodes for which a quorum device casts its vote, if the text has one."""
+        """The nodes that get the quorum device's vote, if a device is configured."""
         self.environment: dict[NodeId, FakeEnvironment] = {}
         self.ring = ServiceCluster[ReplicatedConfiguration](max(votes), self._make)
         self.outcomes: dict[bytes, Outcome] = {}
@@ -199,11 +199,11 @@ class ChangesCluster:
         return self.ring.nodes[nodeid].service
 
     def crash(self, nodeid: NodeId) -> None:
-        """It ends and starts again with what its disk has."""
+        """Crash the node and restart it from its disk."""
         self.ring.restart(nodeid)
 
     def change(self, nodeid: NodeId, text: str | None = None, **totem: str) -> Change:
-        """A change of what this node has now."""
+        """Build a change based on the node's current configuration."""
         base = self.service(nodeid).current()
         if text is None:
             lines = "".join(f"    {key}: {value}\n" for key, value in totem.items())
@@ -212,18 +212,18 @@ class ChangesCluster:
         return Change(self._idents.to_bytes(16, "big"), "edit", base.version, 0, text, "root", 1, "a test")
 
     def propose(self, nodeid: NodeId, change: Change) -> bytes:
-        """Have a node propose a change; its outcome goes to `outcomes`."""
+        """Propose a change from a node. Its outcome is stored in `outcomes`."""
         self.service(nodeid).propose(change, lambda outcome: self.outcomes.__setitem__(change.ident, outcome))
         return change.ident
 
     def step(self, nodeid: NodeId) -> bool:
-        """One thing that this node has to do."""
+        """Run one pending action of the node; return whether there was one."""
         if self.ring.nodes[nodeid].host.shutdowns:
             return False
         return self.environment[nodeid].answer() or self.ring.turn(nodeid)
 
     def settle(self) -> None:
-        """Until nobody can do anything."""
+        """Run until no node can make progress."""
         for _ in range(20_000):
             busy = [self.step(nodeid) for nodeid in self.ring.nodes]
             if not any(busy):
@@ -233,7 +233,7 @@ class ChangesCluster:
         raise AssertionError("no end")
 
     def _stuck(self, nodeid: NodeId) -> bool:
-        """Synchronizing, and waiting for what does not come."""
+        """Whether the node is blocked in synchronization with nothing left to process."""
         node, environment = self.ring.nodes[nodeid], self.environment[nodeid]
         idle = not node.host.queue and not node.host.sync_queue and not environment.questions
         waits = not environment.disk.waiting or environment.disk.held
@@ -247,18 +247,18 @@ class ChangesCluster:
         )
 
     def pass_time(self, seconds: float) -> None:
-        """Time passes for all; nothing else happens but what waits for it."""
+        """Advance all clocks and fire the timers, without processing anything else."""
         for node in self.ring.nodes.values():
             node.host.now += seconds
             for name in list(node.host.timers):
                 node.host.fire(name)
 
     def wait(self, seconds: float) -> None:
-        """Time passes, and everything that can happen does."""
+        """Advance time in small steps, settling after each one."""
         for _ in range(round(seconds / 0.5)):
             self.pass_time(0.5)
             self.settle()
 
     def versions(self, *nodes: NodeId) -> list[int]:
-        """What is in force."""
+        """Return the active configuration version of each node."""
         return [self.environment[nodeid].in_force[-1] for nodeid in nodes or sorted(self.environment)]

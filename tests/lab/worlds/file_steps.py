@@ -1,4 +1,4 @@
-"""Steps and operations for tests, drawn by hypothesis; and what is known of a tree, counted anew."""
+"""Hypothesis strategies for file steps and operations, and consistency checks for a tree."""
 
 from hypothesis import strategies as st
 
@@ -21,7 +21,7 @@ from totemd.files.core.tree import BUCKETS, Rights, bucket_of, digest_of
 
 names = st.sampled_from("abc")
 paths = st.lists(names, max_size=3).map("/".join)
-"""So few that they meet."""
+"""Few enough paths that operations collide."""
 
 contents = st.sampled_from((b"", b"x", b"12345"))
 aims = st.sampled_from(("a", "../a", "../../b", "a/b"))
@@ -58,14 +58,14 @@ operations = changes | others
 
 
 def new_state() -> State:
-    """Without any files, in its first epoch."""
+    """Return an empty state in its first epoch."""
     state = State()
     state.begin_epoch(1, ())
     return state
 
 
 def facts(state: State) -> dict[str, object]:
-    """Everything that can be seen of a state."""
+    """Return all observable properties of a state."""
     tree = state.tree
     return {
         "entries": sorted((entry.ident, entry.encode()) for entry in tree.entries()),
@@ -81,7 +81,7 @@ def facts(state: State) -> dict[str, object]:
 
 
 def check_counts(state: State) -> None:
-    """What a state has counted along the way is what there is."""
+    """Check the incrementally maintained counts and digests against recomputed values."""
     tree = state.tree
     entries = list(tree.entries())
     assert tree.count == len(entries) == len(list(tree.below(tree.at("/"))))

@@ -56,7 +56,7 @@ def set_tree(files, tree):
 
 @cache
 def _parser():
-    """Building it takes longer than most commands."""
+    """Cached, because building the parser takes longer than most commands."""
     return ctl.build_parser(["files"])
 
 

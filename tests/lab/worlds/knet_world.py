@@ -1,4 +1,4 @@
-"""Nodes that are nothing but their knet, and what real nodes said to theirs."""
+"""Nodes that consist only of the knet layer, and captured knet traffic of corosync nodes."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,12 +16,12 @@ PORT = 5405
 
 
 def address(nodeid: NodeId, link: int) -> str:
-    """As in the captures."""
+    """Return the node's address as used in the captures."""
     return f"10.78.{link}.{nodeid}"
 
 
 def make_knet(nodeid: NodeId, *, protection: Protection = OPEN, compression: str = "none") -> Knet:
-    """One of three nodes with two links, at its start, at time 0."""
+    """Create one of three nodes with two links, newly started at time 0."""
     knet = Knet(nodeid, protection, Random(nodeid).randbytes, lambda _: None)
     configure(knet, 0.0, compression=compression)
     return knet
@@ -37,7 +37,6 @@ def configure(
     compression: str = "none",
     mtu_bytes: int = 0,
 ) -> None:
-    """Give it these settings."""
     settings = KnetSettings(
         tuple(LinkSettings(link, PORT + link, 0.75, 1.5, mtu_bytes=mtu_bytes) for link in range(links)),
         mode=mode,
@@ -49,7 +48,7 @@ def configure(
 
 @dataclass(frozen=True)
 class Heard:
-    """A datagram of a capture: who got it, on which link, and when after the first one."""
+    """A captured datagram with its receiver, link and time since the first datagram."""
 
     data: bytes
     source: str
@@ -59,7 +58,7 @@ class Heard:
 
 
 def heard(capture: str) -> Iterator[Heard]:
-    """Everything that was said in a capture on knet."""
+    """Yield all datagrams of a knet capture."""
     start_s = None
     for datagram in read_datagrams(str(CAPTURES / f"{capture}.pcap.gz")):
         start_s = datagram.time_s if start_s is None else start_s

@@ -1,4 +1,4 @@
-"""What stands above a ring that nobody listens to."""
+"""A no-op upper layer for a ring whose events are ignored."""
 
 
 class Nobody:

@@ -1,4 +1,4 @@
-"""What the gate lets in, and the one reason for each datagram that it does not."""
+"""Which datagrams the gate admits, and the single reason that it gives for each rejection."""
 
 from dataclasses import replace
 
@@ -198,7 +198,7 @@ sources = st.one_of(st.sampled_from([FIRST, SECOND, THIRD, STRANGER, "fe80::1", 
 
 @given(st.one_of(st.binary(max_size=200), st.binary(max_size=200).map(HEADER.__add__), mutated()), sources)
 def test_any_input_is_admitted_or_rejected_for_a_known_reason(data: bytes, source: str) -> None:
-    """Reasons are counters' names: they must be few, whatever is sent."""
+    """Reasons are used as counter names, so their number must stay small for any input."""
     for gate in (GATE, OPEN_GATE):
         reason, packet = None, None
         try:

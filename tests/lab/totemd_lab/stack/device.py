@@ -11,7 +11,7 @@ from totemd_lab.places import LabError, Namespace, Process, run
 from totemd_lab.ring import Lab, wait_until
 
 CLUSTER = "lab"
-"""As in the ring's configuration; the nodes' certificate is for it."""
+"""The cluster name in the ring's configuration and in the nodes' certificate."""
 
 PROGRAMS = ("corosync-qnetd", "corosync-qdevice", "corosync-qnetd-certutil", "corosync-qdevice-net-certutil")
 
@@ -22,7 +22,7 @@ RUN_DIRECTORIES = ("/run/corosync-qnetd", "/run/corosync-qdevice")
 
 
 def missing_programs() -> str | None:
-    """Why there can be no quorum device on this machine, or None."""
+    """Return the reason why this host cannot run a quorum device, or None."""
     for program in PROGRAMS:
         if shutil.which(program) is None:
             return f"needs {program} (Debian's corosync-qnetd and corosync-qdevice)"
@@ -30,14 +30,16 @@ def missing_programs() -> str | None:
 
 
 def _prepare(place: Namespace) -> None:
-    """Its own /etc/corosync, and the directories that a service manager would make."""
+    """Give the namespace a private /etc/corosync and the directories that a service manager would create."""
     run(place, ["mount", "-t", "tmpfs", "lab", str(ETC)])
     run(place, ["mkdir", "-p", *RUN_DIRECTORIES])
 
 
 class Qnetd:
-    """The arbiter, at its own address. Certificates for every node are made and imported at once, which takes a while;
-    nothing else is started by the constructor."""
+    """The qnetd arbiter, at its own address.
+
+    The constructor creates and imports certificates for all nodes, which is slow. It starts nothing else.
+    """
 
     def __init__(self, lab: Lab, directory: Path) -> None:
         self.place, self.address = lab.add_stranger()
@@ -71,7 +73,7 @@ class Qnetd:
         self._process = Process(self.place, ["corosync-qnetd", "-f", "-d", "-s", "req"], self._directory / "log")
 
     def kill(self) -> None:
-        """End it as a crash would."""
+        """Kill qnetd to simulate a crash."""
         if self._process is not None:
             self._process.close()
 
@@ -82,7 +84,7 @@ class Qnetd:
 
 
 class Qdevice:
-    """The device of one node."""
+    """The corosync-qdevice process of one node."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -93,7 +95,7 @@ class Qdevice:
         self._process = Process(self.node.place, ["corosync-qdevice", "-f", "-d"], self.log)
 
     def kill(self) -> None:
-        """End it as a crash would: the daemon is not told."""
+        """Kill the device to simulate a crash, without notifying the daemon."""
         if self._process is not None:
             self._process.close()
 
@@ -105,7 +107,7 @@ class Qdevice:
 
 
 def device_section(host: str, **more: str) -> str:
-    """Section quorum.device of corosync.conf; `more` are keys of it, those of section net with "net_" in front."""
+    """Return the quorum.device section of corosync.conf. Keys in `more` with prefix "net_" go into `net`."""
     net = {"host": host, "algorithm": "ffsplit", "tls": "required"}
     own = {"model": "net", "votes": "1"}
     for key, value in more.items():
@@ -123,7 +125,7 @@ def add_device(lab: Lab, host: str, **more: str) -> None:
 
 
 def wait_votes(lab: Lab, nodes: Iterable[Node], condition: str, timeout_s: float = 30.0) -> dict[int, str]:
-    """Wait until corosync-quorumtool beside all nodes prints what matches. Returns what it printed by node."""
+    """Wait until corosync-quorumtool's output matches on all `nodes`; return the output by node id."""
     chosen = list(nodes)
     printed: dict[int, str] = {}
 
