@@ -1,4 +1,4 @@
-"""msgpack up to the last bytes, beside the library's own."""
+"""`packed_up_to_bytes`, which encodes all but a trailing byte string, agrees with the msgpack library."""
 
 import msgpack
 from hypothesis import given

@@ -103,7 +103,7 @@ def working_share(deliveries: Mapping[int, Sequence[Delivery]], begin_ns: int, e
 
 
 def threw_out(views: Mapping[int, Sequence[View]], healthy: Iterable[int]) -> bool:
-    """Whether a node that ran all the time was missing from the view of another one."""
+    """Return whether a healthy node was missing from another healthy node's view."""
     wanted = set(healthy)
     return any(not wanted <= set(view.members) for ones in views.values() for view in ones)
 

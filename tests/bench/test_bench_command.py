@@ -1,4 +1,4 @@
-"""What the benchmark's command line asks for."""
+"""Parsing of the benchmark's command line."""
 
 import json
 import os

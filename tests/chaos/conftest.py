@@ -1,4 +1,4 @@
-"""When the chaos tests are skipped."""
+"""Skip conditions for the chaos tests."""
 
 import pytest
 

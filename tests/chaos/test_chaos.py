@@ -1,5 +1,7 @@
-"""Chaos, short: five real daemons under faults, judged by the simulator's checkers. What programs are told of the
-cluster's files meanwhile has to be linearizable. `make chaos` does it for longer."""
+"""A short chaos run: five real daemons under faults, verified by the simulator's checkers.
+
+Client operations on the shared files must be linearizable. `make chaos` runs for longer.
+"""
 
 import os
 import secrets

@@ -1,4 +1,4 @@
-"""Messages that a real node tears between two rings are told from messages that are lost."""
+"""Messages that a corosync node splits across two rings are distinguished from lost messages."""
 
 from typing import TypeAlias
 
@@ -30,7 +30,7 @@ def delivered(time: float, node: NodeId, number: int, sender: LifeId = 20) -> Ev
 
 
 def history(*of_node_three: Event, came: Nodes = (3,)) -> list[Event]:
-    """Nodes 1 and 2 (a real one) come from one ring, node 3 is new; node 1 delivers 5 and 6 in the new ring."""
+    """Nodes 1 and 2 (corosync) come from one ring, node 3 is new; node 1 delivers 5 and 6 in the new ring."""
     return [
         *change(1.0, 1, OLD, (1,), (1, 2)),
         delivered(1.5, 1, 4),
@@ -74,7 +74,7 @@ def test_a_message_may_be_torn_by_a_ring_on_which_nothing_was_sent() -> None:
         delivered(3.0, 1, 5),
     ]
     assert torn_messages(events, frozenset({REAL})) == {(20, 5)}
-    # Had the sender sent something on the ring in between, node 3 would have the beginning of what follows.
+    # If the sender had sent on the intermediate ring, node 3 would have the start of the next message.
     events[10:10] = [delivered(2.3, 1, 5), delivered(2.3, 3, 5)]
     events[-1] = delivered(3.0, 1, 6)
     assert torn_messages(events, frozenset({REAL})) == frozenset()

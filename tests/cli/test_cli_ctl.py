@@ -1,4 +1,4 @@
-"""`totemctl` as its user meets it: output, exit status, and one line for each mistake."""
+"""`totemctl` from the user's view: output, exit status, and one-line error messages."""
 
 import argparse
 import json
@@ -30,7 +30,7 @@ def daemon(tmp_path: Path) -> Iterator[FakeDaemon]:
 
 @pytest.fixture
 def common_path() -> Iterator[Path]:
-    """A directory that everybody can reach: pytest's are their owner's alone, again whenever another pytest starts."""
+    """A directory that all users can access. Every pytest start makes pytest's own ones private again."""
     with tempfile.TemporaryDirectory(prefix="totemd-cli-") as name:
         Path(name).chmod(0o755)
         yield Path(name)
@@ -152,7 +152,7 @@ def test_ambiguous_node_argument(ctl_run: Run, daemon: FakeDaemon, capsys: pytes
 
 
 def track_then(daemon: FakeDaemon, do: str, *events: tuple[str, Frame]) -> None:
-    """Grant `track`; once `do` is asked, push `events` to it."""
+    """Accept `track`, and push `events` to that subscription when the request `do` arrives."""
     tracker = 0
 
     def track(connection: FakeConnection, ident: int, arguments: Frame) -> object:
@@ -330,7 +330,7 @@ def test_cpg_groups(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixt
 
 @pytest.fixture
 def cmap(daemon: FakeDaemon) -> dict[str, Frame]:
-    """A map that works."""
+    """Give the fake daemon a working cmap."""
     entries: dict[str, Frame] = {"a.number": {"type": "u16", "value": 7}}
 
     def get(connection: FakeConnection, ident: int, arguments: Frame) -> object:
@@ -516,7 +516,7 @@ def test_ctrl_c_is_quiet(daemon: FakeDaemon) -> None:
 
 @pytest.mark.parametrize("program", ["totemctl", "totemd"])
 def test_ctrl_c_is_quiet_while_modules_are_imported(tmp_path, program):
-    """Somebody who has mistyped is quicker than Python."""
+    """A user who has mistyped may press Ctrl-C before Python has finished starting."""
     (tmp_path / "argparse.py").write_text("import os, signal\nos.kill(os.getpid(), signal.SIGINT)\n")
     start = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); from totemd.cli.entry import {program}; {program}()"
     done = subprocess.run([sys.executable, "-c", start], capture_output=True, text=True, check=False, timeout=60)
@@ -638,7 +638,7 @@ def test_daemon_permission_error_is_one_line(common_path: Path, words: tuple[str
 
 
 def without_rights(directory: Path, module: str, *words: str) -> "subprocess.CompletedProcess[str]":
-    """Run it as somebody who may not even look into the directory {private}."""
+    """Run the module as a user with no access to the directory {private}."""
     if os.geteuid() != 0:
         pytest.skip("who is not root cannot be somebody else")
     private = directory / "private"
@@ -675,7 +675,7 @@ def test_full_or_closed_output_streams(daemon: FakeDaemon) -> None:
 
 
 def object_of_the_error(capsys):
-    """What a program reads; standard output holds nothing then, or the same, as scripts have known it."""
+    """Parse the JSON error on stderr. stdout must be empty or, for existing scripts, identical."""
     out, err = capsys.readouterr()
     assert out in ("", err)
     return json.loads(err)

@@ -1,4 +1,4 @@
-"""`totemctl history` as its user meets it."""
+"""`totemctl history` from the user's view."""
 
 import json
 import time

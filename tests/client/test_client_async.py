@@ -151,7 +151,7 @@ async def test_posts_do_not_block_and_rejections_are_reported(daemon: FakeDaemon
     daemon.on("ping", {"time": 1.0})
     daemon.handlers["cpg_multicast"] = lambda connection, ident, arguments: SILENCE
     async with open_client(daemon.path) as client, client.join(b"g") as group:
-        # Some are more than a socket takes at once.
+        # Some messages are too large for a single socket write.
         wanted = [bytes([number]) * 5000 * (number % 10) for number in range(200)]
         for number, data in enumerate(wanted):
             if number % 7 == 0 or not group.post_now(data):
@@ -234,7 +234,7 @@ async def test_unread_events_apply_backpressure(daemon: FakeDaemon, monkeypatch:
 
     daemon.handlers["cpg_join"] = join
     async with open_client(daemon.path) as client, client.join("g") as group:
-        # Nobody iterates: the client must leave most of it to the socket, so the daemon cannot get rid of it.
+        # With no consumer, the client must leave most data in the socket, so that the daemon blocks.
         await anyio.sleep(0.3)
         assert not sent.is_set()
         assert client._backlog.queued_bytes < 2_000_000
@@ -291,7 +291,7 @@ async def test_requests_wait_for_the_new_connection(tmp_path: Path, monkeypatch:
         async with open_client(path, reconnect=True) as client:
             first.stop()
             with pytest.raises(ConnectionLost):
-                # Until the loss is noticed requests fail as lost; afterwards they wait.
+                # Requests fail until the client detects the lost connection; after that they wait.
                 await client.status()
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(client.status)

@@ -1,4 +1,4 @@
-"""A client that is refused before it has said a word learns why: what it says meets a closed connection."""
+"""A client that is refused before its hello learns why, although it writes to a closed connection."""
 
 import socket
 import struct

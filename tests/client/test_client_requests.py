@@ -1,5 +1,7 @@
-"""A request of the native socket is the same in all places where it stands: the daemon's table, the chapter, and both
-clients; and what it answers can be imported."""
+"""Native requests agree across the daemon's table, the protocol chapter and both clients.
+
+Their result types can be imported.
+"""
 
 import inspect
 import pydoc
@@ -24,8 +26,8 @@ from worlds.node_world import World
 CHAPTER = (Path(__file__).parents[2] / "protocol" / "8-native-socket.md").read_text()
 
 OTHER_NAMES = {
-    "votes": "set_votes",  # "votes" alone would be a question
-    "cpg_join": "join",  # what comes back is a group, and does the rest
+    "votes": "set_votes",  # "votes" alone would read as a getter
+    "cpg_join": "join",  # returns a group object, which has the other operations
 }
 NO_METHOD = {
     "authenticate": "it holds for one connection only, and clients may reconnect",
@@ -38,7 +40,7 @@ NO_METHOD = {
     "untrack": "the end of a subscription's `with`",
 }
 SUBSCRIBING = ("track", "join", "cmap_track", "history_track")
-"""The methods whose events the clients bring each in its way, and describe so."""
+"""Methods whose events each client delivers, and documents, differently."""
 
 METHODS = [OTHER_NAMES.get(name, name) for name in REQUESTS if name not in NO_METHOD]
 EVENTS_FOR_OTHERS = {
@@ -50,7 +52,7 @@ EVENTS_FOR_OTHERS = {
 
 
 def rows(title: str) -> dict[str, list[str]]:
-    """The table of the chapter whose first column has that title: the other cells by the first."""
+    """Return the rows, keyed by first cell, of the chapter's table whose first column is headed `title`."""
     (table,) = re.findall(rf"^\| {title} \|.*\n\|[-|]+\n((?:\|.*\n)+)", CHAPTER, re.MULTILINE)
     cells = [[cell.strip() for cell in line.strip("|").split("|")] for line in table.splitlines()]
     return {first: others for first, *others in cells}
@@ -86,7 +88,7 @@ def test_clients_know_all_documented_events() -> None:
 
 
 def keys_in(answer: object) -> set[str]:
-    """Of all maps in it."""
+    """Return the keys of all maps in `answer`, recursively."""
     if isinstance(answer, dict):
         return set(answer).union(*map(keys_in, answer.values()))
     return set().union(*map(keys_in, answer)) if isinstance(answer, list) else set()
@@ -123,7 +125,7 @@ class Sent(Exception):
 
 
 class Mute(BlockingClient):
-    """Has no connection."""
+    """A blocking client without a connection, which raises `Sent` for each request."""
 
     def __init__(self) -> None:
         pass
@@ -133,7 +135,7 @@ class Mute(BlockingClient):
 
 
 class MuteTrio(Client):
-    """The same."""
+    """The async equivalent of `Mute`."""
 
     def __init__(self) -> None:
         pass
@@ -143,7 +145,7 @@ class MuteTrio(Client):
 
 
 def sent_by(method: Callable[..., Any]) -> Request[Any]:
-    """The request that a client's method makes of all its arguments."""
+    """Return the request that a client method builds when given all its arguments."""
     given = inspect.signature(method).parameters.values()
     places = [1 for parameter in given if parameter.kind is not parameter.KEYWORD_ONLY]
     named = {parameter.name: 1 for parameter in given if parameter.kind is parameter.KEYWORD_ONLY}
@@ -163,7 +165,7 @@ def test_methods_send_the_arguments_in_the_request_table(name: str, monkeypatch)
 
 
 def classes_in(kind: Any) -> Iterator[type]:
-    """The classes of ours that an annotation brings with it, down to the fields of records."""
+    """Return the totemd classes that an annotation refers to, including those in record fields."""
     if typing.get_origin(kind) is not None:
         for part in (typing.get_origin(kind), *typing.get_args(kind)):
             yield from classes_in(part)
@@ -175,7 +177,7 @@ def classes_in(kind: Any) -> Iterator[type]:
 
 
 def told() -> set[type]:
-    """What methods return and events bring."""
+    """Return the classes used in return values and events."""
     returned = [
         inspect.signature(function).return_annotation
         for owner in (Client, Group, BlockingClient, BlockingGroup)
@@ -212,7 +214,7 @@ def test_every_exported_name_is_there() -> None:
 
 
 def test_help_shows_lazily_imported_names() -> None:
-    """In a process of its own, where nothing has been used yet."""
+    """Runs in a fresh process, where no lazy import has happened yet."""
     script = "import totemd.client; help(totemd.client)"
     shown = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=60

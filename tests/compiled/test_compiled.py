@@ -1,4 +1,4 @@
-"""The compiled form does what the plain one does: in the virtual world, the same to the byte."""
+"""The compiled build behaves like the pure Python one; in the simulator, byte for byte."""
 
 import os
 import re
@@ -55,7 +55,7 @@ for model in ("zlib", "lzma", "bzip2"):
     assert one.expand(one.compress(bytes(1000), 1)) == bytes(1000)
 print(len(compiled) > 50)
 """
-"""What mypyc compiles without a word, and what fails only when a daemon comes there."""
+"""A script that finds code that mypyc compiles without warning but that fails at run time."""
 
 RECORDS = """
 from totemd.record import record
@@ -87,7 +87,7 @@ def test_record_decorator_is_expanded() -> None:
 
 
 def build_wheel(into: Path, **environment: str) -> subprocess.CompletedProcess[str]:
-    """By pip, as people do it; unpacked, the wheel is in `into`/unpacked."""
+    """Build the wheel with pip, as users do, and unpack it into `into`/unpacked."""
     pip = [sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", str(into)]
     environment = {**{name: value for name, value in os.environ.items() if name != "TOTEMD_COMPILE"}, **environment}
     done = subprocess.run([*pip, str(ROOT)], env=environment, capture_output=True, text=True, check=False)
@@ -149,7 +149,7 @@ def play(python: str) -> list[str]:
 
 
 def test_no_plain_class_inherits_from_a_compiled_class() -> None:
-    """An object of such a class cannot be made."""
+    """Such a class cannot be instantiated."""
     require_compiled()
     done = subprocess.run([PYTHON, "-c", WHOLE], capture_output=True, text=True)
     assert (done.stdout, done.stderr) == ("True\n", "")

@@ -1,4 +1,4 @@
-"""A loader with a small world around it: names that resolve, addresses that are this machine's."""
+"""A configuration loader with fake name resolution and local addresses."""
 
 from collections.abc import Callable, Mapping, Sequence
 
@@ -33,7 +33,7 @@ def resolve(name: str, ip_version: str) -> list[str]:
 
 @pytest.fixture
 def load_conf() -> Callable[..., Configuration]:
-    """load() of a text on the machine 10.0.0.1, fd00::1."""
+    """Call load() on a text, on a host with the addresses 10.0.0.1 and fd00::1."""
 
     def loader(
         text: str,
@@ -61,7 +61,7 @@ def load_conf() -> Callable[..., Configuration]:
 
 @pytest.fixture
 def conf() -> Callable[..., str]:
-    """Text of a file with `count` nodes 10.0.0.1 ..., and further lines for its sections."""
+    """Build a configuration with `count` nodes from 10.0.0.1 up, and extra lines for its sections."""
 
     def text(
         count: int = 3,

@@ -1,4 +1,4 @@
-"""What `totemctl why` makes of what goes wrong: most of it happens to whole nodes in the virtual world."""
+"""How `totemctl why` explains faults, most of which are injected into complete simulated nodes."""
 
 from dataclasses import replace
 
@@ -17,7 +17,7 @@ def cluster():
 
 
 def first(cluster, nodeid=1):
-    """What a node's `totemctl why` begins with."""
+    """Return the first item of a node's `totemctl why`."""
     return cluster.explained(nodeid)[0]
 
 
@@ -200,7 +200,7 @@ def test_a_changed_key(cluster):
     warning = ClusterWarning("neighbour", (3,), "packets that cannot be decrypted come from 10.0.0.3; give all nodes …")
     (found,) = explain(replace(status, warnings=(warning,)), nodes, (), 0.0)
     assert found.sentence == "node 3 uses a different key: its packets cannot be decrypted here"
-    # Who cannot open anybody's packets is the one with the other key.
+    # The node that cannot decrypt any peer's packets is the one with the wrong key.
     members = tuple(member for member in status.members if member.nodeid == 1)
     warnings = (replace(warning, nodes=(2, 3)),)
     (found,) = explain(replace(status, members=members, warnings=warnings), nodes, (), 0.0)

@@ -1,4 +1,4 @@
-"""What clients of corosync's libraries send: the handshake, rings in shared memory, and requests to every service."""
+"""Fuzz targets for corosync's library clients: handshake, ring buffers, and requests to every service."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, MESSAGE_SIZE_MAX
 from totemd.node.effects import ReadConfiguration
 
 PAGE_SIZE: Final = 65536
-"""Of some machines, bytes."""
+"""The page size of some architectures, in bytes."""
 
 
 def library_handshake(data: bytes) -> None:
-    """The first bytes of a connection, and the answers to them."""
+    """Fuzz the first bytes of a connection and the replies to them."""
     try:
         message_max = handshake.decode_request(data[: handshake.REQUEST_SIZE].ljust(handshake.REQUEST_SIZE, b"\0"))
     except BadRing:
@@ -42,12 +42,15 @@ def library_handshake(data: bytes) -> None:
 RING_SIZE: Final = 4096
 RING_MESSAGE_MAX: Final = 3000
 CLIENT_DATA, CLIENT_HEADER, CUT_DATA, CUT_HEADER, CHUNK, TAKE, RELEASE, PUT = range(8)
-"""What happens to a ring: the client writes somewhere (an offset, two bytes, and what), cuts a file off (its new size),
-puts a message in as it should; we take one, give its room back, or put one (its size)."""
+"""Ring buffer operations.
+
+The client writes anywhere (a two-byte offset, then data), truncates a file (the new size), or adds a valid message. The
+daemon takes a message, releases its space, or adds one (its size).
+"""
 
 
 class Memory:
-    """A file of the client's, which must be touched within `size` alone."""
+    """A client's shared file. Asserts that all accesses stay within `size`."""
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -63,13 +66,13 @@ class Memory:
         self.change(offset, data)
 
     def change(self, offset: int, data: bytes) -> None:
-        """As pwrite(2): the file becomes longer where it must."""
+        """Write like pwrite(2), extending the file if necessary."""
         self.bytes.extend(bytes(max(0, offset - len(self.bytes))))
         self.bytes[offset : offset + len(data)] = data
 
 
 class Count:
-    """A semaphore in a header that may be cut off."""
+    """A semaphore in a header file that may be truncated."""
 
     def __init__(self, header: Memory) -> None:
         self._header = header
@@ -91,8 +94,10 @@ class Count:
 
 
 def library_ring(data: bytes) -> None:
-    """Two rings over the same memory, whose other end is a client that does as the chunks say. Nothing but BadRing,
-    nothing outside of the files, no message longer than allowed."""
+    """Fuzz two ring buffers over the same memory, with a client that the input chunks control.
+
+    Only BadRing may be raised, accesses must stay within the files, and no message may exceed the size limit.
+    """
     memory, header = Memory(RING_SIZE), Memory(ring.HEADER_SIZE)
     reader = RingReader(header, memory, Count(header), RING_SIZE, RING_MESSAGE_MAX)
     writer = RingWriter(header, memory, Count(header), RING_SIZE)
@@ -123,7 +128,7 @@ def library_ring(data: bytes) -> None:
 
 
 def _put(memory: Memory, header: Memory, place: int, content: bytes) -> int:
-    """A message at the offset `place`, as libqb puts it; where the next one goes."""
+    """Write a message at offset `place` as libqb does; return the next offset."""
     for offset, word in enumerate(struct.pack("=II", len(content), ring.CHUNK_COMMITTED) + content):
         memory.change((place + offset) % RING_SIZE, bytes([word]))
     count = Count(header)
@@ -135,12 +140,15 @@ def _put(memory: Memory, header: Memory, place: int, content: bytes) -> int:
 # Requests
 
 RAW_REQUEST, TOKEN, STALLED, SECOND = 8, 16, 32, 64
-"""Bits of a chunk's kind, beside the service's number: the header is the client's own (otherwise the first byte is the
-request's id); then the token goes round; the client reads nothing meanwhile; another client of the service asks."""
+"""Flags in a chunk's kind, next to the service number.
+
+RAW_REQUEST: the client supplies the header (otherwise the first byte is the request id). TOKEN: the token rotates
+afterwards. STALLED: the client does not read meanwhile. SECOND: another client of the service sends the request.
+"""
 
 
 class Client:
-    """The way to a client. Whatever it is sent must say its own size."""
+    """A fake client connection. Asserts that each message's header has the correct size."""
 
     message_max = MESSAGE_SIZE_MAX
 
@@ -167,7 +175,7 @@ class Client:
 
 
 class Buffer:
-    """What a client has in a file: its path, again and again."""
+    """A client's fake buffer file, filled with repetitions of its path."""
 
     def __init__(self, content: bytes) -> None:
         self._content = bytearray(content)
@@ -183,15 +191,18 @@ class Buffer:
 
 
 class Buffers:
-    """Every path is a file."""
+    """Opens a fake buffer for any path."""
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> Buffer:
         return Buffer(path * 40)
 
 
 def library_requests(data: bytes) -> None:
-    """Clients of all services of a live node of one. Every request has one response at most; what is queued is bounded;
-    and in the end nothing is left of them, unless they have ended the node."""
+    """Fuzz all services of a running single-node cluster.
+
+    Each request gets at most one response, queues stay bounded, and the clients leave no state behind unless they have
+    shut the node down.
+    """
     host, now = lone_node()
     node = host.node
     node.api.shared_buffers = Buffers()
@@ -231,7 +242,7 @@ def _request(kind: int, content: bytes) -> bytes:
 
 
 def _go_on(host: Host, now: float) -> float:
-    """The token goes round; the file is read if somebody wants that."""
+    """Complete any requested configuration reload, and let the token rotate."""
     effects = host.take()
     if any(isinstance(effect, ReadConfiguration) for effect in effects):
         host.node.configuration_read(configuration(1, 1), now)

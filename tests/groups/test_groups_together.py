@@ -1,4 +1,4 @@
-"""Messages that are packed, or delivered, together: the same comes out as one by one."""
+"""Packing or delivering messages in batches gives the same result as handling them one by one."""
 
 import pytest
 from hypothesis import given
@@ -91,7 +91,7 @@ def test_an_endless_message_ends_at_the_limit() -> None:
 
 @pytest.mark.parametrize("length", [0, 4])
 def test_a_piece_shorter_than_its_header_is_no_message(length: int) -> None:
-    """Whatever the next piece begins with."""
+    """This holds even if the next piece starts with the rest of the header."""
     header = encode_group_message(SERVICE_GROUP, b"")
     payload = encode_group_packet(0, 0, [header[:length], header[length:] + header])
     assert whole_bodies(payload, header) is None

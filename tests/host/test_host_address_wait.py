@@ -1,4 +1,4 @@
-"""A start before the machine has the node's address."""
+"""Starting before the host has the node's address."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def test_addresses_of_this_machine() -> None:
 
 
 def test_waits_until_the_address_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is looked for may change meanwhile: somebody corrects the file."""
+    """The address may change during the wait, if someone corrects the configuration file."""
     monkeypatch.setattr(address_wait, "POLL_INTERVAL_S", 0.01)
     looks = iter(("198.51.100.1", "198.51.100.1", None, "127.0.0.1"))
     told: list[str] = []

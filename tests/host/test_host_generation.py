@@ -1,4 +1,4 @@
-"""How a virtual machine's process learns that it was put back: a page of the hypervisor's, here a file."""
+"""Detecting a VM snapshot restore through the hypervisor's vmclock page, simulated by a file."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -19,7 +19,7 @@ WITH_GENERATION = 1 << 8
 
 
 def a_page(path: Path, *, flags: int = WITH_GENERATION, magic: bytes = b"VCLK", size: int = 112) -> Path:
-    """As a hypervisor makes it: vmclock of version 1."""
+    """Create a version 1 vmclock page, as a hypervisor would."""
     page = bytearray(4096)
     pack_into("<4sIHBBIQQ", page, 0, magic, size, 1, 0, 0, 0, 5, flags)
     pack_into("<Q", page, GENERATION_AT, 7)

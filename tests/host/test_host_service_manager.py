@@ -1,4 +1,4 @@
-"""What a service manager is told, and that it never keeps the daemon."""
+"""Notifications to the service manager, which must never block the daemon."""
 
 import itertools
 import os

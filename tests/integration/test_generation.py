@@ -1,5 +1,7 @@
-"""The installed service on a virtual machine that is put back with its memory, as far as the machine tells it: by a
-page that the hypervisor writes, for which a file stands here."""
+"""The installed service after a VM snapshot with memory is restored.
+
+The hypervisor reports the restore through its vmclock page, which a file simulates here.
+"""
 
 from contextlib import closing
 
@@ -17,7 +19,7 @@ printf 'VCLK\160\0\0\0\1\0\0\0\0\0\0\0\5\0\0\0\0\0\0\0\0\1\0\0\0\0\0\0' >/dev/vm
 truncate -s 4096 /dev/vmclock0
 chmod 600 /dev/vmclock0
 """
-"""A vmclock of version 1 with a generation, which only root may read, as Linux has it."""
+"""A version 1 vmclock page with a generation counter. As on Linux, only root may read it."""
 
 PUT_BACK = r"printf '\1' | dd of=/dev/vmclock0 bs=1 seek=104 conv=notrunc"
 

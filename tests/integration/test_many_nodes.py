@@ -1,4 +1,4 @@
-"""Rings of totemd nodes alone: eight that start in the same instant, and thirty-two on one machine."""
+"""totemd-only rings: eight nodes that start simultaneously, and 32 nodes on one host."""
 
 import time
 
@@ -13,11 +13,11 @@ pytestmark = [pytest.mark.root, pytest.mark.slow]
 COLD_STARTS = 5
 
 CROWDED = RingSettings(token_ms=3000, token_coefficient_ms=0)
-"""With the default coefficient 32 nodes would notice a crash after 22.5 s. They share two processors here."""
+"""With the default coefficient, 32 nodes would detect a crash after 22.5 s. They share two CPUs here."""
 
 
 def test_cold_starts_of_eight(make_lab: LabMaker) -> None:
-    """All at once, again and again."""
+    """Start all nodes simultaneously, several times."""
     lab = make_lab("T" * 8)
     times_s = []
     for _ in range(COLD_STARTS):
@@ -51,7 +51,7 @@ def test_thirty_two_nodes(make_lab: LabMaker) -> None:
 
 
 def kill(nodes: list[Node]) -> float:
-    """Kill all these in one instant. Returns when."""
+    """Kill the nodes simultaneously, and return the time."""
     started = time.monotonic()
     for node in nodes:
         node.kill()
@@ -69,5 +69,5 @@ def wait_not_quorate(lab: Lab) -> None:
 
 
 def say(what: str, started: float) -> None:
-    """Note a time."""
+    """Report the time elapsed since `started`."""
     print(f"{what}: {time.monotonic() - started:.1f} s")

@@ -1,4 +1,4 @@
-"""SAFE in a mixed ring: nobody's client gets the message before every member of the ring has received it."""
+"""SAFE in a mixed ring: no client gets the message before every ring member has received it."""
 
 import pytest
 
@@ -12,11 +12,11 @@ from totemd_lab.upstream import again_when_a_real_node_aborts
 pytestmark = [pytest.mark.root, pytest.mark.corosync]
 
 PATIENT = RingSettings(totem={"fail_recv_const": "10000000"})
-"""A member that receives nothing but the token is put up with for long."""
+"""Settings that tolerate, for a long time, a member that receives only the token."""
 
 
 def texts(group: blocking.BlockingGroup, count: int, timeout_s: float) -> list[bytes]:
-    """What the next messages say, up to `count`; fewer when no more come in time."""
+    """Return the contents of the next `count` messages, or fewer on timeout."""
     return [message.data for message in deliveries(group, count, timeout_s)]
 
 

@@ -1,5 +1,7 @@
-"""What the holder of a ticket and a node that was removed can and cannot do, tried on real daemons on loopback: the
-tests that the table in protocol/13-sealed-datagrams.md names. Others of them are in test_cluster_membership.py."""
+"""What a ticket holder and a removed node can and cannot do, tested with real daemons on loopback.
+
+The table in protocol/13-sealed-datagrams.md refers to these tests and to others in test_cluster_membership.py.
+"""
 
 import os
 import time
@@ -20,7 +22,7 @@ from totemd_lab.machines import Machine, Machines, settled, ticket, wait_until
 
 @dataclass
 class Cluster:
-    """Hake, which gives tickets, and ling, which has joined with the ticket `used`."""
+    """Two nodes: hake issues tickets, and ling has joined with the ticket `used`."""
 
     machines: Machines
     hake: Machine
@@ -28,14 +30,14 @@ class Cluster:
     used: Ticket
 
     def standing(self) -> tuple[object, ...]:
-        """What nobody may change who does not belong to it."""
+        """Return the state that outsiders must not be able to change: configuration, key and members."""
         key = KeyRing.parse(self.hake.key.read_bytes()).sending
         return self.hake.config.read_text(), key, self.hake.members()
 
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    # Short, because the path of a Unix socket may have 107 bytes.
+    # Keep the name short: Unix socket paths are limited to 107 bytes.
     machines = Machines(tmp_path_factory.mktemp("w"))
     try:
         hake, ling = machines.add("hake", 1), machines.add("ling", 2)
@@ -50,7 +52,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(made: Cluster) -> Iterator[Cluster]:
-    """Whatever is tried, it is afterwards what it was."""
+    """Provide the cluster, and check that the test leaves it unchanged."""
     before = made.standing()
     yield made
     time.sleep(0.3)
@@ -58,7 +60,7 @@ def cluster(made: Cluster) -> Iterator[Cluster]:
 
 
 def code(given: Ticket, who: Identity, name: str = "eve", public_key: bytes = b"") -> str:
-    """Why the member does not take this node."""
+    """Attempt a join that must be refused, and return the refusal code."""
     with RawJoiner(given.contacts[0]) as eve:
         answer = eve.introduce(given, who, name, "127.0.0.9", public_key)
         assert isinstance(answer, Refused), answer
@@ -66,17 +68,17 @@ def code(given: Ticket, who: Identity, name: str = "eve", public_key: bytes = b"
 
 
 def stolen(machine: Machine) -> Identity:
-    """What a copy of that machine's disk has."""
+    """Return the identity that a copy of the host's disk reveals."""
     return Identity.parse((machine.state / "identity").read_bytes())
 
 
 def test_a_used_ticket_admits_no_other_node(cluster: Cluster) -> None:
-    """Neither a new machine, nor one that shows what everybody may read of the node that used it."""
+    """It admits neither a new host nor one that presents the public identity of the ticket's user."""
     ling = stolen(cluster.ling)
     assert code(cluster.used, new_identity(os.urandom)) == "used"
     assert code(cluster.used, ling, "ling", ling.public_key) == "identity"
     assert code(cluster.used, Identity(ling.uuid, os.urandom(32)), "ling") == "duplicate"
-    # It is seen who tried.
+    # The ticket list shows the attempts.
     [shown] = [one for one in cluster.hake.ask("invite", "--list")["tickets"] if one["id"] == cluster.used.ident]
     first = shown["uses"][0]
     assert (first["who"], first["nodeid"]) == (f"ling ({cluster.ling.address})", 2)
@@ -88,14 +90,14 @@ def test_a_voting_member_gets_no_keys_with_its_ticket(cluster: Cluster) -> None:
 
 
 def test_an_expired_ticket_lets_nobody_in(cluster: Cluster) -> None:
-    ticket(cluster.hake)  # that the member listens at all
+    ticket(cluster.hake)  # so that the member keeps listening
     expired = parse_ticket(ticket(cluster.hake, "--ttl", "1"))
     time.sleep(1.2)
     assert code(expired, new_identity(os.urandom)) == "expired"
 
 
 def test_a_revoked_ticket_lets_nobody_in(cluster: Cluster) -> None:
-    """Not even a machine that has begun to join with it."""
+    """This includes a host that has already started to join with it."""
     ticket(cluster.hake)
     revoked = parse_ticket(ticket(cluster.hake))
     with RawJoiner(revoked.contacts[0]) as eve:
@@ -110,7 +112,7 @@ def test_a_revoked_ticket_lets_nobody_in(cluster: Cluster) -> None:
 
 
 def test_a_joining_node_recovers_its_reservation_with_its_ticket(made: Cluster) -> None:
-    """Until it is counted, for it may have lost what it was told; but not when the ticket was revoked."""
+    """The node may have lost the reply, so it can ask again until its vote counts or the ticket is revoked."""
     given, tope = parse_ticket(ticket(made.hake)), new_identity(os.urandom)
     with RawJoiner(given.contacts[0]) as first:
         order = first.introduce(given, tope, "tope", "127.0.0.3")
@@ -127,14 +129,14 @@ def test_a_joining_node_recovers_its_reservation_with_its_ticket(made: Cluster) 
     made.hake.run("invite", "--revoke", given.ident)
     ticket(made.hake)
     assert code(given, tope, "tope") == "revoked"
-    # Its place stays until it is given up.
+    # The reservation remains until the node is removed.
     assert "name: tope" in made.hake.config.read_text()
     made.hake.run("remove", "tope")
     settled([made.hake, made.ling])
 
 
 def test_a_removed_node_learns_nothing_and_cannot_admit_others(made: Cluster) -> None:
-    """It has its old disk, and a ticket that it gave before."""
+    """The node still has its old disk and a ticket that it issued earlier."""
     hake, ling = made.hake, made.ling
     pike = made.machines.add("pike", 4)
     pike.join(ticket(hake))
@@ -153,12 +155,12 @@ def test_a_removed_node_learns_nothing_and_cannot_admit_others(made: Cluster) ->
     assert KeyRing.parse(hake.key.read_bytes()).sending.secret not in keys_of(pike)
     assert code(given, new_identity(os.urandom)) == "no_quorum"
     assert "no quorum" in pike.run("invite", status=2)
-    # Nor does it come back as what it was.
+    # It cannot rejoin under its old identity either.
     assert code(parse_ticket(ticket(hake)), stolen(pike), "pike") == "duplicate"
     assert made.standing() == before
     pike.stop()
 
 
 def keys_of(machine: Machine) -> set[bytes]:
-    """All that are on its disk."""
+    """Return all keys on the host's disk."""
     return {key.secret for key in KeyRing.parse(machine.key.read_bytes()).all()}

@@ -14,7 +14,7 @@ Frame: TypeAlias = dict[str, Any]
 Handler: TypeAlias = "Callable[[FakeConnection, int, Frame], object]"
 
 SILENCE = object()
-"""What a handler returns that does not want to reply."""
+"""A handler returns this to send no reply."""
 
 STATUS: Frame = {
     "cluster_name": "lab",
@@ -44,7 +44,7 @@ NODES: Frame = {
 
 
 class FakeRefusal(Exception):
-    """Raised by a handler: the error reply."""
+    """Raised by a handler to send an error reply."""
 
     def __init__(self, code: str, message: str = "no") -> None:
         super().__init__(message)
@@ -72,7 +72,7 @@ class FakeConnection:
         self.send({"event": name, "of": of, "data": data})
 
     def close(self, reason: str | None = None) -> None:
-        """End the connection, with or without a word."""
+        """Close the connection, optionally sending a reason."""
         if reason is not None:
             self.event(0, "closing", {"reason": reason})
         self._socket.shutdown(socket.SHUT_RDWR)
@@ -123,7 +123,7 @@ class FakeConnection:
 
 
 class FakeDaemon:
-    """Listens while its `with` lasts; `handlers` maps request names to what answers them."""
+    """A context manager that listens on the socket. `handlers` maps request names to handlers."""
 
     def __init__(self, path: Path, *, incarnation: str = "a1") -> None:
         self.path = path
@@ -201,7 +201,7 @@ class FakeDaemon:
 
 
 def echo_group(daemon: FakeDaemon) -> None:
-    """Groups of one: a multicast comes back at once, before its own reply."""
+    """Emulate single-member groups: a multicast is delivered back at once, before its reply."""
     joined = {}
 
     def join(connection: FakeConnection, ident: int, arguments: Frame) -> object:

@@ -1,4 +1,4 @@
-"""Whether a later answer still says what an earlier one said: names, types and values. New names may come in."""
+"""Check that a newer version's answer keeps an older one's names, types and values. It may add names."""
 
 import difflib
 import json
@@ -15,10 +15,13 @@ BY_CHANCE = re.compile(r"gather_cause\.(?!started)")
 
 @dataclass(frozen=True)
 class Kept:
-    """What may differ, by name."""
+    """The permitted differences, by field name."""
 
     free: Collection[str] = ()
-    """The value differs from run to run, with all below it; types stay. "Record.name" is that of one kind of record."""
+    """Fields whose values, also nested ones, vary between runs. Their types must match.
+
+    "Record.name" selects a field of one record type.
+    """
     growing: Collection[str] = ()
     """Lists to which later versions add."""
     optional: Collection[str] = ()
@@ -27,7 +30,7 @@ class Kept:
     """Values whose structure depends on what has happened: only the name and the type stay."""
 
     def missing(self, before: Any, now: Any, at: str = "", *, free: bool = False) -> list[str]:
-        """What of `before` is not in `now`, a line for each place."""
+        """Return one line for each part of `before` that `now` lacks."""
         name = at.rpartition(".")[2]
         if name in self.optional and None in (before, now):
             return []
@@ -62,7 +65,7 @@ MEASURED = ("hearing", "latency_ms", "lost_from_percent", "lost_to_percent", "he
 
 
 def json_lines(text: str) -> list[Any]:
-    """What `totemctl --json` has printed, line by line. What a command says that it has run is left as it is."""
+    """Parse each line of `totemctl --json` output. Other lines, such as a child's output, stay strings."""
     return [json.loads(line) if line[:1] in ("[", "{") else line for line in text.splitlines()]
 
 
@@ -81,7 +84,7 @@ def missing_lines(before: str, now: str) -> list[str]:
 
 
 def blurred(text: str, patterns: Collection[str]) -> str:
-    """The text without what differs from run to run: the group of each pattern, wherever it matches in a line."""
+    """Mask the parts that vary between runs: each pattern's group, wherever it matches in a line."""
     for pattern in patterns:
         text = re.sub(pattern, lambda found: found[0].replace(found[1], "..."), text, flags=re.MULTILINE)
     return text

@@ -1,4 +1,4 @@
-"""Our knet over sockets on 127.0.0.0/8, and libknet1 at the other end."""
+"""totemd's knet connected to libknet1 through sockets on 127.0.0.0/8."""
 
 import os
 import select
@@ -23,7 +23,7 @@ def address(nodeid, number):
 
 
 class Beside:
-    """Both ends; the other one runs in threads of its own."""
+    """Both endpoints. libknet runs in its own threads."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class Beside:
         mode=LinkMode.PASSIVE,
         path_mtu=65535,
     ):
-        """`path_mtu`: what is larger is lost on the way."""
+        """Packets larger than `path_mtu` are dropped."""
         self.protection, self.path_mtu = protection, path_mtu
         self.heard, self.theirs = [], None
         self._theirs_compression, self._mode = theirs_compression, mode
@@ -53,7 +53,7 @@ class Beside:
         self.start_theirs()
 
     def start_ours(self):
-        """Once more, perhaps."""
+        """Start or restart totemd's endpoint."""
         self.knet = Knet(OURS, self.protection, os.urandom, lambda _: None)
         now = time.monotonic()
         nodes = {nodeid: {n: address(nodeid, n) for n in range(len(self.sockets))} for nodeid in (OURS, THEIRS)}
@@ -95,13 +95,13 @@ class Beside:
             self._send(link, datagram)
 
     def _send(self, link, datagram):
-        # Nobody may be there.
+        # The peer may not be listening.
         with suppress(ConnectionRefusedError):
             if len(datagram) + link.headers_bytes <= self.path_mtu:
                 self.sockets[link.number].sendto(datagram, link.target)
 
     def run_until(self, done):
-        """Do what a daemon's loop does until `done` says so. False if it does not."""
+        """Run a daemon-like event loop until `done()` is true. Return False on timeout."""
         until = time.monotonic() + PATIENCE_S
         while not done():
             now = time.monotonic()
@@ -137,6 +137,6 @@ class Beside:
 def _bound(own_address):
     opened = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
-    opened.setsockopt(socket.IPPROTO_IP, 10, 3)  # IP_MTU_DISCOVER: never in fragments
+    opened.setsockopt(socket.IPPROTO_IP, 10, 3)  # IP_MTU_DISCOVER: never fragment
     opened.bind((own_address, reserve_port()))
     return opened

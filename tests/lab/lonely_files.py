@@ -1,4 +1,4 @@
-"""The files of a cluster with one node: a real store and its socket, beside a daemon that only pretends."""
+"""Shared files for a single-node cluster: a real store and its socket, with a fake daemon."""
 
 import os
 import threading
@@ -21,12 +21,12 @@ def quorum(quorate):
 
 
 def sealed_by(suite):
-    """What a daemon says of its configuration."""
+    """Return a daemon's configuration status with the given cipher suite."""
     return {"file": "x", "version": 1, "transport": "udp", "port": 5405, "sealed": suite}
 
 
 class LonelyFiles:
-    """Runs while its `with` lasts, in a thread of its own. `socket` is for programs."""
+    """A context manager that runs the store in a thread. Clients connect to `socket`."""
 
     def __init__(self, directory, *, sealed=False):
         directory.mkdir(exist_ok=True)
@@ -63,7 +63,7 @@ class LonelyFiles:
         return {}
 
     def set_quorate(self, quorate):
-        """Have quorum come or go."""
+        """Gain or lose quorum."""
         self._quorate = quorate
         connection, ident = self._tracking[-1]
         connection.event(ident, "quorum", quorum(quorate))
@@ -78,14 +78,14 @@ class LonelyFiles:
         self._opened.close()
 
     def start(self):
-        """Run the store, until it takes changes."""
+        """Start the store and wait until it is writable."""
         begun = threading.Event()
         self._thread = threading.Thread(target=trio.run, args=(self._run, begun))
         self._thread.start()
         assert begun.wait(30), self.said
 
     def stop(self):
-        """End it, as SIGTERM does."""
+        """Stop the store, as SIGTERM does."""
         if self._thread.is_alive():
             trio.from_thread.run_sync(self._scope.cancel, trio_token=self._token)
             self._thread.join()

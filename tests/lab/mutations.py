@@ -111,7 +111,7 @@ class Mutation:
     faults: Faults = PRESETS["all"]
     nodes: tuple[int, int] = (2, 5)
     environment: Callable[[pytest.MonkeyPatch], None] | None = None
-    """What makes the fault matter; it is no fault itself."""
+    """A patch that lets the fault take effect, but is not a fault itself."""
     schedule: str = ""
     """A purpose-written schedule in tests/sim, for a fault that generated schedules seldom expose."""
     detector: bool = True
@@ -143,7 +143,7 @@ def rewritten(function: Any, old: str, new: str) -> Any:
 
 
 def plant(mutation: Mutation, patch: pytest.MonkeyPatch) -> None:
-    """Put the fault into the code, wherever the function is known by its name."""
+    """Patch the mutated function in wherever the original is bound to its name."""
     if isinstance(mutation.where, ModuleType):
         original = getattr(mutation.where, mutation.function)
         mutated = rewritten(original, mutation.old, mutation.new)
@@ -170,7 +170,7 @@ def rewritten_getter(original: property, mutation: Mutation) -> Any:
 
 @contextmanager
 def planted(mutation: Mutation, *, fault: bool = True) -> Iterator[None]:
-    """Have the mutation in force; without `fault` its environment only."""
+    """Apply the mutation, or only its environment if `fault` is false."""
     with pytest.MonkeyPatch.context() as patch:
         if mutation.environment is not None:
             mutation.environment(patch)
@@ -180,30 +180,33 @@ def planted(mutation: Mutation, *, fault: bool = True) -> Iterator[None]:
 
 
 def _small_window(patch: pytest.MonkeyPatch) -> None:
-    """The window of live messages is so short that senders come to its end."""
+    """Shrink the window of live messages so that senders reach its limit."""
     patch.setattr(totem.ordering.token, "SEQUENCE_WINDOW", 96)
     patch.setattr(sys.modules["totemd.totem.ordering.window"], "SEQUENCE_WINDOW", 96)
 
 
 def _no_second_sending(patch: pytest.MonkeyPatch) -> None:
-    """A half-sent message goes on where it was, as in corosync. Alone, that hurts only those who are new in a ring."""
+    """Resume a half-sent message instead of restarting it, as corosync does. This alone hurts only joiners."""
     patch.setattr(Ring, "restart_unfinished", lambda ring, preface: None)
 
 
 def _not_held(patch: pytest.MonkeyPatch) -> None:
-    """The groups layer does not hold back what comes during synchronization: that nothing comes is up to cpg."""
+    """Stop the groups layer from deferring messages during synchronization, so only cpg holds them back."""
     host = totemd.node.host.ServiceHost
     mutated = rewritten(host.multicast, "after_sync=not self._registry.sync.collecting", "after_sync=False")
     patch.setattr(host, "multicast", mutated)
 
 
 def _no_verdicts(patch: pytest.MonkeyPatch) -> None:
-    """The detector gives up nobody. Otherwise a node that is cut off ends its claim by installing its own ring."""
+    """Disable the detector's evictions, or an isolated node would drop quorum by installing its own ring."""
     patch.setattr(totem.detector.verdicts, "judge", lambda core, peers, late: inf)
 
 
 def _lease_alone(patch: pytest.MonkeyPatch) -> None:
-    """Nor does a majority wait for its grants to expire before it forms a ring: only the lease prevents an overlap."""
+    """Like `_no_verdicts`, but a majority also forms a ring without waiting for its grants to expire.
+
+    Only the lease then prevents an overlap.
+    """
     _no_verdicts(patch)
     patch.setattr(totem.detector.grants, "waits_until", lambda core, candidates: -inf)
 
@@ -220,22 +223,22 @@ CHANGE_OF_SIDES = "regressions/overlap-after-crash-and-change-of-sides.txt"
 HARD = Faults(
     loss_max=0.15, late_max=0.2, counts=(6, 14), partitions=4, crashes=4, pauses=2, losses=3, ghosts=2, chokes=2
 )
-"""Old messages are missing nearly whenever a ring ends, and recoveries are cut short."""
+"""Faults under which nearly every ring ends with missing messages, and recoveries are interrupted."""
 
 FILES = PRESETS["files"]
 WITNESSED_FILES = replace(PRESETS["witness"], files=True)
 PARTED_FILES = replace(PRESETS["partitions"], files=True)
-"""Copies come and go while files are changed, and nothing else goes wrong."""
+"""Replicas leave and return during writes, with no other faults."""
 
 LOCKS = PRESETS["locks"]
 TWO_HOLDERS = ("a lock is one's at a time",)
 NO_FAILOVER = ("a lock fails over",)
 
 LOST = ("self-delivery", "all delivered", "settles", "no gaps", "virtual synchrony")
-"""What shows that messages are lost."""
+"""The properties that detect message loss."""
 
 STUCK = ("one ring", "settles", "all delivered")
-"""What shows that no ring is made, or nothing goes on in it."""
+"""The properties that detect a ring that does not form or makes no progress."""
 
 
 def _ownership(
@@ -1059,7 +1062,7 @@ MUTATIONS = (
         ("changes go on",),
         faults=PRESETS["managed"],
     ),
-    # The cluster's files
+    # The shared files
     Mutation(
         "a replica writes alone before the witness has voted",
         totemd.files.core.witness.WitnessVote,

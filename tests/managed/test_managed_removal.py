@@ -1,4 +1,4 @@
-"""When a node cannot be taken out, and what its administrator is told then."""
+"""When removing a node is refused, and the errors that the administrator sees."""
 
 from dataclasses import replace
 
@@ -12,7 +12,7 @@ from worlds.joining_world import listed, loaded, new_text
 
 
 def test_the_last_node_with_a_vote_does_not_leave() -> None:
-    """Another may still be listed, that joins or leaves."""
+    """This holds even if a joining or leaving node is also listed."""
     text = add_node(new_text(), listed(2))
     assert plan_leaving(loaded(text)).nodeid == 1
     for alone in (new_text(), mark_leaving(text, 2), add_node(new_text(), listed(2, votes=0, joining=1))):
@@ -31,7 +31,7 @@ def test_removal_works_when_the_tombstone_list_is_full() -> None:
 
 
 def test_two_nodes_with_one_name_are_reported_as_ambiguous() -> None:
-    """Whoever edits the configuration may give them one."""
+    """Editing the configuration by hand can produce duplicate names."""
     text = add_node(add_node(new_text(), listed(2)), replace(listed(3), name="n2"))
     with pytest.raises(OperatorError, match=r'"n2" is ambiguous: it matches n2 \(2\), n2 \(3\); give a unique id'):
         plan_removal(loaded(text), {1}, 1, "n2", force=False)

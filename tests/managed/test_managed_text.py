@@ -1,4 +1,4 @@
-"""What a configuration's text means, its version, and what two texts differ in."""
+"""Configuration texts: their meaning, version and differences."""
 
 import pytest
 from hypothesis import given
@@ -39,7 +39,7 @@ def sections(draw: st.DrawFn) -> dict[str, dict[str, str]]:
 
 @st.composite
 def written(draw: st.DrawFn, tables: dict[str, dict[str, str]]) -> str:
-    """One of the ways to write it."""
+    """Render the sections with random order, whitespace and comments."""
     lines = []
     for name in draw(st.permutations(sorted(tables))):
         lines.append(f"{draw(blanks)}{name} {{")

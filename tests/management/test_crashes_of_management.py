@@ -1,7 +1,7 @@
-"""kill -9 at every step of removing a node and of rotating the key: quorum stays, and a retry succeeds.
+"""kill -9 at every step of node removal and key rotation: quorum holds, and a retry succeeds.
 
-In turn, the node that is asked and another one die at each step of their work (crashing_daemon.py names the steps).
-All of it takes minutes, so the first steps of each are tried unless TOTEMD_ALL_STEPS is set.
+The node that handles the command and another node crash in turn at each step (see crashing_daemon.py). The full run
+takes minutes, so only the first steps are tested unless TOTEMD_ALL_STEPS is set.
 """
 
 import os
@@ -27,7 +27,7 @@ SHORT = [("stored state", 2), ("stored committed", 0), ("keys", 2)]
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[ManagedCluster]:
-    # Short, because the path of a Unix socket may have 107 bytes.
+    # Keep the name short: Unix socket paths are limited to 107 bytes.
     with (
         tempfile.TemporaryDirectory(prefix="totemd-c-") as directory,
         ManagedCluster(Path(directory), token_ms=300) as made,
@@ -42,7 +42,7 @@ def in_force(node: ManagedNode) -> int:
 
 
 def with_crash(cluster: ManagedCluster, step: str, who: int, *command: str) -> None:
-    """Run a command on the first node while a node dies at that step; all nodes run again then."""
+    """Run a command on the first node while node `who` crashes at `step`, then restart that node."""
     victim = cluster.nodes[who]
     others = [node for node in cluster.nodes if node is not victim]
     victim.kill()
@@ -57,7 +57,7 @@ def with_crash(cluster: ManagedCluster, step: str, who: int, *command: str) -> N
 
 
 def agreed(cluster: ManagedCluster) -> None:
-    """All have one version in force, in their files, and one key to send with."""
+    """All nodes have the same active version, also on disk, and the same sending key."""
     wait(lambda: len({in_force(node) for node in cluster.nodes}) == 1, "one version")
     cluster.wait_version(in_force(cluster.nodes[0]))
     wait(lambda: len({sending(node) for node in cluster.nodes}) == 1, "one key")
@@ -80,7 +80,7 @@ def test_rotating_the_key(cluster: ManagedCluster, step: str, who: int) -> None:
 
 @pytest.mark.parametrize(("step", "who"), CASES if ALL_STEPS else SHORT)
 def test_removing_a_node(cluster: ManagedCluster, tmp_path: Path, step: str, who: int) -> None:
-    """Of a node without votes that never ran, so that there is one to be removed each time."""
+    """Uses a non-voting node that never ran, so that every case has a node to remove."""
     first = cluster.nodes[0]
     number = 10 + CASES.index((step, who))
     identity = new_identity(os.urandom)

@@ -5,7 +5,7 @@ from totemd.client.records import decode_nodes, decode_status
 
 
 def lost(sent, shown, at=""):
-    """Yield the places of `sent` that `shown` lacks or has another value at. The client may turn nil into ""."""
+    """Yield the paths in `sent` that are missing or different in `shown`. The client may turn nil into ""."""
     if isinstance(sent, dict) and isinstance(shown, dict):
         for key, value in sent.items():
             yield from lost(value, shown[key], f"{at}.{key}") if key in shown else [f"{at}.{key}"]

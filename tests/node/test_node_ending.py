@@ -1,4 +1,4 @@
-"""How others hear of a node that is stopped."""
+"""How the other nodes learn that a node is shutting down."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def test_groups_hear_whether_a_node_was_stopped_or_lost(formed_world, crash, rea
 
 
 def test_nodes_stopped_together_cause_one_ring_change(formed_world):
-    """Also if each has programs, whose leaves it waits for."""
+    """This holds even if each node first waits for its clients to leave their groups."""
     world = formed_world(5)
     began = world.now
     for nodeid in (2, 3, 4):
@@ -38,7 +38,7 @@ def test_nodes_stopped_together_cause_one_ring_change(formed_world):
 
 
 def test_corosync_nodes_are_sent_no_leave_during_recovery(formed_world, monkeypatch):
-    """They would end, if the token of that ring came to them after the leave."""
+    """corosync would exit if it received that ring's token after the leave message."""
     world = formed_world(3, totem=(("silence", "0"),))
     # corosync appends no announcement to its joins.
     monkeypatch.setattr(packets, "_encode_tail", lambda features, nodelist, hearing: b"")

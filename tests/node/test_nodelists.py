@@ -1,4 +1,4 @@
-"""What a node makes of its file's nodelist, and what it says of differences."""
+"""How a node interprets its configured nodelist and reports differences."""
 
 from dataclasses import replace
 
@@ -52,7 +52,7 @@ def test_a_node_that_nobody_lists_any_more_is_no_difference():
 
 
 def test_a_node_that_joins_changes_nobodys_quorum_before_it_has_a_vote() -> None:
-    """So two_node goes on for the survivor of two, though the dead one has not heard of the third."""
+    """So two_node still applies to the survivor of two, even if the dead node never learned of the third."""
     configuration = small_configuration("10.0.0.1", "10.0.0.2", "10.0.0.3", quorum="two_node: 1")
     first, second, third = configuration.nodes
     joining = replace(configuration, nodes=(first, second, replace(third, quorum_votes=0, votes_later=True)))

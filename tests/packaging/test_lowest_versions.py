@@ -1,4 +1,4 @@
-"""The oldest libraries that pyproject.toml allows are enough: whoever has them installed is not updated."""
+"""The oldest dependency versions that pyproject.toml allows must work, since pip will not upgrade them."""
 
 import os
 import re
@@ -38,7 +38,7 @@ def test_tests_pass_with_the_oldest_libraries(tmp_path):
     seen = subprocess.run([sys.executable, "-c", versions], env=environment, capture_output=True, text=True, check=True)
     assert seen.stdout.split() == [oldest[0].partition("==")[2] + ".0", oldest[-1].partition("==")[2] + ".0.0"]
     tests = [name for name in THEIR_USERS if (ROOT / name).exists()]
-    # What a library lacks shows in the first examples.
+    # A missing library feature shows up in the first few examples.
     options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=quick"]
     # The slow tests of elections wait for failovers, and use no library that the other ones do not.
     options += ["-k", "not (slow and test_client_election)"]

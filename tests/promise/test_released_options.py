@@ -1,4 +1,4 @@
-"""Every command line, and every configuration, that the released programs understood the present ones understand."""
+"""The current programs accept every command line and configuration that the released ones accepted."""
 
 import json
 from pathlib import Path
@@ -9,12 +9,12 @@ from totemd_lab.released import PRESENT, Installed
 
 
 def understood(installed: Installed, program: str, *words: str) -> Any:
-    """By a program that is installed."""
+    """Return the command-line syntax of an installed program."""
     return json.loads(installed.script("probes/command_options.py", installed.program(program), *words))
 
 
 def lost(before: dict[str, Any], now: dict[str, Any], at: str) -> list[str]:
-    """What was understood and is not any more, a line for each."""
+    """Return one line for each piece of syntax that is no longer accepted."""
     found = [f"{at}: demands {option} now" for option in now["demands"] if option not in before["demands"]]
     if not includes(now["arguments"], before["arguments"]):
         found.append(f"{at}: took {before['arguments']} arguments, now {now['arguments']}")
@@ -35,7 +35,7 @@ def lost(before: dict[str, Any], now: dict[str, Any], at: str) -> list[str]:
 
 
 def includes(now: list[int], before: list[int]) -> bool:
-    """Whether all numbers from the first to the second of `before` are allowed now."""
+    """Return whether the range `now` contains the range `before`."""
     return now[0] <= before[0] and before[1] <= now[1]
 
 
@@ -69,7 +69,7 @@ CONFIGURATIONS = {
 
 
 def test_released_configurations_are_still_accepted(released: Installed, tmp_path: Path) -> None:
-    """And what was refused ends with the same status."""
+    """Rejected input also keeps its exit status."""
     members = [Member(nodeid, f"127.0.0.{nodeid}") for nodeid in (1, 2, 3)]
     lines = [["-t", "-c", str(tmp_path / "none")], ["-v"], ["--nonsense"]]
     for name, settings in CONFIGURATIONS.items():

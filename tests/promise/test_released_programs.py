@@ -1,8 +1,8 @@
-"""Programs and command lines written against the released totemd are told the same by the present one.
+"""Programs and command lines written for a released totemd get the same answers from the current one.
 
-What is right is not written down here: the released client and totemctl ask a ring of released daemons, and then the
-same is asked on the same ring of present ones, by the released programs and by the present. The present
-programs also ask daemons of the second release.
+No expected output is stored. The released client and totemctl query a ring of released daemons. Then both the released
+and the current programs query the same ring running current daemons. The current programs also query daemons of the
+second release.
 """
 
 import json
@@ -44,7 +44,7 @@ COUNTERS = (r" = (.*)",)
 
 @dataclass(frozen=True)
 class Line:
-    """A command line of totemctl. Its text is read by scripts, unless it is `for_people`: that may be worded anew."""
+    """A totemctl command line. Scripts parse its output, which may be reworded only if it is `for_people`."""
 
     words: str
     free: Sequence[str] = ()
@@ -106,7 +106,7 @@ TEXTS = [line for line in LINES if not line.for_people]
 
 
 class Ring:
-    """Three nodes of one totemd, made by hand, as configured on `port`."""
+    """A hand-configured ring on `port`, with three nodes of one totemd version."""
 
     def __init__(self, directory: Path, installed: Installed, port: int) -> None:
         self.lab = Lab(directory, "TTT", RingSettings("udpu", port=port, token_ms=2000), bridged=False)
@@ -119,11 +119,11 @@ class Ring:
         wait_quorate(self.lab, self.lab.nodes)
 
     def tour(self, by: Installed) -> Any:
-        """What the program with the client of `by` is told."""
+        """Run the tour program with the client library of version `by`, and return its results."""
         return json.loads(by.script("probes/client_tour.py", self.socket).replace(str(self.lab.directory), "/ring"))
 
     def answers(self, by: Installed, lines: Sequence[Line], *options: str) -> list[Ended]:
-        """What totemctl of `by` does with these lines."""
+        """Run these command lines with the totemctl of version `by`, and return the results."""
         words = [["--socket", self.socket, *options, *line.words.split()] for line in lines]
         own = str(self.lab.directory)
         return [ended._replace(out=ended.out.replace(own, "/ring")) for ended in by.run("totemctl", words)]
@@ -131,7 +131,7 @@ class Ring:
 
 @dataclass(frozen=True)
 class Said:
-    """What the programs of one version are told by a ring."""
+    """A ring's answers to the programs of one version."""
 
     tour: Any
     texts: list[Ended]

@@ -1,4 +1,4 @@
-"""Last wills are sealed before the node ends, and count after it alone."""
+"""A last will is encrypted in advance, and applies only to the incarnation that made it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def test_a_will_is_accepted_once_and_ends_the_session() -> None:
     node, other = air.node(1), air.node(2)
     air.say(node, b"first")
     will = node.seal.seal_will(b"will")
-    # What is sealed meanwhile comes before it, however much there is.
+    # Packets encrypted in the meantime are ordered before the will, however many there are.
     for number in range(10):
         air.say(node, bytes([number]))
     late = node.seal.seal(b"late")

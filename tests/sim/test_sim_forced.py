@@ -13,8 +13,10 @@ from totemd.sim.schedules.schedule import Action, Schedule
 
 
 def with_force(seed: int, preset: str, *, yes: bool) -> Schedule:
-    """A generated schedule without quorum options in which nodes ask for other expected votes again and again. The
-    last node is gone for good from the beginning of half of them: only the time's end brings its votes back."""
+    """Generate a schedule without quorum options in which nodes repeatedly force the expected votes.
+
+    For odd seeds the last node never starts, so only the expiry of the override restores its votes.
+    """
     faults = PRESETS[preset]
     schedule = generate(seed, (2, 5), faults)
     random = Random(f"forced {seed}")
@@ -36,14 +38,14 @@ def play(seed: int, preset: str, *, yes: bool) -> Outcome:
 
 @pytest.mark.parametrize("preset", ["partitions", "crashes", "all"])
 def test_without_a_yes_no_second_component_is_quorate(preset: str) -> None:
-    """R13, its first half: the checker "one quorate" reads these histories."""
+    """R13, first half: the "one quorate" checker verifies these histories."""
     for seed in range(8):
         assert play(seed, preset, yes=False).violations == []
 
 
 @pytest.mark.parametrize("preset", ["partitions", "crashes", "all"])
 def test_a_force_expires_by_itself(preset: str) -> None:
-    """R13, its second half: the run settles, and then nobody's expected votes are forced, nor other than configured."""
+    """R13, second half: once the run settles, all nodes have the configured expected votes, none forced."""
     for seed in range(8):
         outcome = play(seed, preset, yes=True)
         assert outcome.violations == []

@@ -25,7 +25,7 @@ TIE_BREAKER = (
     + "".join(f"at 1 list {node} 1,2,3,4,5 1\n" for node in ALL_BUT_FIVE)
     + "at 1.5 start 5\nat 3 split 1,2,3,4|5\nat 5 split 1,2|3,4|5\nat 7 split 1,2|3,4,5\nat 9 heal\ncalm 9.5\n"
 )
-"""Four nodes become five while they run; the fifth is cut off, the others part, and the fifth finds one half."""
+"""A fifth node is added at run time and isolated; the other four split, and it joins one half."""
 
 KNOWN_TO_ONE = (
     HEAD
@@ -33,7 +33,7 @@ KNOWN_TO_ONE = (
     + "".join(f"at 0.01 start {node}\n" for node in (1, 2, 3))
     + "at 1 send 2 1 30 0\nat 2 start 4\ncalm 3\n"
 )
-"""A node that one file alone has starts beside a healthy ring."""
+"""A node that only one file lists starts next to a healthy ring."""
 
 RELOADED_WHILE_FORMING = """\
 seed 700179
@@ -59,11 +59,11 @@ at 1.387514 list 2 1,2,3,4 1
 at 1.561808 list 1 1,3,4 1
 calm 1.561808
 """
-"""A ring has formed and its services have yet to agree when a file is read again that lacks a member."""
+"""A reload removes a member after the ring has formed but before its services have synchronized."""
 
 
 def found(text):
-    """The properties that do not hold, those included that an option gives up in other histories."""
+    """Return the violated properties, including those that a quorum option would normally waive."""
     schedule = decode_schedule(text)
     world = World(schedule)
     world.play(settle_bound_s(schedule))
@@ -87,7 +87,7 @@ def test_a_node_listed_in_only_one_file_does_not_disturb_the_ring():
 def test_using_only_the_local_nodelist_is_detected_as_a_fault(monkeypatch):
     monkeypatch.setattr(Nodelists, "heard", lambda nodelists, sender, data: None)
     monkeypatch.setattr(Nodelists, "_choose", lambda nodelists, **_: nodelists._put_in_force(nodelists._configuration))
-    # Its rings come and go; one that is whole just when it is looked at is no proof of anything.
+    # The ring keeps re-forming and may happen to be complete when checked, so try several seeds.
     # The failure detector is off, because it would limit the damage.
     texts = (KNOWN_TO_ONE.replace("seed 1\n", f"seed {seed}\ntotem silence 0\n") for seed in range(1, 9))
     assert any(found(text) & {"settles", "one ring", "a ring that works stays"} for text in texts)
@@ -126,7 +126,7 @@ calm 8
 
 
 def test_a_quorum_device_counts_until_removed_from_all_files():
-    """Else those that are cut off from the last that has it would have quorum as well as that one with the device."""
+    """Otherwise the last node with the device and the nodes partitioned from it would both have quorum."""
     world = World(decode_schedule(DEVICE_TAKEN_OUT))
     world.run_until(5.5)
     told = {life.nodeid: life.node for life in world.living}
@@ -142,7 +142,7 @@ def test_a_quorum_device_counts_until_removed_from_all_files():
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("kind", ["links 1", "one_socket 0", "one_socket 1", "totem secauth on"])
 def test_a_member_removed_from_the_files_stalls_nobody(kind, seed):
-    """It is still there, and the others have another ring long before they would miss the token."""
+    """The removed node keeps running, and the others form a new ring long before the token timeout."""
     sends = "".join(f"at {9 + number / 20} send {1 + number % 2} 1 300 0\n" for number in range(60))
     starts = "".join(f"at 0 start {node}\n" for node in (1, 2, 3))
     reloads = "at 10 list 1 1,2 2\nat 10.05 list 2 1,2 2\n"

@@ -20,7 +20,7 @@ SEEDS = range(16)
 
 
 def attacked(kind: str, suite: str = "aes256") -> Schedule:
-    """Three nodes, of which one is killed and comes back, and floods of one kind at all of them."""
+    """Three nodes under a flood of one kind of attack; one of them is killed and restarted."""
     lines = ["seed 1", "nodes 3", "totem token 300", "totem token_coefficient 0", f"totem crypto_cipher {suite}"]
     lines += [f"at 0 start {nodeid}" for nodeid in (1, 2, 3)]
     lines += ["at 0.5 crash 3 1", "at 0.6 start 3"]
@@ -64,7 +64,7 @@ def test_an_attack_changes_nothing_but_counters(kind: str, words: set[str]) -> N
         assert life.node.sealing is not None
         counted.update(life.node.sealing.statistics())
     assert sum(counted[word] for word in words) > 400, counted
-    # The same without anybody on the wire: no other rings, no other messages.
+    # The same run without the attacker must have the same rings and messages.
     calm = attacked(kind)
     quiet = played(decode_schedule("\n".join(x for x in encode_schedule(calm).splitlines() if " attack " not in x)))
     rings = {life.node.ring.ring.seq for life in world.lives.values()}

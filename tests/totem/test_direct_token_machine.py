@@ -1,4 +1,4 @@
-"""Whatever is sent, lost, doubled, late or reconfigured: the token is in one place, so each number is used once."""
+"""Despite loss, duplication, delay and reconfiguration, one node holds the token and no number is reused."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ nodes = st.integers(0, 3)
 
 
 class DirectTokenMachine(RuleBasedStateMachine):
-    """A ring of up to four nodes. `numbered`: the bytes of each message number of each ring."""
+    """A ring of up to four nodes. `numbered` holds each message's bytes by ring and sequence number."""
 
     make_cluster: Any = None
 
@@ -97,7 +97,7 @@ class DirectTokenMachine(RuleBasedStateMachine):
     @rule(number=nodes)
     def gather(self, number: int) -> None:
         if not self.cluster.formed():
-            # Who has not installed the ring yet rightly lacks what the others deliver in it.
+            # A node that has not installed the ring yet is expected to lack the messages delivered in it.
             return
         member = self.member(number)
         member.ring.gather_again(Cause(CauseKind.REQUESTED), self.cluster.now)

@@ -22,7 +22,7 @@ def regular(member: Any) -> list[RingMembership]:
 
 
 def epochs(member: Any) -> dict[tuple[int, int], list[tuple[int, bytes]]]:
-    """Messages by the regular membership in (or in the transition from) which they were delivered."""
+    """Group delivered messages by regular configuration, including the transitional one that follows it."""
     result: dict[tuple[int, int], list[tuple[int, bytes]]] = {}
     current = (0, 0)
     for entry in member.log:
@@ -37,8 +37,11 @@ def epochs(member: Any) -> dict[tuple[int, int], list[tuple[int, bytes]]]:
 
 
 def check_order(cluster: Any) -> None:
-    """Any two nodes deliver the messages of one configuration in one order, without gaps between them; nodes that go
-    on together deliver the same ones."""
+    """Check agreed order and virtual synchrony.
+
+    Any two nodes deliver a configuration's messages in the same order, without gaps. Nodes that move to the next
+    configuration together deliver the same messages.
+    """
     members = list(cluster.members.values())
     for index, first in enumerate(members):
         for second in members[index + 1 :]:
@@ -93,7 +96,7 @@ def test_loss_costs_neither_order_nor_messages(make_cluster: Cluster, seed: int)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
     cluster.run(0.5)
-    # Data only: losing tokens of so short a token timeout would change the membership.
+    # Drop only data: with such a short token timeout, token loss would change the membership.
     cluster.drop = lambda source, target, data: data[3] == 1 and cluster.random.random() < 0.3
     for count in range(200):
         for nodeid, member in cluster.members.items():
@@ -158,7 +161,7 @@ def test_partitions_crashes_and_loss_keep_virtual_synchrony(make_cluster: Cluste
             victim = cluster.random.choice(list(cluster.members))
             cluster.members[victim].ring.leave(cluster.now)
             cluster.perform(cluster.members[victim])
-            # A new life is another process in the sense of virtual synchrony: judge what went before.
+            # Under virtual synchrony a restarted node is a new process, so check the history so far.
             check_order(cluster)
             cluster.members[victim].start()
         for _ in range(cluster.random.randrange(40)):

@@ -1,4 +1,4 @@
-"""Messages that are taken plainly, in runs, do what each does by itself: the same state, the same deliveries."""
+"""The fast path for message batches yields the same state and deliveries as the general path."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ SENDERS: dict[NodeId | str, NodeId] = {str(nodeid): nodeid for nodeid in range(1
 
 
 def ring_of(core: Core) -> Ring:
-    """A ring around the core of another one."""
+    """Wrap an existing core in a new Ring."""
     ring = Ring.__new__(Ring)
     ring._core = core
     return ring
 
 
 def one_by_one(core: Core, datagrams: Datagrams) -> None:
-    """As the gate and the ring do it."""
+    """Receive each datagram through the general path, as the gate and the ring do."""
     ring = ring_of(core)
     for data, source in datagrams:
         packet = decode_packet(data)
@@ -42,7 +42,7 @@ def one_by_one(core: Core, datagrams: Datagrams) -> None:
 
 
 def in_runs(core: Core, datagrams: Datagrams) -> int:
-    """As the node does it; gives how many were taken plainly."""
+    """Receive datagrams in batches, as the node does; return how many took the fast path."""
     ring, at, plain = ring_of(core), 0, 0
     while at < len(datagrams):
         taken = ring.receive_plain_messages(datagrams, at, SENDERS, core.now)
@@ -54,7 +54,7 @@ def in_runs(core: Core, datagrams: Datagrams) -> int:
 
 
 class Comparison:
-    """Stands where the ring calls `take_in_order`, and plays each run with the full procedure beside it."""
+    """Replaces `take_in_order`, and compares each batch with the general path on a copy of the core."""
 
     def __init__(self) -> None:
         self.taken = self.left = 0
@@ -170,7 +170,7 @@ def test_a_batch_in_sequence_is_taken_whole(make_cluster: Any) -> None:
 
 
 def test_a_batch_stops_at_the_window_limit(make_cluster: Any) -> None:
-    """A member that sends on and on without a token: the window ends where it does for single messages."""
+    """If a member keeps sending without the token, the window limit is the same as for single messages."""
     core = a_ring_of_three(make_cluster)
     datagrams = [
         (encode_mcast(1, 2, core.ordering.high + 1 + number, number, core.membership.ring, 0, b""), "1")

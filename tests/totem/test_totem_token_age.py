@@ -1,4 +1,4 @@
-"""How long the token has been away does not depend on timeouts that were configured since."""
+"""The token's age is not affected by timeouts configured after the token was last seen."""
 
 from dataclasses import replace
 

@@ -1,6 +1,6 @@
-"""Chaos: real daemons in network namespaces, faults by a seed, and the simulator's checkers on what clients saw.
+"""Chaos tests: real daemons in network namespaces, seeded faults, and the simulator's checkers.
 
-`schedule` draws the faults, `ring` runs the daemons and commits the faults, `recorder` (and `recorder_cpg.c` beside
-corosync) writes down what one client sees, `recordings` reads that as a history, `checks` judges it together with logs,
-memory and exit statuses, `__main__` is the command. It builds on the laboratory of the integration tests.
+`schedule` generates the faults, and `ring` runs the daemons and injects them. `recorder` (`recorder_cpg.c` on corosync
+nodes) records what one client sees, and `recordings` parses that into a history. `checks` verifies the history, logs,
+memory use and exit statuses. `__main__` is the command. The package builds on the integration tests' lab.
 """

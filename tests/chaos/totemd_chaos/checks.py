@@ -1,5 +1,7 @@
-"""What is demanded besides the properties of the history: logs without tracebacks, memory and descriptors that do not
-grow, and daemons that end only when they are told to, as they are told to."""
+"""Checks beyond the history's properties.
+
+Logs have no tracebacks, memory and file descriptors do not leak, and daemons exit only when and how they are told to.
+"""
 
 import signal
 from collections.abc import Iterable, Iterator
@@ -12,23 +14,23 @@ from totemd_lab.nodes import Node
 MEBIBYTE = 1024 * 1024
 
 WARM_UP_S = 20.0
-"""Of a daemon's life: it loads code, fills its windows and allocates its buffers."""
+"""The time after startup in which a daemon loads code, fills its windows and allocates its buffers."""
 
 FOLLOWED_S = 40.0
-"""Only daemons that ran for so long after that are held to flat memory."""
+"""Memory growth is checked only for daemons that ran this long after the warm-up."""
 
 RSS_GROWTH_MAX_BYTES = 12 * MEBIBYTE
-"""From the first quarter of what was followed to the last one (medians)."""
+"""Allowed growth between the medians of the first and last quarters of the observed period."""
 
 RSS_MAX_BYTES = 256 * MEBIBYTE
 
 DESCRIPTORS_GROWTH_MAX = 8
-"""Above the first quarter's median: the guests, and questions about the daemon's status, come and go."""
+"""Allowed growth over the first quarter's median: guest clients and status queries come and go."""
 
 
 @dataclass(frozen=True)
 class Complaint:
-    """Something that is not as demanded."""
+    """A failed check."""
 
     property: str
     text: str
@@ -36,7 +38,7 @@ class Complaint:
 
 @dataclass(frozen=True)
 class Usage:
-    """What one long-lived daemon occupied."""
+    """The resource usage of one long-lived daemon."""
 
     node: int
     seconds: float
@@ -47,11 +49,11 @@ class Usage:
     descriptors_max: int
     cpu_share: float
     rss_by_minute_bytes: tuple[int, ...]
-    """At the end of each minute of its life."""
+    """Resident memory at the end of each minute of uptime."""
 
 
 def usage_of(run: DaemonRun) -> Usage | None:
-    """None for a daemon that did not live long enough to say."""
+    """Return a daemon's resource usage, or None if it did not run long enough."""
     samples = [sample for sample in run.samples if sample.time >= run.started + WARM_UP_S]
     if len(samples) < 4 or samples[-1].time - samples[0].time < FOLLOWED_S:
         return None
@@ -72,7 +74,7 @@ def usage_of(run: DaemonRun) -> Usage | None:
 
 
 def _minutes(run: DaemonRun) -> Iterator[list[Sample]]:
-    """The last ten seconds of each minute of its life."""
+    """The samples from the last ten seconds of each minute of uptime."""
     for minute in range(1, int((run.samples[-1].time - run.started) / 60) + 1):
         end = run.started + 60 * minute
         if found := [sample for sample in run.samples if end - 10 <= sample.time <= end]:
@@ -84,7 +86,7 @@ def _rss(samples: list[Sample]) -> int:
 
 
 def resource_faults(runs: Iterable[DaemonRun]) -> Iterator[Complaint]:
-    """Memory and descriptors of our daemons."""
+    """Check the totemd daemons for memory and file descriptor leaks."""
     for run in runs:
         if run.kind != "T":
             continue
@@ -104,7 +106,7 @@ def resource_faults(runs: Iterable[DaemonRun]) -> Iterator[Complaint]:
 
 
 def exit_faults(runs: Iterable[DaemonRun]) -> Iterator[Complaint]:
-    """Ends of our daemons."""
+    """Check how the totemd daemons exited."""
     for run in runs:
         if run.kind != "T" or run.ended is None:
             continue
@@ -116,12 +118,12 @@ def exit_faults(runs: Iterable[DaemonRun]) -> Iterator[Complaint]:
 
 
 def own_ends(runs: Iterable[DaemonRun]) -> int:
-    """How many real daemons ended without being asked to: theirs to answer for, and counted."""
+    """Count unrequested exits of corosync daemons, which are not totemd failures."""
     return sum(run.kind == "C" and run.ended is not None and not run.asked for run in runs)
 
 
 def log_faults(ring: ChaosRing) -> Iterator[Complaint]:
-    """Tracebacks in the logs of our daemons, and whatever a recorder complains about."""
+    """Report tracebacks in totemd's logs, and any errors from the recorders."""
     for node in ring.lab.of_kind("T"):
         yield from _tracebacks(node)
     for node in ring.lab.nodes:

@@ -1,9 +1,9 @@
-"""Whether what programs were told can have come about one after the other.
+"""A linearizability checker for client histories.
 
-A history has calls: when a program asked for something, when it had its answer, and what that says. It is linearizable
-if each call can have been done at a moment between these two such that every answer is right. All ways in which that
-may have gone are followed side by side, and a call is taken to be done no sooner than an answer needs it: so there are
-few of them, however long the history is.
+A history consists of calls, each with a start time, an end time and a result. It is linearizable if each call can take
+effect at some instant between its start and end such that all results are correct. The search tracks all candidate
+linearizations at once, and applies a call only when a result requires it. This keeps the candidates few, however long
+the history is.
 """
 
 from collections.abc import Callable, Collection, Hashable, Mapping
@@ -18,7 +18,7 @@ State = TypeVar("State", bound=Hashable)
 
 @dataclass(frozen=True)
 class Call:
-    """`ended` is infinite if nobody knows whether it was done, or will be."""
+    """A client operation. `ended` is infinite if it is unknown whether it has taken or will take effect."""
 
     began: float
     ended: float
@@ -26,18 +26,18 @@ class Call:
 
 
 Do: TypeAlias = Callable[[State, Any], State | None]
-"""The state after an action; None: in that state it would not have gone so."""
+"""Returns the state after an action, or None if the action's result is impossible in the given state."""
 
 
 def unexplained(calls: Collection[Call], first: State, do: Do[State]) -> Call | None:
-    """The first call whose answer cannot be right; None: all can be. `first` is the state in the beginning."""
+    """Return the first call that cannot be linearized, or None. `first` is the initial state."""
     by_bit = {1 << number: call for number, call in enumerate(calls)}
     moments = [(call.began, False, bit) for bit, call in by_bit.items()]
     moments += [(call.ended, True, bit) for bit, call in by_bit.items() if call.ended < inf]
     unanswered = sum(bit for bit, call in by_bit.items() if call.ended == inf)
     waiting: dict[int, Call] = {}
     ways = [(first, 0)]
-    """States, each with the calls among those that wait which were done."""
+    """The candidates: each is a state and the pending calls that have been applied to it."""
     for _, is_answered, bit in sorted(moments):
         if not is_answered:
             waiting[bit] = by_bit[bit]
@@ -52,7 +52,7 @@ def unexplained(calls: Collection[Call], first: State, do: Do[State]) -> Call | 
 def _ways_with(
     wanted: int, ways: list[tuple[State, int]], waiting: Mapping[int, Call], do: Do[State], unanswered: int
 ) -> list[tuple[State, int]]:
-    """All ways in which that call was done by now."""
+    """Return all candidates in which the call `wanted` has taken effect by now."""
     found = []
     choice = _Choice[State](unanswered)
     for state, done in ways:
@@ -69,8 +69,11 @@ def _ways_with(
 
 
 class _Choice(Generic[State]):
-    """Ways to be followed, without those that others are as good as: in the same state, with fewer calls done that may
-    be done at any time, or never."""
+    """The candidates to explore, without dominated ones.
+
+    A candidate is dominated if another reaches the same state with a subset of its unanswered calls, which may take
+    effect at any time or never.
+    """
 
     def __init__(self, unanswered: int) -> None:
         self._unanswered = unanswered
@@ -86,5 +89,5 @@ class _Choice(Generic[State]):
             heappush(self._heap, (used.bit_count(), next(self._turns), state, done))
 
     def take(self) -> tuple[State, int] | None:
-        """One with the fewest of these calls."""
+        """Pop the candidate that has applied the fewest unanswered calls."""
         return heappop(self._heap)[2:] if self._heap else None

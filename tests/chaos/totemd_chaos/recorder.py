@@ -1,22 +1,22 @@
-"""A client of one node that joins the group, multicasts all the time, and writes down all that it sees, with the time.
+"""A client that joins the group, multicasts continuously, and records all events with timestamps.
 
 python -m totemd_chaos.recorder SOCKET NODEID FIRST_LIFE RATE_PER_S SEED OUT [light]
 
 With `light`, no message is safe or longer than LIGHT_BYTES_MAX.
 
-It speaks the native socket's protocol itself: group and tracker are on one connection, so that configurations, messages
-and views stand in the file in the order in which the daemon told them; totemd.client would sort them into queues. After
-each loss of the connection it connects again as a new process with a new life id. SIGUSR1: send no more. SIGUSR2: send
-again. SIGTERM: end. The lines, each after a time (CLOCK_MONOTONIC, seconds):
+It speaks the native protocol directly, with group and tracker on one connection, so that configurations, messages and
+views are recorded in the daemon's order; totemd.client would sort them into queues. After each disconnection it
+reconnects as a new process with a new life id. SIGUSR1 pauses sending, SIGUSR2 resumes it, and SIGTERM exits. Each line
+starts with a timestamp (CLOCK_MONOTONIC, seconds):
 
-  L <life> <pid> <nodeid> <incarnation>   connected and asked to join; all that follows is of this life
-  A <number> <safe>                       gives the daemon a message to multicast
-  K <number>                              it took it
-  R <number>                              it refused it ("try again"), so the number is used again
+  L <life> <pid> <nodeid> <incarnation>   connected and asked to join; the following lines belong to this life
+  A <number> <safe>                       submitted a message to multicast
+  K <number>                              the daemon accepted it
+  R <number>                              the daemon refused it ("try again"), so the number is reused
   D <nodeid> <pid> <life> <number> <safe> <length> <crc32>    delivered
   G <members> <joined> <left>             the group's view: <nodeid>:<pid>[:<reason>],... or -
   C <kind> <rep>.<seq> <members> <joined> <left>    a configuration
-  N ...                                   the same, for the configuration in which the daemon was already
+  N ...                                   like C, for the daemon's configuration at connection time
   S <rep>.<seq>                           synchronized
   Q <0|1> <rep>.<seq> <members>           quorum
   X <reason>                              the connection ended
@@ -51,7 +51,7 @@ from totemd.ids import NodeId
 
 GROUP = "chaos"
 TAG = Struct("<4sIIBxxx")
-"""Begins every message: MAGIC, life, number, whether it is safe."""
+"""The message header: MAGIC, life id, number, and whether the message is safe."""
 MAGIC = b"chao"
 RETRY_S = 0.1
 RECONNECT_S = 0.02
@@ -60,11 +60,11 @@ FLUSH_S = 0.5
 LIGHT_BYTES_MAX = 4000
 
 SIZES = ((0.70, 16, 300), (0.22, 300, 4000), (0.075, 4000, 60_000), (0.005, 60_000, 300_000))
-"""Shares of messages of these lengths, bytes."""
+"""The message size distribution: (probability, minimum bytes, maximum bytes)."""
 
 
 def tag_of(data: bytes) -> tuple[int, int, bool]:
-    """Life, number and guarantee of a message; ValueError if it is none of ours."""
+    """Return a message's life id, number and guarantee. Raise ValueError if no recorder sent it."""
     if len(data) < TAG.size or not data.startswith(MAGIC):
         raise ValueError("not a message of this program")
     _, life, number, safe = TAG.unpack_from(data)
@@ -82,7 +82,7 @@ def draw_size(source: random.Random) -> int:
 
 
 class Recording:
-    """The file. Written in pieces; complete after `flush`."""
+    """The buffered output file, complete only after `flush`."""
 
     def __init__(self, out: TextIO) -> None:
         self._out = out
@@ -100,7 +100,7 @@ class Recording:
 
 
 class Sender:
-    """Draws messages and when to send them. One at a time is with the daemon: so their order is that of the numbers."""
+    """Generates messages and send times. Only one is in flight, so they are sent in numerical order."""
 
     def __init__(self, life: int, rate_per_s: float, source: random.Random, *, light: bool = False) -> None:
         self._life = life
@@ -112,7 +112,7 @@ class Sender:
         self.safe = False
         self.due = time.monotonic()
         self.asked = 0
-        """The request that is under way; 0: none."""
+        """The id of the pending request, or 0."""
 
     def draw(self) -> None:
         """The next message."""
@@ -127,7 +127,7 @@ class Sender:
         self.number += 1
         self.data = b""
         self.asked = 0
-        # Never faster than twice the rate after a stop: the backlog is not made up for.
+        # Do not catch up on the backlog after a pause: send at no more than twice the rate.
         self.due = max(self.due, time.monotonic() - 1.0 / self._rate_per_s)
         self.due += self._random.expovariate(self._rate_per_s)
 
@@ -203,7 +203,7 @@ class Life:
     def _take(self, incoming: Incoming) -> None:
         if isinstance(incoming, Welcome):
             self._recording.line(f"L {self._life} {self._life} {incoming.nodeid} {incoming.incarnation}")
-            # First the tracker: what it says of the present comes before all that changes.
+            # Subscribe the tracker first, so that its initial state precedes all changes.
             self._track, frame = self._protocol.request(requests.track())
             self._out += frame
             self._rejoin_at = time.monotonic()
@@ -260,7 +260,7 @@ class Life:
 
 
 class Switch:
-    """What the signals turn."""
+    """State that the signal handlers set."""
 
     def __init__(self) -> None:
         self.sending = True
@@ -289,7 +289,7 @@ def _ids(nodes: Iterable[NodeId]) -> str:
 
 
 def connect(path: str) -> socket.socket | None:
-    """A connection, or None while nobody listens."""
+    """Connect to the daemon; return None if it is not listening."""
     connection = socket.socket(socket.AF_UNIX)
     try:
         connection.connect(path)
@@ -300,7 +300,7 @@ def connect(path: str) -> socket.socket | None:
 
 
 def main() -> int:
-    """The command."""
+    """Run the recorder."""
     path, nodeid, first_life, rate_per_s, seed, out, *options = sys.argv[1:]
     switch = Switch()
     life = int(first_life)

@@ -1,4 +1,4 @@
-"""A whole run: rounds of faults, calm and judgement over one ring whose daemons live on from round to round."""
+"""A chaos run: rounds of faults, recovery and checks on one ring, whose daemons persist across rounds."""
 
 import os
 import shutil
@@ -27,10 +27,10 @@ from totemd_lab.ring import wait_until
 PURE = "TTTTT"
 MIXED = "TCTCT"
 CALM_LOAD_S = 2.0
-"""After the ring has formed messages go on for so long."""
+"""How long the load continues after the ring has formed."""
 
 QUIET_S = 1.5
-"""Nothing written into any recording for so long: all is delivered."""
+"""Delivery counts as complete once no recording has grown for this long."""
 
 LIVES_PER_ROUND = 1000
 
@@ -38,13 +38,13 @@ AT_THE_END = frozenset({"one ring", "all delivered"})
 """Checkers that look at the end of a history."""
 
 OF_ALL_MESSAGES = frozenset({"integrity", "self-delivery", "agreed order"})
-"""Checkers that ask of nobody to deliver what others deliver."""
+"""Checkers that do not require a node to deliver what other nodes deliver."""
 
 OF_OUR_LIVES = frozenset({"no gaps"})
-"""Checkers that need to know in which ring a message was delivered, which clients of real nodes do not hear."""
+"""Checkers that need the ring in which a message was delivered, which corosync's clients are not told."""
 
 OF_ANCESTRY = frozenset({"one quorate"})
-"""Checkers that need to know which ring came before which, be it by way of real nodes alone."""
+"""Checkers that need the succession of rings, including rings of corosync nodes only."""
 
 OF_ALL_ROUNDS = frozenset({"ring ids grow", "one membership"})
 """Checkers that need nothing but configurations, and look at all rounds together."""
@@ -52,24 +52,24 @@ OF_ALL_ROUNDS = frozenset({"ring ids grow", "one membership"})
 
 @dataclass(frozen=True)
 class Plan:
-    """What is asked for."""
+    """The parameters of a run."""
 
     kinds: str
     seconds: float
-    """Of faults, in all rounds together."""
+    """The total duration of the fault phases of all rounds."""
     seed: str
     rate_per_s: float = 20.0
-    """Messages of each node."""
+    """Messages per second and node."""
     token_ms: int = 600
     settle_s: float = 30.0
-    """Within this after the end of the faults all is one ring, and all is delivered."""
+    """The deadline, after the faults end, for forming one ring and delivering all messages."""
     round_s: float = 50.0
-    """Faults last so long, then comes calm. A history is judged as a whole, so it has to end some time."""
+    """The duration of one round's fault phase. A history is checked as a whole, so it must be bounded."""
     keep: bool = False
     sealed: bool = False
 
     def settings(self, directory: Path) -> RingSettings:
-        """The ring's; the key of a sealed one is new, and lies in `directory`."""
+        """Return the ring's settings. For an encrypted ring, create a new key in `directory`."""
         totem = {"downcheck": "300"}
         if self.sealed:
             key = directory / "key"
@@ -83,7 +83,7 @@ class Plan:
 
 
 class Run:
-    """Use once."""
+    """One chaos run. Not reusable."""
 
     def __init__(self, plan: Plan, progress: Callable[[str], None]) -> None:
         self._plan = plan
@@ -93,7 +93,7 @@ class Run:
         self._changes: list[Event] = []
 
     def run(self) -> Result:
-        """Everything, to the end of the last round or to the first round with a violation."""
+        """Run all rounds, stopping after the first one with a violation."""
         begin = time.monotonic()
         plan, result = self._plan, self._result
         settings = plan.settings(self._directory)
@@ -102,7 +102,7 @@ class Run:
             try:
                 self._rounds(ring)
             except LabError as error:
-                # For example a daemon that does not end, or a ring that does not form in the first place.
+                # For example, a daemon that does not exit or a ring that never forms.
                 result.violations.append(f"laboratory: {error}")
             self._end(ring)
         over_all = check(_named(OF_ALL_ROUNDS), self._changes, Limits())
@@ -166,8 +166,10 @@ class Run:
         return True
 
     def _formed_at(self, ring: ChaosRing) -> float | None:
-        """Wait for a ring of all that lasts; since when it has. A token that the last fault has taken is missed only
-        after its timeout."""
+        """Wait for a stable ring of all nodes; return when it formed, or None on timeout.
+
+        The ring must outlast the token timeout, because a token lost to the last fault is not detected sooner.
+        """
         last, since = None, 0.0
 
         def lasts() -> bool:
@@ -182,14 +184,14 @@ class Run:
         return since if wait_until(lasts, self._plan.settle_s, 0.1) else None
 
     def _has_files(self, ring: ChaosRing) -> bool:
-        """Whether files can be changed everywhere within the time that they have for that."""
+        """Return whether all stores become writable within `settle_s`."""
         stores = ring.stores.values()
         return wait_until(
             lambda: self._ticked(ring) and all(store.is_writable() for store in stores), self._plan.settle_s, 0.1
         )
 
     def _look_at_files(self, ring: ChaosRing, programs: FilePrograms, one: Round) -> Iterator[str]:
-        """What is wrong with the cluster's files."""
+        """Check the shared files for violations."""
         if not self._has_files(ring):
             yield f"files: they cannot be changed everywhere {self._plan.settle_s:.0f} s after the faults"
         found = programs.end()
@@ -199,7 +201,7 @@ class Run:
             yield text
 
     def _let_settle(self, ring: ChaosRing, paths: list[Path]) -> None:
-        """More load, then none; until nothing comes any more."""
+        """Continue the load for a while, stop it, and wait until deliveries cease."""
         until = time.monotonic() + CALM_LOAD_S
         while time.monotonic() < until:
             ring.tick()
@@ -254,7 +256,7 @@ class Run:
             yield from store.complaints()
 
     def _end(self, ring: ChaosRing) -> None:
-        """Stop all daemons in order, and judge what only the end shows."""
+        """Stop the totemd daemons cleanly, and run the final checks."""
         result = self._result
         for node in ring.lab.of_kind("T"):
             if node.running():
@@ -288,5 +290,5 @@ def _text(violation: Violation) -> str:
 
 
 def can_run() -> str | None:
-    """Why it cannot run here, or None."""
+    """Return the reason why chaos tests cannot run on this host, or None."""
     return None if os.geteuid() == 0 else "chaos needs root, for network namespaces"

@@ -1,7 +1,7 @@
-"""Which fault comes when: drawn from a seed, before anything runs, and printed.
+"""The fault schedule, generated from a seed and printed before the run.
 
-A fault begins, lasts, and ends; faults overlap. What the ring's nodes suffer is a function of the seed alone, what they
-do with it is not: real processes, real time.
+Each fault has a start and a duration, and faults may overlap. The faults depend only on the seed. The nodes' reactions
+do not, because they are real processes in real time.
 """
 
 import random
@@ -11,7 +11,7 @@ from enum import Enum
 
 
 class Fault(Enum):
-    """What is done to nodes or to the network between them."""
+    """A kind of node or network fault."""
 
     KILL = "kill -9, start again"
     LEAVE = "SIGTERM, start again"
@@ -49,20 +49,20 @@ WEIGHTS = {
 }
 
 STORM_PERIOD_S = 2.0
-"""In a storm, from one start of the node to the next."""
+"""The interval between a node's starts during a restart storm."""
 
 
 @dataclass(frozen=True)
 class Action:
-    """A fault that begins at `at_s` after the start of the round and lasts."""
+    """A fault with a duration, beginning `at_s` after the start of the round."""
 
     at_s: float
     lasts_s: float
     fault: Fault
     nodes: tuple[int, ...]
-    """Victims; for SPLIT one side, for BRIDGE both ends, for DEAF who does not hear and whom."""
+    """The affected nodes. SPLIT: one side. BRIDGE: both ends. DEAF: the receiver, then the blocked sender."""
     percent: int = 0
-    """For LOSS."""
+    """The packet loss rate, for LOSS."""
 
     def __str__(self) -> str:
         share = f" {self.percent} %" if self.fault is Fault.LOSS else ""
@@ -72,14 +72,14 @@ class Action:
 
 @dataclass(frozen=True)
 class Terrain:
-    """What faults may be done to."""
+    """The cluster that faults are injected into."""
 
     kinds: str
-    """A letter for each node, as the laboratory has them."""
+    """The kind of each node, one letter each in the lab's notation."""
     token_s: float
     """The token timeout."""
     anchor: int
-    """A node whose daemon is never ended, so that its memory can be followed over the whole run."""
+    """A node whose daemon is never terminated, so that its memory use can be tracked over the whole run."""
 
     @property
     def nodes(self) -> range:
@@ -87,7 +87,7 @@ class Terrain:
 
 
 def draw_schedule(seed: str, seconds: float, terrain: Terrain) -> list[Action]:
-    """The faults of one round, by time of their beginning; all have ended by `seconds`."""
+    """Generate one round's faults, sorted by start time. All of them end by `seconds`."""
     source = random.Random(seed)
     return sorted(_draw(source, seconds, terrain), key=lambda action: action.at_s)
 
@@ -95,7 +95,7 @@ def draw_schedule(seed: str, seconds: float, terrain: Terrain) -> list[Action]:
 def _draw(source: random.Random, seconds: float, terrain: Terrain) -> Iterator[Action]:
     at_s = 0.0
     while True:
-        # Often one fault at a time, sometimes the next before the ring has got over the last.
+        # Often one fault at a time; sometimes the next begins before the ring has recovered.
         at_s += source.choice((source.uniform(0.05, 0.5), source.uniform(0.3, 1.5), source.uniform(1.0, 3.0)))
         fault = source.choices(tuple(WEIGHTS), tuple(WEIGHTS.values()))[0]
         lasts_s = _duration(source, fault, terrain.token_s)
@@ -133,12 +133,12 @@ def _victims(source: random.Random, fault: Fault, terrain: Terrain) -> tuple[int
         case Fault.LEAVE | Fault.STORM:
             return (source.choice(mortal),)
         case Fault.STORE | Fault.DISK:
-            # All at once: then nothing is left but what the disks have.
+            # Sometimes all nodes at once, so that only the on-disk state survives.
             return tuple(sorted(source.sample(ours, source.choice((1, 1, 2, len(ours)))))) if ours else ()
         case Fault.GUEST | Fault.STILL | Fault.FROZEN:
             return (source.choice(ours),) if ours else ()
         case Fault.INTERFACE:
-            # A real node whose interface goes down moves to 127.0.0.1, and is at home in several rings then.
+            # A corosync node whose interface goes down rebinds to 127.0.0.1 and ends up in several rings.
             return (source.choice(ours),) if ours else ()
         case _:
             return (source.choice(nodes),)

@@ -1,4 +1,4 @@
-"""What `totemctl cluster adopt` keeps on the disk: whatever interrupts it, the next command does what it says."""
+"""The on-disk state of `totemctl cluster adopt`: after any interruption, the next command works."""
 
 import os
 
@@ -10,7 +10,7 @@ from totemd.managed.identity import new_identity
 
 @pytest.fixture
 def node(tmp_path):
-    """A machine with a key in a file of its owner's alone, ready to change over."""
+    """A host prepared for adoption, with a key in a file that only its owner can read."""
     config, key = tmp_path / "corosync.conf", tmp_path / "authkey"
     config.write_text("totem {\n key: secret\n}\n")
     config.chmod(0o600)

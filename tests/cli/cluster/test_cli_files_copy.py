@@ -1,5 +1,4 @@
-"""This node's copy of the cluster's files: how it comes with `create` and `join`, what `remove` says of the secrets in
-it, and what the doctor finds."""
+"""The local replica: setup by `create` and `join`, `remove`'s warning about secrets, doctor's checks."""
 
 import json
 from subprocess import CompletedProcess
@@ -19,7 +18,7 @@ from totemd.diagnosis.doctor.report import OK, PROBLEM
 
 
 class Machine:
-    """One on which systemd runs."""
+    """A host that runs systemd."""
 
     def __init__(self, monkeypatch):
         self.unit = OWN_UNIT
@@ -117,7 +116,7 @@ def listed(entries):
 
 
 def removed(tmp_path, *options):
-    """The exit status of a removal that works."""
+    """Run a removal that the daemon accepts, and return the exit status."""
     with FakeDaemon(tmp_path / "totemd.sock") as daemon:
         daemon.on("cluster_remove", {"nodeid": 4, "name": "pike", "version": 7, "sealed": True, "advice": ""})
         return main(["--socket", str(daemon.path), *options, "cluster", "remove", "pike"])
@@ -145,7 +144,7 @@ def test_node_removal_works_without_a_store(store, tmp_path, monkeypatch, capsys
 
 
 def status(**changed):
-    """Of a store with three copies, all well."""
+    """Return the status of a store with three healthy replicas."""
     return {
         "writable": True,
         "reason": "",
@@ -170,7 +169,7 @@ def findings(**changed):
 def test_doctor_checks_that_one_more_replica_may_fail(here):
     copies = [{"nodeid": nodeid, "name": f"n{nodeid}", "here": there} for nodeid, there in enumerate(here, 1)]
     if 2 * sum(here) <= len(here):
-        # Then the store says why nothing can be changed.
+        # Without a majority, the store itself reports why it is read-only.
         return
     *_, finding = findings(copies=copies)
     assert (finding.verdict == OK) == (2 * (sum(here) - 1) > len(here))

@@ -1,4 +1,4 @@
-"""`totemctl lock`: what it runs ends with it, and before another node can have the lock."""
+"""`totemctl lock`: the command dies with it, and before another node can acquire the lock."""
 
 import os
 import signal
@@ -31,7 +31,7 @@ while True:
     os.write(int(sys.argv[1]), b"%f\\n" % time.clock_gettime(time.CLOCK_BOOTTIME))
     time.sleep(0.02)
 """
-"""Several processes in sessions of their own that ignore SIGTERM, and tell the time for as long as they live."""
+"""Several processes in separate sessions that ignore SIGTERM and print timestamps until they die."""
 
 AS_SERVICE = ("sh", "-c", 'SYSTEMD_EXEC_PID=$$ exec "$@"', "sh")
 """The main process of a systemd service makes no cgroup of its own."""
@@ -50,7 +50,7 @@ def files(lonely):
 
 
 class Running:
-    """`totemctl lock` with a command. All that it has started keeps `said` open."""
+    """A running `totemctl lock`. The pipe `said` stays open as long as any of its descendants is alive."""
 
     def __init__(self, lonely, *words, children=False, cgroup=True):
         reading, writing = os.pipe()
@@ -67,14 +67,14 @@ class Running:
         self.said = open(reading, "rb", buffering=0)  # noqa: SIM115 - closed by `end`
 
     def pids(self):
-        """The processes above the command, by name."""
+        """Return the pids of the command's supervisor processes, by name."""
         pids = [self.process.pid]
         for _ in PARTS[1:]:
             pids.append(int(Path(f"/proc/{pids[-1]}/task/{pids[-1]}/children").read_text().split()[0]))
         return dict(zip(PARTS, pids, strict=True))
 
     def end(self):
-        """What it said until all of it had ended, its exit status, and its errors."""
+        """Wait for all processes to exit; return the output, the exit status and stderr."""
         with self.said:
             said = self.said.readall()
         _, errors = self.process.communicate()
@@ -117,7 +117,7 @@ PARTS = ("totemctl", "holder", "supervisor")
 
 
 def kill_together(running, parts):
-    """Stop them first, so that none can react to the end of another."""
+    """Kill the processes, pausing them first so that none can react to another's exit."""
     pids = running.pids()
     for number in (signal.SIGSTOP, signal.SIGKILL):
         for part in reversed(parts):
@@ -131,7 +131,7 @@ def lock_cgroups():
 
 @pytest.mark.parametrize("killed", [*combinations(PARTS, 1), *combinations(PARTS, 2)], ids="+".join)
 def test_any_surviving_supervisor_process_kills_all_children(lonely, killed):
-    """Without a cgroup, as for a user who may not make one."""
+    """Runs without a cgroup, as for a user who may not create one."""
     with Running(lonely, "web", "--lease", "2", "--", children=True, cgroup=False) as running:
         running.said.read(1)
         kill_together(running, killed)
@@ -209,7 +209,7 @@ def test_without_quorum_the_command_ends_before_the_lease(lonely):
     with Running(lonely, "web", "--lease", "4", "--", children=True) as running:
         running.said.read(1)
         lonely.set_quorate(False)
-        # Nothing was confirmed that was sent after this.
+        # Nothing sent after this point is acknowledged.
         while lonely.store.replica.quorate:
             pass
         last = time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -221,7 +221,7 @@ def test_without_quorum_the_command_ends_before_the_lease(lonely):
 
 @pytest.mark.slow
 def test_job_survives_a_stalled_ring_and_never_runs_on_two_nodes(tmp_path):
-    """The clock is the same for both, since they are on one machine."""
+    """Both nodes run on one host, so their timestamps are comparable."""
     with Cluster() as cluster:
         for daemon in cluster.daemons:
             daemon.start()
@@ -251,5 +251,5 @@ def test_job_survives_a_stalled_ring_and_never_runs_on_two_nodes(tmp_path):
 
 
 def times(said):
-    """When it was alive, as it said; its processes began with a point."""
+    """Parse the timestamps that the command printed, skipping the dots that its processes print at startup."""
     return [float(line) for line in said.split(b"\n")[1:-1] if line.count(b".") == 1]

@@ -1,4 +1,4 @@
-"""Changes of a managed cluster's networks while its ring is not quite what the configuration says."""
+"""Changing a managed cluster's links while the running ring differs from the configuration."""
 
 from types import SimpleNamespace
 
@@ -17,7 +17,7 @@ SECOND = (1, "198.51.100.1")
 
 
 def front(text, members, sealing, envelope=None):
-    """What answers the commands of a node, of which nothing else is there."""
+    """Return a ClusterFront on a stub node."""
     made = ClusterFront.__new__(ClusterFront)
     made._node = SimpleNamespace(
         configuration=loaded(text),
@@ -46,7 +46,7 @@ def test_a_removed_member_is_left_out_of_the_link_trial():
 
 
 def test_unused_second_link_of_an_unencrypted_ring_can_be_removed():
-    """It was never used, which a warning says."""
+    """The link was never used, and a warning says so."""
     text = cluster(SECOND, nodes=2).replace("crypto_cipher: aes256", "crypto_cipher: none")
     assert front(text, (1, 2), None)._not_reached_over({0}) == []
     (warning,) = loaded(text).warnings
@@ -57,7 +57,7 @@ def test_unused_second_link_of_an_unencrypted_ring_can_be_removed():
     ("gone", "told"), [(2, "no other link currently reaches n2"), (1, "link 1 no longer exists"), (None, "")]
 )
 def test_concurrent_link_removals_leave_a_working_link(gone, told):
-    """Link 0 is out of order. When the other one's change was made first, ours is looked at anew."""
+    """Link 0 is down. If a concurrent removal commits first, this removal is validated again."""
     text = cluster(SECOND, (2, "203.0.113.1"), nodes=2)
 
     def reaches(nodeid, numbers):

@@ -1,4 +1,4 @@
-"""What clients ask of the replicated configuration: what they were told of is what is changed."""
+"""Client requests on the replicated configuration change only the version that the client was shown."""
 
 import threading
 from types import SimpleNamespace
@@ -24,7 +24,7 @@ def version(number: int) -> Change:
 
 
 class Changes:
-    """Version 3 is in force, version 2 was before."""
+    """A fake configuration history: version 3 is active and has superseded version 2."""
 
     def __init__(self) -> None:
         self.now = version(3)
@@ -39,7 +39,7 @@ class Changes:
 
 
 class Proposer:
-    """Tries again with what is in force by then, as the real one does."""
+    """A fake proposer that, like the real one, retries on top of the newly active version."""
 
     def __init__(self, changes: Changes) -> None:
         self._changes = changes

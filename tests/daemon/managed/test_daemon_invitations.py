@@ -1,4 +1,4 @@
-"""Tickets and the port that joining nodes come to, with a clock that is set."""
+"""Tickets and the join port, with a fake clock."""
 
 import socket
 from collections.abc import Callable
@@ -49,7 +49,7 @@ class Place:
 
 
 def test_a_forward_clock_step_causes_no_error(tmp_path: Path) -> None:
-    """By it all tickets have expired, and the port is still held."""
+    """After the step all tickets have expired, but the port is still bound."""
 
     async def main() -> None:
         place = Place(tmp_path)
@@ -98,7 +98,7 @@ def test_issuing_a_ticket_fails_if_the_port_is_in_use(tmp_path: Path) -> None:
 
 
 def test_a_port_that_stays_in_use_is_logged_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another program has it after a restart, and tickets are valid for days."""
+    """Another program holds the port after a restart, and tickets are valid for days."""
     monkeypatch.setattr(invitations, "LISTEN_AGAIN_S", 0.01)
 
     async def main() -> None:
@@ -116,7 +116,7 @@ def test_a_port_that_stays_in_use_is_logged_once(tmp_path: Path, monkeypatch: py
 
 
 def test_tickets_name_the_port_that_is_listening(tmp_path: Path) -> None:
-    """Also when the configuration has another one by now: both tickets are good."""
+    """This holds even if the configured port has changed, so that both tickets work."""
 
     async def main() -> None:
         place = Place(tmp_path)
@@ -133,13 +133,13 @@ def test_tickets_name_the_port_that_is_listening(tmp_path: Path) -> None:
 
 
 def test_cluster_name_may_exceed_the_certificate_name_limit(tmp_path: Path) -> None:
-    """Which ended the daemon: X.509 has 64 bytes for one."""
+    """X.509 limits a name to 64 bytes; a longer cluster name used to crash the daemon."""
     ticket = trio.run(Place(tmp_path).invitations.invite, 40 * "ж", HOUR, None, 1)
     assert ticket.cluster == 40 * "ж"
 
 
 def test_concurrent_ticket_requests_all_succeed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The port is taken by nobody else while it is being opened for the first one."""
+    """No other request tries to bind the port while the first one is opening it."""
     listen = trio.open_tcp_listeners
 
     async def listen_slowly(port: int, *, host: str, backlog: int) -> list[trio.SocketListener]:

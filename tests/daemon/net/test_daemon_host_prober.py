@@ -1,4 +1,4 @@
-"""Other machines are asked whether they are there, on all links."""
+"""The host prober checks on all links whether other hosts are up."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def transport() -> TransportSettings:
 
 
 def test_an_answer_on_the_second_link_is_enough(transport: TransportSettings) -> None:
-    """On the first one somebody takes the questions and says nothing."""
+    """On the first link, a socket receives the probes and never replies."""
     answers: list[tuple[int, bool]] = []
 
     async def ask(machines: HostProber) -> None:
@@ -77,7 +77,7 @@ def test_an_answer_on_the_second_link_is_enough(transport: TransportSettings) ->
 
 
 def test_unsolicited_datagrams_are_discarded(transport: TransportSettings) -> None:
-    """Else the socket would be readable for ever, and the daemon busy with it."""
+    """Otherwise the socket would stay readable and the daemon would spin."""
 
     async def hear(machines: HostProber) -> None:
         async with trio.open_nursery() as nursery:

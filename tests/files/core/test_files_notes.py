@@ -1,4 +1,4 @@
-"""Status values and the log: bounded, plain, and the same for all who hear the same."""
+"""Status values and the log are bounded, plain, and equal on all nodes that receive the same messages."""
 
 import pytest
 from hypothesis import given

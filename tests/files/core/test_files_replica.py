@@ -1,4 +1,4 @@
-"""What copies promise each other, in cases that chance brings about too rarely."""
+"""Replication guarantees in cases that random testing rarely reaches."""
 
 import pytest
 from replica_group import Group
@@ -113,7 +113,7 @@ def test_initialization_starts_when_the_last_awaited_node_is_unlisted():
 
 
 def behind(group):
-    """Node 3 was away while much was changed, and is back."""
+    """Node 3 returns after missing many writes."""
     group.part({1, 2}, {3})
     group.settle(1)
     for number in range(30):
@@ -196,10 +196,10 @@ def test_messages_after_the_end_of_the_ring_are_ignored(group):
 
 
 def test_an_old_change_is_acked_once_a_majority_has_the_round_start():
-    """Else node 5, which is away and has a later version, could prevail over it."""
+    """Otherwise node 5, which is offline and has a later version, could override the change."""
     group = Group(5)
     group.settle(1)
-    # Nodes 1 and 2 have a change that the others, who go on without them, have not.
+    # Nodes 1 and 2 have a change that the others lack, and the others continue without them.
     group.cut({1, 2}, {3, 4, 5})
     number = group[2].put("a", b"1", timeout_s=100)
     while group[1].step() or group[2].step():
@@ -210,7 +210,7 @@ def test_an_old_change_is_acked_once_a_majority_has_the_round_start():
     group.part({1, 2}, {3, 4, 5})
     while not group.writable >= {3, 4, 5}:
         assert group.step()
-    # Of what they do only node 5 has anything on its disk.
+    # Only node 5 persists the majority's next write.
     group[3].disk_stands = group[4].disk_stands = True
     group[5].put("b", b"3")
     group.settle(0.5)
@@ -224,7 +224,7 @@ def test_an_old_change_is_acked_once_a_majority_has_the_round_start():
     epoch = group[5].replica.state.version >> EPOCH_BITS
     while group[1].replica.state.version >> EPOCH_BITS <= epoch:
         assert group.step()
-    # What nodes 1 and 2 had on their disks counts for nothing until they have the new round there.
+    # The data on the disks of nodes 1 and 2 does not count until they have persisted the new round.
     group[1].disk_stands = group[2].disk_stands = True
     group[3].put("c")
     group.settle(0.5)
@@ -246,7 +246,7 @@ def test_a_node_with_a_new_disk_has_one_replica(group):
 
 
 def test_the_replica_set_changes_one_at_a_time(group):
-    """What begins with another one under way is refused, whoever sends it."""
+    """A change that starts while another is in progress is refused, regardless of its sender."""
     state = group[1].replica.state
     copies = sorted(state.copies)
     since = state.copies_since
@@ -321,7 +321,7 @@ def test_files_survive_the_loss_of_half_of_the_replicas():
 
 
 def test_a_replica_declared_lost_never_overrides_the_others(group):
-    """What it has done alone is put aside, and in no version of another's."""
+    """Its divergent writes become conflict copies, and enter no other replica's version."""
     group.part({1}, {2, 3})
     group.settle(1)
     group[2].put("a", b"2")

@@ -1,4 +1,4 @@
-"""What follows from what the members of a round have said."""
+"""Computing a round's outcome from its members' announcements."""
 
 from dataclasses import replace
 
@@ -65,7 +65,7 @@ def test_replicas_of_another_store_are_excluded():
     found = outcome(hello(1, store=b"T"), hello(2), hello(3))
     assert found.store == b"S"
     assert found.members == {(2, 1), (3, 1)}
-    # Where as many have the one as the other those count with which more was done.
+    # On a tie in replica count, the store with more writes wins.
     assert outcome(hello(1, first_version(9), store=b"A", copies=COPIES[:1]), hello(2)).store == b"A"
 
 
@@ -78,7 +78,7 @@ def test_initialization_needs_all_nodes_or_an_operator_override():
 
 @given(st.data())
 def test_intersecting_majorities_make_epochs_unique(data):
-    """Promises that are kept make epochs unique."""
+    """Epochs are unique as long as replicas keep their promises."""
     promised = dict.fromkeys(range(1, 6), 0)
     epochs = []
     for _ in range(data.draw(st.integers(1, 6))):

@@ -1,4 +1,4 @@
-"""The tree does what a simple model of a file system does; and what cannot be done changes nothing."""
+"""The tree behaves like a simple file system model, and failed operations change nothing."""
 
 import pytest
 from hypothesis import given
@@ -16,7 +16,7 @@ from worlds.file_steps import changes, check_counts, facts, new_state, operation
 
 
 class Model:
-    """Kinds and contents by path, and the rules of a file system in a few lines."""
+    """A minimal file system model: entry types and contents by path."""
 
     def __init__(self):
         self.entries = {"": (DIRECTORY, b"")}
@@ -35,7 +35,7 @@ class Model:
         return all(aim.count("../") < one.count("/") for one, aim in aims if one in self.below(path))
 
     def make(self, step):
-        """Whether it can be done; then it is."""
+        """Apply the step if it is valid, and return whether it was."""
         path = "/" + step.path if getattr(step, "path", "") else ""
         target = "/" + step.target if getattr(step, "target", "") else ""
         match step:
@@ -153,7 +153,7 @@ def test_total_limits_are_enforced():
             2,
         )
     ]
-    # The topmost directory is an entry, too.
+    # The root directory counts as an entry.
     assert codes == ["", "full", "", "full", "", "", "full", "", ""]
 
 

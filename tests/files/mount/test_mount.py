@@ -1,5 +1,7 @@
-"""Three daemons and their stores, with two mounts: ordinary programs change files on one node and find them on the
-other; and what is left when processes are killed."""
+"""Three daemons and their stores, with two mounts.
+
+Changes by ordinary programs on one node appear on the other. Also tests the state after processes are killed.
+"""
 
 import errno
 import fcntl
@@ -37,7 +39,7 @@ def _needs():
 
 
 class Node:
-    """A node's store and mount; each says when it is ready, as to systemd."""
+    """A node's store and mount. Both report readiness as they would to systemd."""
 
     def __init__(self, daemon, directory):
         self.daemon = daemon
@@ -67,7 +69,7 @@ class Node:
         self.mounted = self.start("mount", self.place, "--socket", self.socket)
 
     def server(self):
-        """The process that answers the kernel."""
+        """The process that serves the kernel's FUSE requests."""
         (child,) = Path(f"/proc/{self.mounted.pid}/task/{self.mounted.pid}/children").read_text().split()
         return int(child)
 
@@ -115,7 +117,7 @@ def there(nodes, here):
 
 
 def shell(text, place):
-    """In that directory."""
+    """Run a shell command in the directory `place`."""
     assert place.is_dir()
     return subprocess.run(["sh", "-euc", text], cwd=place, capture_output=True, text=True, timeout=300, check=False)
 
@@ -135,7 +137,7 @@ def test_changes_on_one_node_are_visible_on_the_other(here, there):
         assert (text, done.returncode, done.stderr) == (text, 0, "")
         assert (text, (there / "f").read_text()) == (text, content)
     assert shell(": > f; cat f", here).stdout == ""
-    # No program is told when its last descriptor is gone, and only then it is known that nothing follows.
+    # Only the release of the last descriptor shows that no write follows, and the release is asynchronous.
     assert wait_until(lambda: (there / "f").read_text() == "", 20)
     assert sorted(os.listdir(there)) == ["f", "old"]
     assert (there / "f").stat().st_ino == (here / "f").stat().st_ino

@@ -1,4 +1,4 @@
-"""What programs ask of the files' socket, and what comes of it when they ask nonsense, do not read, or may not."""
+"""The file store's socket: requests, invalid input, clients that do not read, and permissions."""
 
 import re
 import socket
@@ -51,7 +51,7 @@ def files(lonely):
 
 @pytest.fixture
 def as_user(lonely, monkeypatch):
-    """The files as an ordinary user has them."""
+    """Access the files as an unprivileged user."""
     monkeypatch.setattr(server, "peer_credentials", lambda _: (1000, 1000))
     monkeypatch.setattr(server, "caller_with", lambda uid, gid: USER)
     with open_files(lonely.socket) as files:
@@ -73,11 +73,11 @@ def refused(client, name, /, **arguments):
     return caught.value
 
 
-# What is no request
+# Invalid requests
 
 
 def rows(title):
-    """The table of the chapter whose first column has that title."""
+    """Return the protocol chapter's table whose first column is headed `title`."""
     (table,) = re.findall(rf"^\| {title} \|.*\n\|[-|]+\n((?:\|.*\n)+)", CHAPTER, re.MULTILINE)
     return dict(re.findall(r"^\| (\w+) \|(.*)\|$", table, re.MULTILINE))
 
@@ -124,7 +124,7 @@ usual = st.sampled_from(["/", "/a", "/a/b", "", ".", "/\0", "x" * 300, 0, 1, 10*
 
 
 def answer_to(client, name, arguments):
-    """Its error's code, or an empty one."""
+    """Send a request; return its error code, or "" on success."""
     try:
         ask(client, name, **arguments)
     except Refused as error:
@@ -205,7 +205,7 @@ def test_an_error_in_a_watcher_does_not_stop_the_store(lonely, files):
     assert [severity for severity, text in lonely.said if "ZeroDivisionError" in text] == ["error"]
 
 
-# Programs that do not read
+# Clients that do not read
 
 
 def test_a_slow_reader_gets_all_replies_and_blocks_nobody(lonely, files):
@@ -250,7 +250,7 @@ def test_a_watcher_that_falls_behind_is_told_to_reread(lonely, files, monkeypatc
 
 
 def begin(client, name, /, **arguments):
-    """Ask without waiting for the answer; the request's ident."""
+    """Send a request without waiting for the reply; return its id."""
     ident, frame = client._protocol.request(Request(name, arguments, None))
     client._awaited.add(ident)
     client._send(frame)
@@ -278,15 +278,15 @@ def test_a_hung_daemon_is_sent_no_more_changes(lonely, files):
 
     lonely.daemon.handlers["cpg_multicast"] = hang
     change = {"steps": [{"do": "put", "path": "/a", "data": content}], "timeout_s": 0}
-    # The first one is on its way, and those behind it wait in the store, until their time is over.
+    # The first change is in flight; the others wait in the store until they time out.
     assert [answer_to(files, "files_change", change) for _ in range(3)] == ["open", "busy", "busy"]
     files.say("the last word")
     assert has_all.wait(30)
-    # Beside changes a store says how far its disk is, whenever that has answered.
+    # Besides changes, the store multicasts its disk progress whenever a write completes.
     assert sum(message.count(content) for message in taken) == 1
 
 
-# What is more than a frame holds
+# Data larger than a frame
 
 
 names = st.text("ab-.0é", min_size=1, max_size=3).filter(lambda name: name.strip("."))
@@ -334,7 +334,7 @@ def test_export_is_a_consistent_snapshot(files, monkeypatch):
     ]
 
 
-# Rights
+# Permissions
 
 
 def test_ordinary_users_do_not_learn_what_they_may_not_see(files, as_user):
@@ -546,7 +546,7 @@ def test_a_subscription_can_end(lonely, files):
     assert not lonely.store.followers[0].__self__.watchers
 
 
-# Ends
+# Disconnection and shutdown
 
 
 def test_a_lock_is_not_granted_to_a_disconnected_waiter(lonely, files):

@@ -1,4 +1,7 @@
-"""Programs of libcpg that leave much unread, or only send: who goes on reading is served, who is left alone is told."""
+"""libcpg clients that read slowly or only send.
+
+A client that keeps reading gets every message, and a sender is told when the daemon is gone.
+"""
 
 import signal
 import sys
@@ -28,7 +31,7 @@ mount --bind "$1" /run/lab/node
 mount -t overlay lab -o lowerdir=/tmp,upperdir=/run/lab/tmp,workdir=/run/lab/tmp-work /tmp
 mount --bind /run/lab/node "$1"
 """
-"""In the node's mounts alone: files of its own in /etc and /tmp, but for its directory."""
+"""Overlays /etc and /tmp in the node's mount namespace. The node's own directory stays shared."""
 
 
 def lone_node(make_lab: LabMaker, rest: str = "") -> Node:
@@ -42,7 +45,7 @@ def lone_node(make_lab: LabMaker, rest: str = "") -> Node:
 
 @contextmanager
 def programs(node: Node, directory: Path, count: int, *arguments: object) -> Iterator[list[tuple[Process, Path]]]:
-    """So many programs beside the node, and what each writes."""
+    """Run `count` clients on the node, and capture the output of each."""
     argv = [sys.executable, str(Path(__file__).parents[2] / "lab" / "probes" / "cpg_habits.py"), *map(str, arguments)]
     outputs = [directory / f"{number}" for number in range(count)]
     started = [(Process(node.place, argv, output), output) for output in outputs]
@@ -77,7 +80,7 @@ def test_sender_is_told_that_the_daemon_is_gone(
         if number == signal.SIGTERM:
             node.terminate()
         else:
-            # It has no time to tell anybody; its successor does.
+            # The killed daemon cannot notify its clients; the restarted one does.
             node.kill()
             node.start()
         assert process.wait(PATIENCE_S) == 0
@@ -85,7 +88,7 @@ def test_sender_is_told_that_the_daemon_is_gone(
 
 
 def test_sockets_in_the_file_system(make_lab: LabMaker) -> None:
-    """Where an administrator wants them, the libraries look for nothing else."""
+    """If the administrator forces file system sockets, the libraries try no other kind."""
     lab = make_lab("T", RingSettings(token_ms=800, token_coefficient_ms=0))
     node = lab.node(1)
     run(node.place, ["sh", "-ec", OWN_DIRECTORIES, "sh", str(node.directory)])

@@ -1,6 +1,6 @@
-"""libcpg programs on corosync's and on totemd's nodes of one ring, in one group: all have one and the same history.
+"""libcpg clients in one group see the same history on corosync and totemd nodes.
 
-The same program runs everywhere, so that whatever differs would come from the daemons.
+The same program runs on all nodes, so any difference comes from the daemons.
 """
 
 from pathlib import Path
@@ -21,7 +21,7 @@ SETTINGS = RingSettings(token_ms=1000, token_coefficient_ms=0)
 MESSAGES = 300
 BIG_MESSAGES = 3
 BIG = 1_500_000
-"""More than one request of libcpg holds, so it comes in parts."""
+"""Too large for one libcpg request, so the message is fragmented."""
 LOSS_PERCENT = 2
 
 
@@ -45,7 +45,7 @@ def test_all_record_one_history(make_lab: LabMaker, libcpg_program: Path) -> Non
 
 @again_when_a_real_node_aborts
 def test_all_record_the_same_changes(make_lab: LabMaker, libcpg_program: Path) -> None:
-    """Members join, leave, are killed, and their nodes leave and crash and return, while messages are on their way."""
+    """With messages in flight, members join, leave and are killed, and their nodes leave, crash and return."""
     lab = make_lab(KINDS, SETTINGS)
     lab.start()
     wait_ready(lab)
@@ -81,7 +81,7 @@ def test_all_record_the_same_changes(make_lab: LabMaker, libcpg_program: Path) -
 
 
 def _see(recording: list[Load], load: Load, words: str) -> None:
-    """Wait until all recorded a change with these words."""
+    """Wait until all clients have recorded a change that contains `words`."""
     found = wait_until(lambda: all(any(words in line for line in each.lines()) for each in recording), 30)
     assert found, f"{words} on {load.node!r} was not seen by all: {[each.lines()[-3:] for each in recording]}"
 

@@ -19,13 +19,13 @@ QUICK = RingSettings(token_ms=800, token_coefficient_ms=0)
 
 COMPLAINT = re.compile(r"\b(emerg|alert|crit|error)\b|assert|invalid|malformed|Message received from .* has bad", re.I)
 WAITED_IN_VAIN = re.compile(r"the token was lost|no agreement within the consensus timeout")
-"""What a node logs when a time-out was needed to go on."""
+"""Log messages that show that a node had to wait for a timeout."""
 
 SYNCHRONIZED = "Completed service synchronization, ready to provide service"
 
 
 def check_corosync_is_content(lab: Lab) -> None:
-    """Real nodes have synchronized and complain of nothing."""
+    """Check that the corosync nodes have synchronized and logged no complaints."""
     for node in lab.of_kind("C"):
         if node.running():
             assert SYNCHRONIZED in node.log_text(), lab.describe()
@@ -34,7 +34,7 @@ def check_corosync_is_content(lab: Lab) -> None:
 
 
 def check_lists(lab: Lab) -> None:
-    """Every running node names every running node, in its own command's output."""
+    """Check that each running node's own command-line tool lists all running nodes."""
     ids = [node.nodeid for node in lab.running()]
     for node in lab.running():
         if isinstance(node, CorosyncNode):
@@ -92,14 +92,14 @@ def test_mixed_ring_forms_and_orders_with(make_lab: LabMaker, libcpg_program: Pa
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 @again_when_a_real_node_aborts
 def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path, transport: str) -> None:
-    """Two and two: every node in turn, the representative first, leaves and returns, crashes and returns."""
+    """With two nodes of each kind, each node leaves, rejoins, crashes and rejoins, the representative first."""
     lab = make_lab("TCTC", RingSettings(transport, token_ms=800, token_coefficient_ms=0))
     lab.start()
     before = lab.wait_formed()
     for node in lab.nodes:
         assert node.terminate() == 0, lab.describe()
         lab.wait_formed()
-        # Nobody waits for the token to be missed; whoever hears of it from another before may not see it.
+        # No token timeout is needed. A node that first learns of the leave from a peer may not log it.
         logs = [other.log_text() for other in lab.of_kind("T") if other.running()]
         seen = any(f"left with a goodbye: {node.nodeid}" in text for text in logs)
         assert seen, f"{node!r} was not seen leaving\n{lab.describe()}"
@@ -118,7 +118,7 @@ def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path
 
 @again_when_a_real_node_aborts
 def test_crash_and_immediate_restart(make_lab: LabMaker, libcpg_program: Path) -> None:
-    """A daemon that is back before anyone missed it is a new member, whatever the others believed."""
+    """A daemon that restarts before its failure is detected still counts as a new member."""
     lab = make_lab("CTC", QUICK)
     lab.start()
     lab.wait_formed()
@@ -136,7 +136,7 @@ def test_either_daemon_continues_from_the_ring_number_of_the_other(make_lab: Lab
     lab = make_lab("TTT", QUICK)
     lab.start()
     numbers = [ring_number(lab)]
-    # The same node, by its state directory; the last daemon is the first one again.
+    # Keep the node's state directory while switching to corosync and back to totemd.
     for kind in (CorosyncNode, TotemdNode):
         old = lab.nodes[0]
         old.terminate()
@@ -149,12 +149,12 @@ def test_either_daemon_continues_from_the_ring_number_of_the_other(make_lab: Lab
 
 
 def ring_number(lab: Lab) -> int:
-    """That of the ring that all are in."""
+    """Return the sequence number of the ring that all nodes are in."""
     return int(lab.wait_formed().ring.partition(".")[2], 16)
 
 
 def one_order_now(lab: Lab, libcpg_program: Path, per_node: int = 100) -> None:
-    """All running nodes send at once and all record the same sequence."""
+    """Send from all running nodes at once, and check that all record the same order."""
     nodes: list[Node] = lab.running()
     plans = [LoadPlan(len(nodes), mixed_sizes(node.nodeid, per_node), per_node * len(nodes)) for node in nodes]
     loads = [Load(node, plan, libcpg_program) for node, plan in zip(nodes, plans, strict=True)]

@@ -1,4 +1,4 @@
-"""Section quorum in a ring with real corosync nodes: the same file means the same to all members, reloads included."""
+"""totemd and corosync nodes in one ring interpret the quorum section alike, also after reloads."""
 
 import re
 from collections.abc import Callable, Collection
@@ -19,14 +19,14 @@ def settings(**quorum: str) -> RingSettings:
 
 
 def verdict(node: Node) -> str:
-    """Expected votes, and the flags as corosync-quorumtool has them."""
+    """Return the expected votes and the flags, as corosync-quorumtool shows them."""
     text = run(node.place, ["corosync-quorumtool", "-s"], check=False).stdout
     found = re.search(r"^Expected votes: +(\d+)\n.*^Flags: +([^\n]*?) *$", text, re.MULTILINE | re.DOTALL)
     return f"{found[1]} {found[2]}".strip() if found else text
 
 
 def wait_verdicts(lab: Lab, expected: str, matches: Callable[[str, str], bool] = str.__eq__) -> None:
-    """Wait until all that run say so."""
+    """Wait until the `verdict` of every running node matches `expected`."""
     seen: list[str] = []
 
     def agreed() -> bool:
@@ -37,7 +37,7 @@ def wait_verdicts(lab: Lab, expected: str, matches: Callable[[str, str], bool] =
 
 
 def list_nodes(lab: Lab, nodeids: Collection[int], ring: RingSettings, edit: Callable[[str], str] = str) -> None:
-    """Write a nodelist of these to every file."""
+    """Rewrite every node's configuration file to list only `nodeids`."""
     members = [member for member in lab.members if member.nodeid in nodeids]
     for node in lab.nodes:
         text = corosync_conf(members, ring, str(node.state), str(node.directory / "corosync.log"))
@@ -45,7 +45,7 @@ def list_nodes(lab: Lab, nodeids: Collection[int], ring: RingSettings, edit: Cal
 
 
 def reload(lab: Lab, by: int) -> None:
-    """Have all nodes read their files again, at the word of one."""
+    """Request a cluster-wide configuration reload on node `by`."""
     assert run(lab.node(by).place, ["corosync-cfgtool", "-R"], check=False).returncode == 0, lab.describe()
 
 
@@ -99,7 +99,7 @@ def test_a_quorum_device_loses_a_vote(make_lab: LabMaker) -> None:
         node.terminate()
         lab.start([node])
         lab.wait_formed()
-    # Each has heard of the old number of votes from the other.
+    # Each node has learned the old vote count from the other.
     wait_verdicts(lab, "4")
     reload(lab, by=1)
     wait_verdicts(lab, "3 Quorate")

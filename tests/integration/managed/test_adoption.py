@@ -1,4 +1,4 @@
-"""A ring that was made by hand becomes a managed cluster, on loopback and without root."""
+"""Converting a hand-configured ring into a managed cluster, on loopback and without root."""
 
 import json
 import os
@@ -23,7 +23,7 @@ NAMES = ("hake", "ling", "tope")
 
 @pytest.fixture
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    # Short, because the path of a Unix socket may have 107 bytes.
+    # Keep the name short: Unix socket paths are limited to 107 bytes.
     made = Machines(tmp_path_factory.mktemp("m"))
     try:
         yield made
@@ -32,9 +32,9 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 
 
 def ring_by_hand(machines: Machines, transport: str, **totem: str) -> list[Machine]:
-    """Machines of one ring whose file somebody has written and copied."""
+    """Return the hosts of a ring whose configuration was written and copied by hand."""
     found = [machines.add(name, number) for number, name in enumerate(NAMES, 1)]
-    # A name as corosync takes them, and totemd gives none.
+    # A name that corosync accepts but totemd would not give to a new cluster.
     totem = {"cluster_name": "production_database", **totem}
     settings = RingSettings(transport, machines.port, token_ms=1000, token_coefficient_ms=0, totem=totem)
     further = [f"127.0.1.{number}" for number in range(1, len(found) + 1)] if transport == "knet" else []
@@ -53,7 +53,7 @@ def ring_by_hand(machines: Machines, transport: str, **totem: str) -> list[Machi
     text = text.replace("    state_dir: STATE\n", "    qb_ipc: no\n")
     for machine in found:
         machine.config.write_text(f"# {machine.name} keeps its remarks\n{text}")
-        # Not as our child: who restarts it is another process.
+        # Detach the daemon, because another process will restart it.
         subprocess.run(machine.start_command, shell=True, start_new_session=True, check=True)
         machine.adopt()
     wait_until(lambda: all(is_whole(machine) for machine in found), 20, machines.log_tails())
@@ -66,22 +66,22 @@ def is_whole(machine: Machine) -> bool:
 
 
 def restart(machine: Machine) -> str:
-    """How the daemon is restarted there."""
+    """Return the shell command that restarts the host's daemon."""
     pid = f"$(cat {shlex.quote(str(machine.directory / 'pid'))})"
-    # Whose child it was need not have noticed yet.
+    # Ignore a zombie: its parent may not have reaped it yet.
     runs = f"grep -qs 'State:.[^Z]' /proc/{pid}/status"
     return f"kill {pid}; while {runs}; do sleep 0.02; done; {machine.start_command}"
 
 
 def begin(machine: Machine, *words: str, how: str = "", **stdio: Any) -> subprocess.Popen[str]:
-    """`totemctl cluster adopt` there, under way; `how` the daemon is restarted, unless as it should be."""
+    """Start `totemctl cluster adopt` on a host. `how` overrides the daemon's restart command."""
     options = ["--restart", how or restart(machine), "--timeout", "8", *machine.files, "--json"]
     given = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | stdio
     return subprocess.Popen(machine.command("adopt", *words, *options), text=True, **given)
 
 
 def code_from(process: subprocess.Popen[str]) -> str:
-    """What the first node's command prints for the others."""
+    """Return the code that the first node's command prints for the other nodes."""
     assert process.stdout is not None
     line = process.stdout.readline()
     assert line, process.communicate()
@@ -90,7 +90,7 @@ def code_from(process: subprocess.Popen[str]) -> str:
 
 
 def end(process: subprocess.Popen[str], status: int = 0) -> Any:
-    """What it says in the end."""
+    """Wait for the command to exit, and return its final output."""
     output, errors = process.communicate(timeout=60)
     assert process.returncode == status, f"{process.returncode}: {output}{errors}"
     assert "Traceback" not in (errors or "")
@@ -98,14 +98,14 @@ def end(process: subprocess.Popen[str], status: int = 0) -> Any:
 
 
 def changed_over(nodes: list[Machine]) -> None:
-    """They are a managed cluster."""
+    """Wait until the nodes have settled as a managed cluster."""
     for machine in nodes:
         machine.adopt()
     settled(nodes)
 
 
 class Asked:
-    """The first node's command at a terminal."""
+    """The first node's command, run interactively on a terminal."""
 
     def __init__(self, machine: Machine) -> None:
         self._terminal, theirs = os.openpty()
@@ -114,7 +114,7 @@ class Asked:
         self.code = code_from(self.process)
 
     def wait_question(self) -> None:
-        """Until it asks."""
+        """Wait for the confirmation prompt."""
         seen = b""
         while b"[y/N]" not in seen:
             assert select.select([self._terminal], [], [], 30)[0], seen
@@ -125,7 +125,7 @@ class Asked:
 
 
 def talk(nodes: list[Machine], text: bytes) -> None:
-    """One message from each; all hear all in one order."""
+    """Send one message from each node, and check that all nodes deliver them in the same order."""
     with ExitStack() as opened:
         clients = [opened.enter_context(blocking.connect(machine.socket)) for machine in nodes]
         groups = [opened.enter_context(client.join(b"talk")) for client in clients]
@@ -155,7 +155,7 @@ def test_a_manually_configured_ring_becomes_a_managed_cluster(machines: Machines
     assert max(one["without_quorum_s"] for one in told) < 8
     changed_over(nodes)
     talk(nodes, b"after ")
-    # As one that was created: of its administrator's settings none is lost, and everything can be done with it.
+    # The administrator's settings are kept, and all commands work as on a newly created cluster.
     text = nodes[2].config.read_text()
     assert "# hake keeps its remarks" in text
     assert "token: 1000" in text
@@ -166,14 +166,14 @@ def test_a_manually_configured_ring_becomes_a_managed_cluster(machines: Machines
     pike = machines.add("pike", 4)
     pike.join(ticket(nodes[1]), *(["--link", "127.0.1.4"] if transport == "knet" else []))
     settled([*nodes, pike])
-    # With another node's vote the way back is closed.
+    # Once another voting node has joined, the adoption cannot be undone.
     assert "have changed since" in nodes[0].run("adopt", "--undo", "--yes", *nodes[0].files, status=1)
 
 
 def test_an_interrupted_node_finishes_adoption_later(machines: Machines) -> None:
     hake, ling, tope = nodes = ring_by_hand(machines, "knet")
     first = Asked(hake)
-    # Interrupted before all are ready: it is waited for.
+    # Interrupted before all nodes are ready: the others wait for it.
     late = begin(tope, first.code)
     others = begin(ling, first.code)
     first.wait_question()
@@ -184,7 +184,7 @@ def test_an_interrupted_node_finishes_adoption_later(machines: Machines) -> None
     first.answer("y\n")
     late = begin(tope, first.code)
     first.wait_question()
-    # Interrupted when the others do it: there the old ring goes on, without quorum.
+    # Interrupted while the others switch over: the node stays in the old ring, without quorum.
     late.send_signal(signal.SIGSTOP)
     first.answer("y\n")
     assert [end(process)["absent"] for process in (first.process, others)] == [["tope"]] * 2
@@ -192,7 +192,7 @@ def test_an_interrupted_node_finishes_adoption_later(machines: Machines) -> None
     late.communicate()
     assert not tope.status()["quorate"]
     assert "adopt --finish" in tope.run("adopt", "--yes", "--restart", "false", *tope.files, status=1)
-    # A restart that fails can be repeated.
+    # A failed restart can be retried.
     assert "failed with status 1" in end(begin(tope, "--finish", how="false"), 1)["error"]
     assert end(begin(tope))["absent"] == []
     changed_over(nodes)

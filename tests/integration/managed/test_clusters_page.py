@@ -1,9 +1,9 @@
-"""docs/clusters.md is true: its procedures are carried out, command by command, on daemons on loopback, without root.
+"""Run the procedures of docs/clusters.md, command by command, against daemons on loopback, without root.
 
-A machine is a directory with a loopback address, and a `bin` before everything else in PATH: `totemctl` there is the
-real one, told where this machine's files are; `systemctl`, `poweroff` and `poweron` start, stop and kill its daemon.
-Each command is run by a shell; what it prints must match what the page shows. Commands that only look are repeated
-until it does: a node that lost power is missed only after a while.
+A host is a directory with a loopback address and a `bin` that comes first in PATH. Its `totemctl` is the real one,
+pointed at the host's files; `systemctl`, `poweroff` and `poweron` start, stop and kill its daemon. Each command runs in
+a shell, and its output must match the page. Read-only commands are retried until it does, because detecting a power
+loss takes time.
 """
 
 import os
@@ -69,7 +69,7 @@ esac
 
 
 class Machines:
-    """The nodes of the page."""
+    """The hosts used in docs/clusters.md."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -110,7 +110,10 @@ class Machines:
             (home / "bin" / program).chmod(0o755)
 
     def run(self, step: Step) -> tuple[int, str]:
-        """Exit status and output, with the page's addresses and paths; a command that ends in & runs on."""
+        """Return a step's exit status and output, translated to the page's addresses and paths.
+
+        A command that ends in & keeps running in the background.
+        """
         home = self.home(step.host)
         command = step.command.replace("/etc/corosync/", f"{home}/etc/")
         command = command.replace("198.51.100.", f"{self.further_network}.")
@@ -122,7 +125,7 @@ class Machines:
         if command.endswith("&"):
             self.waiting.append(subprocess.Popen(["sh", "-c", f"exec {command[:-1]}"], cwd=home, env=environment))
             return 0, ""
-        # What people paste where the ticket is asked for.
+        # Supply the ticket, as a user would paste it at the prompt.
         done = subprocess.run(
             ["sh", "-c", command],
             input=self.ticket,
@@ -155,7 +158,7 @@ class Machines:
 
 
 def _as_shown(network: str, found: re.Match[str]) -> str:
-    """The page's address, and the blanks that fill a column, for it is of another length."""
+    """Substitute the page's address, and adjust the column padding to its length."""
     address, blanks = f"{network}.{found[1]}", found[2]
     return address + (blanks if len(blanks) < 2 else " " * (len(found[0]) - len(address)))
 
@@ -202,7 +205,7 @@ def test_the_procedures_work(machines: Machines) -> None:
 
 
 def assert_members_agree(machines: Machines, *names: str) -> None:
-    """R03: on all members status and nodes are the same, byte for byte, but for the clock and for who is asked."""
+    """R03: `status` and `nodes` are byte-identical on all members, except for the time and the local node."""
     for command in ("totemctl status", "totemctl nodes", "totemctl cluster status --compat", "totemctl cluster nodes"):
         texts = set()
         for name in names:

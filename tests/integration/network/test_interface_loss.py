@@ -1,4 +1,4 @@
-"""A node that loses its address: alone and loud until it is back, and never at home on 127.0.0.1 instead."""
+"""A node that loses its address runs alone and warns until it returns, and never binds to 127.0.0.1."""
 
 import socket
 import time
@@ -26,7 +26,7 @@ def ip(node: Node, words: list[str]) -> None:
 
 
 def bound_to_loopback(node: Node) -> bool:
-    """Whether any UDP socket of the node's namespace has 127.0.0.1 (proc(5), /proc/net/udp)."""
+    """Return whether a UDP socket in the node's namespace is bound to 127.0.0.1 (see /proc/net/udp)."""
     table = run(node.place, ["cat", "/proc/net/udp"]).stdout
     return any(line.split()[1].startswith(LOOPBACK + ":") for line in table.splitlines()[1:])
 
@@ -76,7 +76,7 @@ def test_daemon_that_starts_before_its_address(
     address = f"{network.format(1)}/{prefix_length}"
     ip(node, ["address", "delete", address, "dev", "eth0"])
     if comes_first:
-        # The machine asks whether another one has it as soon as the interface, anew, finds its cable in.
+        # Duplicate address detection starts as soon as the restarted interface has a carrier.
         lab.plug(node, up=False)
         for words in (["link", "set", "eth0", "down"], ["link", "set", "eth0", "up"]):
             ip(node, words)
@@ -91,7 +91,7 @@ def test_daemon_that_starts_before_its_address(
 
 
 def test_an_address_that_moves_to_a_bridge_keeps_its_node(make_lab: LabMaker) -> None:
-    """As a restart of the machine's networking may have it, within the time in which other changes settle."""
+    """A network restart may move the address within the settling time for interface changes."""
     lab = make_lab("TTT", RingSettings("udp", token_ms=600, token_coefficient_ms=0, totem={"downcheck": "1000"}))
     lab.start()
     formed(lab)
@@ -100,7 +100,7 @@ def test_an_address_that_moves_to_a_bridge_keeps_its_node(make_lab: LabMaker) ->
     steps = "link set br0 up; link set eth0 master br0; address flush dev eth0; address add {}/24 dev br0"
     run(node.place, ["sh", "-c", "; ".join(f"ip {step}" for step in steps.format(node.member.address).split("; "))])
     time.sleep(1.5)
-    # An idle ring does without multicasts; who comes in does not.
+    # An idle ring needs no multicast, but a joining node does.
     assert lab.node(3).terminate() == 0
     lab.node(3).start()
     formed(lab)

@@ -1,4 +1,4 @@
-"""The service as it is installed: totemd's units under a real systemd, on machines that are booted for it."""
+"""The installed service: totemd's units under a real systemd, on hosts booted for the test."""
 
 import random
 import re
@@ -30,7 +30,7 @@ ExecStart=sh -c 'cut -d " " -f 1 /proc/uptime >>/lab/out/guest; exec sleep infin
 [Install]
 WantedBy=totemd-quorum.target
 """
-"""What must not run before there is quorum; it notes when it began."""
+"""A unit that must not start without quorum. It records its start time."""
 
 QUICK = """\
 [Service]
@@ -42,7 +42,7 @@ PowerOn = Callable[..., BootedMachine]
 
 @pytest.fixture
 def power_on() -> Iterator[PowerOn]:
-    """Boots machine `number` of `count` (0: without a configuration); its units and settings may be unusual."""
+    """Boot host `number` of `count` (0: unconfigured), optionally with extra units and settings."""
     with closing(MachineRoom()) as room:
 
         def power_on(number: int, count: int, *, units: dict[str, str] | None = None, more: str = "") -> BootedMachine:
@@ -65,7 +65,7 @@ def guest_starts(machine: BootedMachine) -> list[str]:
 def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn, programs: Path) -> None:
     machine = power_on(1, 1, more=f"uidgid {{\nuid: {CLIENT_UID}\n}}\n")
     machine.wait_active("totemd-quorum.target")
-    # The status is written down anew every two seconds.
+    # The status is refreshed every two seconds.
     assert wait_until(lambda: machine.property("totemd.service", "StatusText").startswith("quorate: 1 of 1"), 5)
     process = machine.run("cat", f"/proc/{daemon_pid(machine)}/status")[1]
     assert re.findall(r"^Cap(Inh|Prm|Eff|Bnd|Amb):\s*0*$", process, re.MULTILINE) == ["Inh", "Prm", "Eff", "Bnd", "Amb"]
@@ -87,9 +87,9 @@ def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn
     assert status == 1
     assert "may not use this socket" in text, text
     assert machine.run(*stranger, "corosync-quorumtool", "-s")[0] == 1
-    # Nothing of all these clients is left but the buffers that the daemon could not take.
+    # The clients leave nothing behind, except buffers that the daemon could not take over.
     assert wait_until(lambda: "qb-" not in machine.run("ls", "/dev/shm")[1], 5), machine.run("ls", "-lR", "/dev/shm")
-    # And Prometheus, by way of its exporter's directory.
+    # Prometheus metrics, through the node exporter's directory.
     directory = "/var/lib/prometheus/node-exporter"
     machine.run("mkdir", "-p", directory)
     assert machine.systemctl("start", "totemd-metrics.timer")[0] == 0
@@ -103,7 +103,7 @@ def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn
         return "\ntotemd_files_disk_free_bytes{" in metrics and not re.search(r"check_unknown\{.* 1", metrics)
 
     assert wait_until(evaluates_all_checks, PATIENCE_S), written()
-    # And programs that are told of alerts, by a service that may gain a mail system's group.
+    # Alert handlers, run by a service that may gain a mail system's group.
     place = "/etc/totemd/alerts.d"
     commands = "id -un; totemctl health --timeout 10 | cut -c -35; totemctl status"
     program = f"printf '#!/bin/sh\\n{commands}\\n' >{place}/show"
@@ -116,7 +116,7 @@ def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn
 
 
 class _Talker:
-    """A program of libcpg that sends itself messages."""
+    """A libcpg client that sends messages to itself."""
 
     def __init__(self, machine: BootedMachine, programs: Path, prefix: Sequence[str]) -> None:
         directory = machine.out / f"programs{len(prefix)}"
@@ -131,14 +131,14 @@ class _Talker:
         )
 
     def talk(self) -> None:
-        """Have a message of some rings' pages come back, and be refused one without a copy."""
+        """Round-trip a message that spans several ring buffer pages, and check that zero-copy is refused."""
         assert self._player.call("open 0") == "1"
         assert self._player.call("join 0 chat") == "1"
         self._player.event("members")
         assert self._player.call("send 0 100000 7") == "1"
         self._player.event("message .* 100000 ")
-        # Its buffer is a file in shared memory that only its owner may open. The library takes no notice of the refusal
-        # (1) until something is to be sent: 12, CS_ERR_NOT_EXIST.
+        # The buffer is a shared-memory file that only its owner may open. The library ignores the refusal (1)
+        # until the send, which returns 12, CS_ERR_NOT_EXIST.
         assert self._player.call("zero_copy 0 1000 1") == "1 12 1"
         assert self._player.call("close 0") == "1"
 
@@ -147,7 +147,7 @@ class _Talker:
 
 
 def test_real_time_priority_is_permitted(power_on: PowerOn) -> None:
-    # Where this machine's root may not raise limits, systemd grants what it has: a capability says the same then.
+    # If root cannot raise resource limits here, systemd grants only its own. The capability has the same effect.
     drop_in = "[Service]\nCapabilityBoundingSet=CAP_SYS_NICE\nAmbientCapabilities=CAP_SYS_NICE\n"
     machine = power_on(1, 1, more="system {\nsched_rr: yes\n}\n", units={"totemd.service.d/nice.conf": drop_in})
     machine.wait_active("totemd.service")
@@ -183,7 +183,7 @@ def test_a_reload_and_what_the_daemon_may_write(power_on: PowerOn) -> None:
     said = wait_until(lambda: '"soon"' in machine.run("journalctl", "--unit=totemd.service", "--lines=20")[1], 20)
     assert said, machine.journal()
     assert machine.property("totemd.service", "ActiveState") == "active"
-    # What the process itself sees: nothing but these is its to write, and there are no homes to look into.
+    # From the process's own view, only these paths are writable and home directories are hidden.
     user = ["setpriv", "--reuid=totemd", "--regid=totemd", "--init-groups"]
     see = ["nsenter", f"--target={daemon_pid(machine)}", "--mount", "--", *user, "sh", "-c"]
     script = (
@@ -203,14 +203,14 @@ def test_a_stalled_event_loop_is_restarted_and_guests_keep_running(power_on: Pow
     assert wait_until(lambda: daemon_pid(machine) not in (before, "0"), PATIENCE_S), machine.journal()
     assert machine.property("totemd.service", "NRestarts") == "1"
     assert wait_until(lambda: machine.run("totemctl", "status")[0] == 0, PATIENCE_S)
-    # The same by hand: a new version of the daemon must not stop what it serves.
+    # Likewise for a manual restart: upgrading the daemon must not stop the services that depend on it.
     machine.systemctl("restart", "totemd.service")
     assert machine.property("guest.service", "MainPID") == guest
     assert machine.property("totemd-quorum.target", "ActiveState") == "active"
 
 
 def test_last_will_is_sent_when_the_daemon_is_killed(power_on: PowerOn) -> None:
-    """Whoever ends it, and whether or not all processes of the unit get the signal; none of them is left behind."""
+    """It does not matter who kills it, or whether the whole unit is signalled. No process is left behind."""
     other, machine = (power_on(number, 2) for number in (1, 2))
     keepers = ["pgrep", "--full", "daemon/crash_notifier.py"]
     for times, whom in enumerate(("--signal=ABRT", "--signal=KILL --kill-who=main"), 1):
@@ -219,7 +219,7 @@ def test_last_will_is_sent_when_the_daemon_is_killed(power_on: PowerOn) -> None:
         assert len(before) == 1
         machine.systemctl("kill", *whom.split(), "totemd.service")
         assert wait_until(lambda times=times: other.journal().count("; crashed: 2") == times, 5), other.journal()  # type: ignore[misc]
-        # The unit starts again, with another keeper.
+        # The unit restarts with a new crash notifier.
         assert wait_until(lambda before=before: len(set(machine.run(*keepers)[1].split()) - set(before)) == 1, 10)  # type: ignore[misc]
         assert machine.journal().count("ended without leaving its ring; the other nodes were told") == times
     assert wait_until(lambda: other.run("/lab/bin/totemctl", "status")[0] == 0, PATIENCE_S), other.journal()
@@ -234,13 +234,13 @@ def test_a_unit_after_the_target_starts_only_with_quorum(power_on: PowerOn) -> N
     random.shuffle(order)
     first, *_ = machines = [power_on(order[0], 3)]
     first.wait_active("totemd.service")
-    # The machine's own start is over; only what needs the cluster waits.
+    # The boot completes; only units that need the cluster wait.
     first.wait_active("multi-user.target")
     assert wait_until(lambda: "no quorum: 1 of 3" in first.property("totemd.service", "StatusText"), PATIENCE_S)
     time.sleep(2.0)
     assert guest_starts(first) == []
     assert first.property("guest.service", "ActiveState") == "inactive"
-    # Nor does a daemon that ends and comes again let it start.
+    # A crash and restart of the daemon does not start the guest either.
     first.run("kill", "-KILL", daemon_pid(first))
     time.sleep(1.0)
     assert guest_starts(first) == []
@@ -261,16 +261,16 @@ def in_file(machine: BootedMachine, word: str, path: str) -> bool:
 
 
 def told(machine: BootedMachine, *argv: str) -> str:
-    """What a command that must succeed prints."""
+    """Run a command that must succeed, and return its output."""
     status, text = machine.run(*argv, timeout_s=60)
     assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
     return text
 
 
 def test_a_cluster_is_made_joined_and_changed_by_the_service_itself(power_on: PowerOn) -> None:
-    """From two machines without a configuration, by the commands of an operator."""
+    """Start from two unconfigured hosts and use an operator's commands."""
     first, second = machines = [power_on(number, 0) for number in (1, 2)]
-    # Not even the daemon is started where there is no configuration; nothing fails, either.
+    # Without a configuration the daemon is not started, and no unit fails.
     first.wait_active("multi-user.target")
     assert first.property("totemd.service", "ConditionResult") == "no"
     assert first.systemctl("--failed", "--quiet")[1] == ""
@@ -280,7 +280,7 @@ def test_a_cluster_is_made_joined_and_changed_by_the_service_itself(power_on: Po
     ticket = told(first, "totemctl", "cluster", "invite").split()[0]
     told(second, "totemctl", "cluster", "join", ticket, "--node-name", "ling")
     second.wait_active("guest.service")
-    # The daemons have replaced what root had made, and it is theirs.
+    # The daemons have replaced the files that root created, and now own them.
     told(first, "totemctl", "cluster", "rotate-key")
     told(first, "systemctl", "reload", "totemd.service")
     before = told(first, "cat", "/etc/corosync/corosync.conf")
@@ -297,15 +297,15 @@ def test_a_cluster_is_made_joined_and_changed_by_the_service_itself(power_on: Po
         == told(first, "cat", "/etc/corosync/corosync.conf")
     )
     assert told(first, "sha256sum", "/etc/corosync/authkey") == told(second, "sha256sum", "/etc/corosync/authkey")
-    # A daemon comes back from a restart of its service with what there is now.
+    # After a service restart, the daemon uses the current state.
     told(second, "systemctl", "restart", "totemd.service")
     assert wait_until(lambda: second.run("totemctl", "status")[0] == 0, PATIENCE_S), second.journal()
-    # Who has left stays out, and its service down.
+    # A node that has left stays out, and its service stays stopped.
     told(second, "totemctl", "cluster", "leave")
     assert wait_until(lambda: second.property("totemd.service", "ActiveState") == "inactive", PATIENCE_S)
     assert wait_until(lambda: first.run("totemctl", "status")[0] == 0, PATIENCE_S), first.journal()
     assert wait_until(partial(in_file, first, "removed {", "/etc/corosync/corosync.conf"), PATIENCE_S)
-    # Powered on again it serves nobody, and says why.
+    # When started again, it serves no clients and reports why.
     told(second, "systemctl", "start", "totemd.service")
     why = "node 1 refuses this node (removed)"
     assert wait_until(lambda: why in second.property("totemd.service", "StatusText"), PATIENCE_S), second.journal()
@@ -322,12 +322,12 @@ def test_a_node_killed_or_removed_by_another_stays_down(power_on: PowerOn) -> No
         assert wait_until(lambda: "2 of 2" in second.property("totemd.service", "StatusText"), PATIENCE_S)
         told(first, "totemctl", *command)
         assert wait_until(lambda: daemon_pid(second) == "0", PATIENCE_S), second.journal()
-        # Ten times as long as the unit waits before it starts a daemon again.
+        # Ten times the unit's restart delay.
         time.sleep(1.0)
         assert daemon_pid(second) == "0", f"{command}: {second.journal()}"
-        # By hand it comes back, if it is still a member.
+        # A manual start succeeds only if the node is still a member.
         assert (second.systemctl("start", "totemd.service")[0] == 0) == (command[0] == "kill"), second.journal()
     assert wait_until(lambda: first.run("totemctl", "status")[0] == 0, PATIENCE_S), first.journal()
-    # Of two nodes one has no quorum: whoever looks for what matters finds it.
+    # One node of two has no quorum, which must show in the journal at warning priority.
     serious = told(first, "journalctl", "--no-pager", "--unit=totemd.service", "--priority=warning")
     assert "[QUORUM] this node is within the non-primary component" in serious

@@ -1,4 +1,4 @@
-"""corosync.service on booted machines with Debian's units: never started beside totemd.service, or totemd itself."""
+"""With Debian's units, corosync.service either never runs next to totemd.service or runs totemd itself."""
 
 import re
 import shlex
@@ -67,17 +67,17 @@ def room() -> Iterator[MachineRoom]:
 
 
 def boot(room: MachineRoom, number: int, count: int, *enabled: str, quorum: str = "") -> BootedMachine:
-    """A machine on which Debian's packages are installed, too."""
+    """Boot a host that also has Debian's packages installed."""
     installed = [path for name in DEBIAN if (path := Path("/lib/systemd/system", name)).exists()]
     units = {path.name: path.read_text() for path in installed} | {"guest.service": GUEST}
     machine = room.power_on(number, count, units, enabled, quorum)
-    # It keeps packages from starting anything.
+    # This file prevents packages from starting services.
     told(machine, "rm", "-f", "/usr/sbin/policy-rc.d")
     return machine
 
 
 def told(machine: BootedMachine, *argv: str) -> str:
-    """What a command that must succeed prints."""
+    """Run a command that must succeed, and return its output."""
     status, text = machine.run(*argv, timeout_s=60)
     assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
     return text
@@ -94,8 +94,8 @@ def is_totemd(machine: BootedMachine, unit: str) -> bool:
 
 
 def install_package(machine: BootedMachine) -> None:
-    """What happens to corosync.service when its package is upgraded, and when it is new."""
-    # Its own scripts: they enable the unit and restart it.
+    """Treat corosync.service as an upgrade and a fresh installation of its package would."""
+    # The package's scripts enable and restart the unit.
     told(machine, "dpkg-reconfigure", "--frontend=noninteractive", "corosync")
     assert machine.systemctl("is-enabled", "corosync.service")[1] == "enabled\n"
     machine.run("deb-systemd-invoke", "start", "corosync.service", timeout_s=60)
@@ -113,10 +113,10 @@ def test_nothing_starts_corosync_beside_totemd(room: MachineRoom) -> None:
     assert "pacemaker.service cannot start" in doctor, doctor
     assert running(machine, "totemd.service") == before
     assert running(machine, "corosync.service") == ("", "0")
-    # Nor while it is stopped: it is to come back with the machine's next start.
+    # corosync is also refused while totemd is stopped but enabled, since totemd returns at the next boot.
     told(machine, "systemctl", "stop", "totemd.service")
     assert machine.systemctl("start", "corosync.service")[0] != 0
-    # Who wants corosync says so, and then totemd does not push it out either.
+    # Disabling totemd selects corosync, and totemd then does not displace it.
     told(machine, "systemctl", "disable", "totemd.service")
     told(machine, "systemctl", "start", "corosync.service")
     corosync = running(machine, "corosync.service")
@@ -129,7 +129,7 @@ def test_nothing_starts_corosync_beside_totemd(room: MachineRoom) -> None:
 def test_a_unit_alias_does_not_start_a_second_daemon(room: MachineRoom) -> None:
     machine = boot(room, 1, 1, "totemd.service")
     machine.wait_active("totemd.service")
-    # Two units that become one: systemd may take over the state of either, so both are to be the same.
+    # When two units merge, systemd may keep the state of either, so both must be in the same state.
     told(machine, "systemctl", "stop", "totemd.service")
     told(machine, "ln", "-s", "/usr/local/lib/systemd/system/totemd.service", "/etc/systemd/system/corosync.service")
     told(machine, "systemctl", "daemon-reload")
@@ -137,13 +137,13 @@ def test_a_unit_alias_does_not_start_a_second_daemon(room: MachineRoom) -> None:
         told(machine, "systemctl", verb, "corosync.service")
         assert is_totemd(machine, "totemd.service")
     assert running(machine, "totemd.service") == running(machine, "corosync.service")
-    # It makes way for the unit that lasts.
+    # The permanent unit replaces the alias.
     told(machine, "systemctl", "stop", "totemd.service")
     told(machine, "totemctl", "replace-corosync")
     told(machine, "systemctl", "disable", "corosync.service")
     told(machine, "systemctl", "start", "corosync.service")
     assert is_totemd(machine, "corosync.service")
-    # The scripts of the package that is removed stop it, and start nothing.
+    # The package's removal scripts stop the service and start nothing.
     told(machine, "dpkg", "--remove", "--force-depends", "corosync")
     assert running(machine, "corosync.service") == ("", "0")
     told(machine, "systemctl", "start", "corosync.service")
@@ -151,7 +151,7 @@ def test_a_unit_alias_does_not_start_a_second_daemon(room: MachineRoom) -> None:
 
 
 def test_totemd_runs_as_corosync_service(room: MachineRoom) -> None:
-    """By the calls of pcs, of an administrator and of the package's scripts."""
+    """Uses the same commands as pcs, an administrator and the package's scripts."""
     machine = boot(room, 1, 1, "totemd.service", "guest.service")
     machine.wait_active("totemd.service")
     status, text = machine.run("totemctl", "replace-corosync")
@@ -163,7 +163,7 @@ def test_totemd_runs_as_corosync_service(room: MachineRoom) -> None:
     assert f"{own} is a custom unit" in machine.run("totemctl", "replace-corosync")[1]
     told(machine, "rm", own)
     told(machine, "totemctl", "replace-corosync")
-    # What was enabled still is, and what waits for quorum goes on with it.
+    # The unit stays enabled, and units that wait for quorum still work with it.
     assert told(machine, "systemctl", "is-enabled", "corosync.service") == "enabled\n"
     told(machine, "systemctl", "stop", "totemd-quorum.service")
     told(machine, "systemctl", "start", "corosync.service")
@@ -176,14 +176,14 @@ def test_totemd_runs_as_corosync_service(room: MachineRoom) -> None:
     for words in (["disable"], ["enable"], ["disable", "--now"], ["enable", "--now"], ["restart"], ["reload"]):
         told(machine, "systemctl", *words, "corosync.service")
         assert is_totemd(machine, "corosync.service") == (words != ["disable", "--now"])
-    # After a crash it stays down, as corosync does, and can be started whatever it has left behind.
+    # After a crash it stays down, as corosync does, and leftover state does not prevent a start.
     killed = running(machine, "corosync.service")
     told(machine, "kill", "-KILL", killed[1])
     assert wait_until(lambda: machine.property("corosync.service", "ActiveState") == "failed", 20), machine.journal()
     told(machine, "systemctl", "start", "corosync.service")
     told(machine, "systemctl", "start", "corosync-notifyd.service")
     assert machine.systemctl("start", "totemd.service")[0] != 0
-    # Once more: for an update, without a stop.
+    # Repeating the command, as for an update, does not stop the daemon.
     before = running(machine, "corosync.service")
     told(machine, "totemctl", "replace-corosync")
     assert running(machine, "corosync.service") == before
@@ -192,7 +192,7 @@ def test_totemd_runs_as_corosync_service(room: MachineRoom) -> None:
     assert running(machine, "corosync-notifyd.service") == ("", "0")
     told(machine, "totemctl", "replace-corosync", "--undo")
     assert machine.run("systemctl", "is-enabled", "corosync.service")[1] == "disabled\n"
-    # The state that root has written is no obstacle.
+    # State files written by root do not prevent the start.
     told(machine, "systemctl", "enable", "--now", "totemd.service")
     machine.wait_active("totemd.service")
 
@@ -209,7 +209,7 @@ def test_the_quorum_device_starts_and_stops_with_totemd(room: MachineRoom) -> No
         text = machine.run("corosync-quorumtool", "-s")[1]
         return re.search(r"Total votes: +2\n.*A,V,NMW n1.*Qdevice", text, re.S) is not None
 
-    # It brings the daemon with it.
+    # This starts the daemon as a dependency.
     told(machine, "systemctl", "start", "corosync-qdevice.service")
     assert is_totemd(machine, "corosync.service")
     assert wait_until(votes, 30, 0.5), machine.journal()
@@ -226,13 +226,13 @@ def test_pacemaker_moves_a_resource(room: MachineRoom) -> None:
     machines = [boot(room, number, 2) for number in (1, 2)]
     for machine in machines:
         told(machine, "totemctl", "replace-corosync")
-        # It brings the daemon with it.
+        # This starts the daemon as a dependency.
         told(machine, "systemctl", "start", "pacemaker.service")
         assert is_totemd(machine, "corosync.service")
     one = machines[0]
     formed = wait_until(lambda: "Online: [ n1 n2 ]" in one.run("crm_mon", "-1")[1], 90, 0.5)
     assert formed, one.run("crm_mon", "-1")[1] + one.journal()
-    # What crm_report goes by; the command that asks must not have the name in its arguments.
+    # crm_report detects the cluster type this way. The daemon's name must not appear in the command's arguments.
     told(one, "sh", "-c", r"printf '. /usr/share/pacemaker/report.common\nget_cluster_type\n' > /run/look")
     assert told(one, "bash", "/run/look").splitlines()[-1] == "corosync"
     for name, value in OPTIONS.items():
@@ -242,7 +242,7 @@ def test_pacemaker_moves_a_resource(room: MachineRoom) -> None:
     there = place_of_resource(one)
     stopped, stays = machines if there == "n1" else reversed(machines)
     told(stopped, "systemctl", "stop", "corosync.service")
-    # pacemaker has stopped with it, and before it.
+    # pacemaker was stopped too, before the daemon.
     assert running(stopped, "pacemaker.service") == ("", "0")
     assert wait_until(lambda: place_of_resource(stays) not in (None, there), 60, 0.5), stays.run("crm_mon", "-1")[1]
 
@@ -283,6 +283,6 @@ def test_a_crash_does_not_disarm_the_watchdog(room: MachineRoom) -> None:
 
 
 def place_of_resource(machine: BootedMachine) -> str | None:
-    """The node on which it runs, as pacemaker on this machine knows it."""
+    """Return the node that runs the resource, according to this host's pacemaker."""
     found = re.search(r"\* ip\s.*Started (\w+)", machine.run("crm_mon", "-1")[1])
     return found[1] if found else None

@@ -1,4 +1,4 @@
-"""Rings in shared memory: against libqb's own, and against memory that makes no sense."""
+"""Shared-memory ring buffers, tested against libqb's implementation and against corrupt memory."""
 
 import ctypes
 import os
@@ -26,12 +26,12 @@ from worlds.ring_memory import Count, Memory
 
 CREATE, SHARED_PROCESS = 1, 8
 SIZE = 4096
-"""Bytes of a small ring's data."""
+"""The data size of a small ring buffer, in bytes."""
 MESSAGE_MAX = 3000
 
 
 class LibqbRing:
-    """A ring that libqb has made, and the files it consists of."""
+    """A ring buffer created by libqb, and its files."""
 
     def __init__(self) -> None:
         self._qb = qb = ctypes.CDLL("libqb.so.100", use_errno=True)
@@ -78,7 +78,7 @@ class LibqbRing:
 
 
 class AgainstLibqb(RuleBasedStateMachine):
-    """Chunks go through a ring whose one end is libqb's and whose other end is ours."""
+    """Passes chunks through a ring buffer with libqb at one end and totemd at the other."""
 
     we_write: bool
 
@@ -94,7 +94,7 @@ class AgainstLibqb(RuleBasedStateMachine):
     def write(self, size: int, fill: bytes) -> None:
         message = (fill * size)[:size]
         if self.we_write:
-            # libqb tells by it what is free. Our writer keeps its place to itself.
+            # libqb computes the free space from the write pointer, which totemd's writer does not publish.
             SharedFile(self.theirs.header).write(0, (self.writer._at // ring.WORD).to_bytes(4, "little"))
         expected = self.theirs.free >= size + ring.CHUNK_SPARE
         assert (self.writer.put(message) if self.we_write else self.theirs.write(message)) == expected
@@ -143,7 +143,7 @@ def test_semaphore_layout_of_this_host_is_supported() -> None:
     count=st.integers(0, 2**31),
 )
 def test_corrupt_ring_buffer_gives_an_error_or_nothing(header: bytes, data: bytes, count: int) -> None:
-    """However it is spoilt: messages of bounded size, nothing, or BadRing."""
+    """Any corruption yields messages of bounded size, nothing, or BadRing."""
     reader = RingReader(Memory(header, ring.HEADER_SIZE), Memory(data, SIZE), Count(count), SIZE, MESSAGE_MAX)
     with suppress(BadRing):
         for _ in range(20):
@@ -156,7 +156,7 @@ def test_corrupt_ring_buffer_gives_an_error_or_nothing(header: bytes, data: byte
 
 @given(places=st.lists(st.binary(max_size=12), max_size=30), size=st.integers(0, MESSAGE_MAX))
 def test_a_bogus_read_pointer_cannot_cause_out_of_bounds_writes(places: list[bytes], size: int) -> None:
-    """What is written stays within the ring, whatever place the client claims to have."""
+    """Writes stay within the buffer, whatever read position the client claims."""
     header = Memory(bytes(ring.HEADER_SIZE))
     writer = RingWriter(header, Memory(bytes(SIZE)), Count(), SIZE)
     with suppress(BadRing):
@@ -177,7 +177,7 @@ def shared_memory() -> Iterator[SharedMemory]:
 
 @pytest.mark.parametrize("part", ["header", "data"])
 def test_truncated_files_end_the_connection_alone(part: str) -> None:
-    """A file may be cut off at any moment: no access kills us, and the client's is the only loss."""
+    """A file may be truncated at any time. This must not crash the daemon, and affects only that client."""
     with shared_memory() as memory:
         assert memory.responses.put(b"before")
         header = os.open(f"{memory.paths[0]}-header", os.O_WRONLY)

@@ -1,4 +1,4 @@
-"""Frames: what was encoded comes back in any chunking; everything else is a BadFrame and nothing worse."""
+"""Frames round-trip however the stream is split, and invalid input raises only BadFrame."""
 
 import struct
 from itertools import pairwise

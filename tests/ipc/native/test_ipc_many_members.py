@@ -1,4 +1,4 @@
-"""A group of many local clients: a change is encoded once, and what waits for them all is there once."""
+"""In a group with many local clients, each membership change is encoded and buffered only once."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from worlds.ipc_world import World
 
 
 class Told:
-    """What becomes of `count` clients that join one group and leave it, and read nothing before the end."""
+    """Measures encodings and buffered bytes when `count` clients join and leave a group without reading."""
 
     def __init__(self, count: int, patch: pytest.MonkeyPatch) -> None:
         self.encoded = 0
@@ -33,7 +33,7 @@ class Told:
 
 def test_each_change_is_encoded_once_and_kept_once(monkeypatch: pytest.MonkeyPatch) -> None:
     few, many = Told(30, monkeypatch), Told(120, monkeypatch)
-    # The last leave is told to the one that leaves.
+    # The last leave is reported to the leaving client.
     assert (few.encoded, many.encoded) == (60, 240)
     # Four times the clients are told of four times the changes, with four times the members in each.
     assert 40 < many.bytes / few.bytes < 64
@@ -43,7 +43,6 @@ def test_each_change_is_encoded_once_and_kept_once(monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.parametrize("count", [1, 5, 100])
 def test_shared_encoding_matches_a_normal_event_frame(count: int) -> None:
-    """However it is put together."""
     world = World()
     world.form(1)
     client = world.client()

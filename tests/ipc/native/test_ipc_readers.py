@@ -1,4 +1,4 @@
-"""What a user whom section `readers` alone lists may do on the native socket: look, and no more."""
+"""A user who is listed only in the `readers` section has read-only access to the native socket."""
 
 import pytest
 
@@ -59,7 +59,7 @@ def test_a_reader_may_do_nothing_else(world: World, do: str) -> None:
 
 
 def fitting(argument: Argument) -> object:
-    """A value that the request takes."""
+    """Return a valid value for a request argument."""
     if not argument.required:
         return argument.default
     for value in (1, True, "a", b"abc", bytes(32), "viewer", "settled", "file_rescued", {"hake": "192.0.2.1"}):

@@ -248,7 +248,7 @@ def test_rejoin_waits_for_the_leave_and_gets_a_ready_event(world: World, client:
 
 
 def test_a_leave_may_follow_the_join_at_once(world: World, client: Client) -> None:
-    """Whoever has only one message to send does not have to wait for the token before it goes."""
+    """A client with only one message to send need not wait for the token before it leaves."""
     client.ok("cpg_join", group=b"g")
     client.ok("cpg_leave", group=b"g")
     world.settle()

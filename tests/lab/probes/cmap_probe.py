@@ -1,7 +1,7 @@
-"""A program that asks a daemon's cmap through libcmap.so.4 whatever may go wrong, and prints what comes of it.
+"""Exercise a daemon's cmap through libcmap.so.4, including the error cases, and print the results.
 
-One line "<what>: <code> <more>" for each call. Two daemons that behave alike give the same lines; what differs between
-any two runs (process ids, times) is not printed. It loads libcmap itself, so it runs in the daemon's namespaces.
+Each call prints one line, "<what>: <code> <more>". Daemons that behave alike produce the same lines; values that vary
+between runs (pids, times) are omitted. The program loads libcmap itself, so it runs in the daemon's namespaces.
 """
 
 import ctypes as c
@@ -13,7 +13,7 @@ OK = 1
 TYPES = {"i8": 1, "u8": 2, "i16": 3, "u16": 4, "i32": 5, "u32": 6, "i64": 7, "u64": 8, "flt": 9, "dbl": 10}
 STRING, BINARY = 11, 12
 EVENT_S = 0.02
-"""Within this a client sees an event that the daemon has sent."""
+"""The maximum time for an event from the daemon to reach a client."""
 
 
 class Value(c.Structure):
@@ -46,7 +46,7 @@ class Probe:
         self.report(f"set {shown(key)} type {kind} {shown(data)}", self.set(key, kind, data))
 
     def get(self, key: bytes, room: int | None) -> None:
-        """`room`: bytes of the buffer; None: no buffer."""
+        """Read a key into a buffer of `room` bytes, or without a buffer if `room` is None."""
         size = c.c_size_t(room or 0)
         kind = c.c_int()
         buffer = None if room is None else c.create_string_buffer(b"\xee" * max(room, 1), max(room, 1))
@@ -94,8 +94,8 @@ class Probe:
         self.report("untrack", self.lib.cmap_track_delete(self.handle, tracker))
 
     def dispatch(self) -> None:
-        """Print the events that have come; sorted by nothing but their coming."""
-        # Events of earlier calls are on their way before a later one is answered.
+        """Print the received events in arrival order."""
+        # A round trip ensures that the events of earlier calls have been sent.
         self.lib.cmap_get(self.handle, b"probe.none", None, c.byref(c.c_size_t()), c.byref(c.c_int()))
         fd = c.c_int()
         self.lib.cmap_fd_get(self.handle, c.byref(fd))

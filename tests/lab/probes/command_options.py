@@ -1,6 +1,6 @@
-"""What a program's command line understands, as JSON: python command_options.py PROGRAM WORDS...
+"""Print a program's command-line syntax as JSON: python command_options.py PROGRAM WORDS...
 
-The program is run with these words, and stopped when it has told argparse all that it understands.
+The program is run with these arguments, and stopped once it has built its argparse parser.
 """
 
 import argparse
@@ -13,7 +13,7 @@ MANY: Final = 1_000_000
 
 
 def understood(parser: argparse.ArgumentParser) -> dict[str, Any]:
-    """The options of a parser, those that it demands, how many arguments it takes, and its commands with theirs."""
+    """Describe a parser's options, required options, argument count and, recursively, subcommands."""
     options, demands, commands, least, most = {}, [], {}, 0, 0
     for action in parser._actions:
         takes = counted(action)
@@ -30,7 +30,7 @@ def understood(parser: argparse.ArgumentParser) -> dict[str, Any]:
 
 
 def counted(action: argparse.Action) -> tuple[int, int]:
-    """The least and the greatest number of words that go with it."""
+    """Return the minimum and maximum number of arguments that an action takes."""
     if action.nargs is None:
         return 1, 1
     if isinstance(action.nargs, int):
@@ -39,7 +39,7 @@ def counted(action: argparse.Action) -> tuple[int, int]:
 
 
 def tell(parser: argparse.ArgumentParser, *_: object) -> NoReturn:
-    """In the place of `parse_args`."""
+    """Replacement for `parse_args`."""
     print(json.dumps(understood(parser)))
     sys.exit(0)
 

@@ -1,11 +1,11 @@
-"""Programs with habits that leave much unread, or that never look up from sending. They use libcpg.
+"""libcpg clients that build up a backlog of unread messages, or only send.
 
-    cpg_habits.py threads COUNT          one thread sends without a pause, another one reads, and is slower
-    cpg_habits.py between COUNT MEMBERS  one of MEMBERS processes that all read only between two messages of theirs
-    cpg_habits.py pause COUNT            one pauses while another one sends so many messages, and then reads them
-    cpg_habits.py send                   sends until there is an error, and prints it
+    cpg_habits.py threads COUNT          one thread sends continuously while another reads more slowly
+    cpg_habits.py between COUNT MEMBERS  one of MEMBERS processes that read only between their own sends
+    cpg_habits.py pause COUNT            one client pauses while another sends COUNT messages, then reads them
+    cpg_habits.py send                   sends until an error occurs, and prints it
 
-The first three end with status 0 once every message that was accepted has been read, in its order.
+The first three exit with status 0 once every accepted message has been read in order.
 """
 
 import ctypes
@@ -22,7 +22,7 @@ NUMBER = struct.Struct("=I")
 
 
 def joined(group: bytes, members: int = 1) -> Cpg:
-    """A member of a group that is complete."""
+    """Join a group, and wait until it has all its members."""
     connection = Cpg("one", quiet=True)
     connection.join(group)
     connection.expect_members(members)
@@ -30,7 +30,7 @@ def joined(group: bytes, members: int = 1) -> Cpg:
 
 
 def in_order(connection: Cpg, pause_s: float = 0.0) -> None:
-    """Have all messages of one sender looked at as they come, each for a while."""
+    """Install a callback that checks the order of one sender's messages and sleeps `pause_s` after each."""
     expected = 0
 
     def heard(_: int, message: bytes) -> None:
@@ -43,7 +43,7 @@ def in_order(connection: Cpg, pause_s: float = 0.0) -> None:
 
 
 def multicast(connection: Cpg, data: bytes) -> int:
-    """Try it once."""
+    """Try to multicast once."""
     buffer = ctypes.create_string_buffer(data, len(data))
     vector = IoVector(base=ctypes.addressof(buffer), length=len(data))
     code: int = connection.lib.cpg_mcast_joined(connection.handle, 2, ctypes.byref(vector), 1)
@@ -51,7 +51,7 @@ def multicast(connection: Cpg, data: bytes) -> int:
 
 
 def send(connection: Cpg, data: bytes) -> None:
-    """Repeat it for as long as it takes, and do nothing else."""
+    """Retry the multicast until it is accepted, without reading in between."""
     while (code := multicast(connection, data)) == TRY_AGAIN:
         pass
     assert code == OK, code
@@ -80,7 +80,7 @@ def between(count: int, members: int) -> None:
         send(connection, data)
         assert (code := connection.dispatch(ALL)) == OK, code
     connection.wait(lambda: connection.delivered >= count * members)
-    # Nobody goes before all have everything.
+    # No member leaves until all have received everything.
     send(connection, b"end")
     connection.wait(lambda: connection.delivered >= (count + 1) * members)
 

@@ -1,7 +1,7 @@
-"""Calls corosync's own libcfg and libvotequorum, unmodified, and prints what they return and call back.
+"""Call corosync's unmodified libcfg and libvotequorum, and print their results and callbacks.
 
-A program of its own: it runs beside a node, in that node's namespaces, and plays the script that it reads from its
-standard input, Python that finds `Cfg`, `Votequorum` and `say` there. What it prints can be compared between daemons.
+This standalone program runs in a node's namespaces. It executes a Python script from standard input, with `Cfg`,
+`Votequorum` and `say` predefined. Its output can be compared between daemons.
 """
 
 import ctypes
@@ -19,7 +19,7 @@ OK = 1
 
 
 def say(*words: object) -> None:
-    """Print at once."""
+    """Print and flush."""
     print(*words, flush=True)
 
 
@@ -109,13 +109,13 @@ class _Connection:
         return descriptor.value
 
     def take(self) -> list[tuple[Any, ...]]:
-        """The events that have come."""
+        """Return and clear the events received so far."""
         self.call("dispatch", DISPATCH_ALL)
         events, self.events = self.events, []
         return events
 
     def wait(self, condition: Callable[[tuple[Any, ...]], bool]) -> list[tuple[Any, ...]]:
-        """Events up to the first that satisfies the condition, or all that come while one waits for it."""
+        """Return the events up to the first that satisfies `condition`, or all received before the timeout."""
         deadline = time.monotonic() + EVENT_PATIENCE_S
         taken: list[tuple[Any, ...]] = []
         while time.monotonic() < deadline:

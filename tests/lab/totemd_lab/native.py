@@ -1,4 +1,4 @@
-"""One question on the native socket, in the plainest way."""
+"""A minimal client for single requests on the native socket."""
 
 import socket
 import struct
@@ -9,12 +9,12 @@ import msgpack
 
 
 def status(path: Path, timeout_s: float = 2.0) -> dict[str, Any] | None:
-    """The node's status, or None while nobody answers."""
+    """Return the node's status, or None if the daemon does not answer."""
     return ask(path, "status", timeout_s)
 
 
 def ask(path: Path, request: str, timeout_s: float = 2.0) -> dict[str, Any] | None:
-    """The answer to a request without arguments, or None when there is none in time or it is an error."""
+    """Send a request without arguments; return its result, or None on timeout or error."""
     try:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(timeout_s)

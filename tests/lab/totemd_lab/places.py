@@ -1,8 +1,8 @@
-"""Where a node runs: the machine itself, or a network and mount namespace held open by a process of ours.
+"""Where a node runs: on the host, or in network and mount namespaces held open by a child process.
 
-The namespaces have no names and no files, so nothing is left behind whatever happens: the holder is killed with
-this Python process (prctl PDEATHSIG), and a namespace ends with its last process. The signal follows the *thread*
-that started a child, so children are started from the main thread only.
+The namespaces have no names or files, so they cannot leak: the holder is killed with this Python process (prctl
+PDEATHSIG), and a namespace ends with its last process. The signal is tied to the *thread* that started a child, so
+start children only from the main thread.
 """
 
 import os
@@ -20,8 +20,10 @@ PRIVATE_MOUNTS = ("/run", "/dev/shm", "/var/lib/corosync")
 """Directories with paths compiled into corosync and its libraries; each node has its own."""
 
 SLOWNESS = float(os.environ.get("TOTEMD_LAB_SLOWNESS", "3"))
-"""How many times longer everything may take than its limit says. Limits are for what hangs: they leave an idle machine
-with two processors much time, and this is for one that is busy."""
+"""A multiplier for all timeouts, for busy hosts.
+
+The timeouts only catch hangs, and are generous for an idle host with two CPUs.
+"""
 
 PYTHON = os.environ.get("TOTEMD_LAB_PYTHON") or sys.executable
 """The interpreter that runs the daemons. `make test-system` sets it to that of the compiled build."""
@@ -30,27 +32,27 @@ HOLD = "ip link set lo up && {mounts} echo ready && exec sleep infinity"
 
 
 class LabError(Exception):
-    """The laboratory itself failed; nothing is said about the daemons."""
+    """A failure of the lab itself, which implies nothing about the daemons."""
 
 
 class Place(Protocol):
-    """Runs commands somewhere."""
+    """An environment that runs commands: the host or a namespace."""
 
     def command(self, argv: Sequence[str]) -> list[str]:
-        """`argv` as a command of the machine itself that runs there and dies with this process."""
+        """Wrap `argv` in a host command that runs it in this place and dies with this process."""
 
     def close(self) -> None:
-        """End the place. Idempotent."""
+        """Destroy the place. Idempotent."""
 
 
 class Plugged(Place, Protocol):
-    """A place with a network of its own, which a cable can be put into."""
+    """A place with its own network namespace, which can be attached to a bridge."""
 
     pid: int
 
 
 class Machine:
-    """The machine's own namespaces: for nodes on 127.0.0.0/8, which need no privilege."""
+    """The host's own namespaces, for nodes on 127.0.0.0/8, which need no privileges."""
 
     def command(self, argv: Sequence[str]) -> list[str]:
         return [*BOUND_TO_US, *argv]
@@ -90,7 +92,7 @@ class Bridge:
     """An Ethernet switch in a namespace of its own; every attached place gets one interface."""
 
     def __init__(self, interface: str = "eth0") -> None:
-        """`interface` is what the places call theirs."""
+        """`interface` is the name of the interface created in each attached place."""
         self._interface = interface
         self._place = Namespace(mounts=())
         # Snooping would need an IGMP querier to keep multicast flowing.
@@ -113,7 +115,7 @@ class Bridge:
         self._ip(f"link set p{number} {'up' if up else 'down'}")
 
     def set_mtu(self, number: int, mtu_bytes: int) -> None:
-        """What the `number`th place's port of the switch carries; the place's own interface is its own affair."""
+        """Set the MTU of the `number`th place's switch port. The place's own interface is unchanged."""
         self._ip(f"link set p{number} mtu {mtu_bytes}")
 
     @property
@@ -131,7 +133,7 @@ class Bridge:
 def run(
     place: Place, argv: Sequence[str], *, text_in: str = "", timeout_s: float = 20.0, check: bool = True
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command there to its end. With `check`, raises LabError with its output when it fails."""
+    """Run a command in `place` and wait for it. With `check`, raise LabError with its output if it fails."""
     result = subprocess.run(
         place.command(argv), input=text_in, capture_output=True, text=True, timeout=timeout_s * SLOWNESS, check=False
     )
@@ -156,23 +158,23 @@ class Process:
         self.pid = self._popen.pid
 
     def running(self) -> bool:
-        """Whether it has not ended."""
+        """Return whether the process is still running."""
         return self._popen.poll() is None
 
     def wait(self, timeout_s: float) -> int:
-        """Its exit status (negative: killed by that signal). Raises LabError when it does not end."""
+        """Return the exit status (negative: killed by that signal). Raise LabError on timeout."""
         try:
             return self._popen.wait(timeout_s * SLOWNESS)
         except subprocess.TimeoutExpired:
             raise LabError(f"still runs after {timeout_s} s: {self.output}") from None
 
     def signal(self, number: signal.Signals) -> None:
-        """Send it a signal; no effect when it has ended."""
+        """Send a signal, unless the process has exited."""
         if self.running():
             self._popen.send_signal(number)
 
     def close(self) -> None:
-        """Kill it. Idempotent."""
+        """Kill the process. Idempotent."""
         self.signal(signal.SIGKILL)
         self._popen.wait()
         self._file.close()

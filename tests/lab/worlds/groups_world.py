@@ -1,4 +1,4 @@
-"""The groups layer between a ring with two send queues and an upper layer that takes notes."""
+"""The groups layer between a fake ring with two send queues and a recording upper layer."""
 
 from collections import deque
 
@@ -16,7 +16,7 @@ NODES = (1, 2, 3)
 
 
 class QueueRing:
-    """The ring's two send queues; nothing leaves them but by `take`."""
+    """The ring's two send queues, which only `take` drains."""
 
     def __init__(self, capacity: int = QUEUE_SIZE) -> None:
         self.capacity = capacity
@@ -59,7 +59,7 @@ class QueueRing:
 
 
 class Recorder:
-    """An upper layer that notes what it is told."""
+    """An upper layer that records its calls."""
 
     def __init__(self) -> None:
         self.messages: list[tuple[bytes, NodeId, bytes]] = []

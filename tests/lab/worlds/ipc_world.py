@@ -1,4 +1,4 @@
-"""One node with its real services and a total order in memory, and clients of its native socket without a socket."""
+"""One node with real services, an in-memory total order, and native clients that need no socket."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -29,7 +29,7 @@ HELLO: Frame = {"hello": {"protocol": 1, "client": "test"}}
 
 
 class FakeNode:
-    """What the node itself answers."""
+    """Answers the requests that the node itself would handle."""
 
     def __init__(self, host: FakeHost) -> None:
         self._host = host
@@ -84,7 +84,7 @@ class FakeNode:
 
 
 class PatientRing:
-    """Waits for whoever is silent."""
+    """A fake ring that accepts any announced pause."""
 
     notices_silence = True
 
@@ -93,7 +93,7 @@ class PatientRing:
 
 
 class World:
-    """Node 1. Its order of messages advances with `settle`; node 2 speaks through `deliver`."""
+    """Node 1. `settle` delivers its queued messages; `deliver` injects messages from node 2."""
 
     def __init__(self, *, provider: bool = True, access: AccessSettings | None = None, managed: bool = False) -> None:
         self.host = FakeHost(1)
@@ -127,7 +127,7 @@ class World:
         self._members: tuple[NodeId, ...] = ()
 
     def begin_ring(self, *members: NodeId) -> RingId:
-        """A new configuration; synchronization is in progress from here on."""
+        """Install a new configuration and start synchronization."""
         old, self._members = self._members, members
         self._rings += 1
         self._ring = RingId(min(members), self._rings)
@@ -148,7 +148,7 @@ class World:
         return self._ring
 
     def finish_ring(self, *others: tuple[NodeId, bytes]) -> None:
-        """Synchronize; `others` are messages of other nodes in this round. Then "ready", as the node does it."""
+        """Finish synchronization, with `others` as the other nodes' messages, and signal "ready" as Node does."""
         for service in self._synchronizable:
             while not service.sync_process():
                 pass
@@ -163,18 +163,18 @@ class World:
         self.services.queue_became_ready()
 
     def form(self, *members: NodeId) -> RingId:
-        """A whole change of the ring; the others have no processes."""
+        """Perform a complete ring change. The other nodes have no client processes."""
         ring = self.begin_ring(*members)
         self.finish_ring()
         return ring
 
     def deliver(self, sender: NodeId, message: bytes) -> None:
-        """A message at its place in the order."""
+        """Deliver a message as the next in the total order."""
         header = decode_service_header(message)
         self._hosted[header.service].receive(header.function, sender, message)
 
     def settle(self) -> None:
-        """The token goes round until nothing is queued."""
+        """Simulate token rotations until nothing is queued."""
         while self.host.queue:
             self._deliver_all(self.host.queue)
             self.cpg.retry_pending()
@@ -185,7 +185,7 @@ class World:
             self.deliver(1, queue.pop(0))
 
     def client(self, credentials: Credentials = ROOT) -> "Client":
-        """A client that has said hello."""
+        """Return a client that has completed the handshake."""
         client = Client(self, credentials)
         client.send(HELLO)
         client.welcome = client.take()
@@ -193,7 +193,7 @@ class World:
 
 
 class Client:
-    """The other end of a session."""
+    """The client side of a session."""
 
     def __init__(self, world: World, credentials: Credentials = ROOT) -> None:
         self.world = world
@@ -203,7 +203,7 @@ class Client:
         self._ident = 0
 
     def send(self, *frames: Frame) -> None:
-        """Frames, in one piece; all their turns."""
+        """Send the frames in one write, and let the session process all of them."""
         self.send_bytes(b"".join(map(encode_frame, frames)))
 
     def send_bytes(self, data: bytes) -> None:
@@ -212,19 +212,19 @@ class Client:
             self.session.resume()
 
     def take(self) -> list[Frame]:
-        """Everything the daemon has written since the last time."""
+        """Return everything that the daemon has written since the last call."""
         chunks = self.session.take_output()
         self.session.written(sum(map(len, chunks)))
         return self._decoder.feed(b"".join(chunks))
 
     def ask(self, do: str, /, **given: object) -> int:
-        """Send a request; its id."""
+        """Send a request and return its id."""
         self._ident += 1
         self.send({"id": self._ident, "do": do, "with": given})
         return self._ident
 
     def reply(self, do: str, /, **given: object) -> Frame:
-        """Ask, and take the reply, which must be the next thing that comes."""
+        """Send a request and return its reply, which must be the next frame."""
         before = self.take()
         assert before == [], "events were not looked at"
         ident = self.ask(do, **given)
@@ -247,7 +247,7 @@ class Client:
         return reply["error"]["code"], reply["error"]["message"]
 
     def joined(self, group: bytes) -> int:
-        """Join and be in; the subscription's id, and no event left."""
+        """Join a group, consume the resulting events, and return the subscription id."""
         self.ok("cpg_join", group=group)
         ident = self._ident
         self.world.settle()

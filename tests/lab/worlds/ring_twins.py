@@ -1,4 +1,4 @@
-"""Two cores that know the same, to be given the same input in two ways; and what each made of it."""
+"""Differential testing: feed two identical cores the same input by different paths and compare them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SENDS = st.lists(st.tuples(st.integers(1, 4), st.integers(1, 60), st.booleans(),
 
 
 class Recorder:
-    """An upper layer that notes what it is called for, and answers as the real one would."""
+    """An upper layer that records its calls and answers as the real one would."""
 
     def __init__(self, waits: bool) -> None:
         self.calls: list[tuple[str, tuple[Any, ...]]] = []
@@ -44,12 +44,12 @@ class Recorder:
 
     @property
     def events(self) -> list[tuple[str, tuple[Any, ...]]]:
-        """Without the calls that may be left out where nobody waits for them."""
+        """The recorded calls. Token callbacks are optional, and omitted, unless the upper layer waits for them."""
         return [call for call in self.calls if self._waits or call[0] not in ("token_received", "token_sent")]
 
 
 def state_of(core: Core) -> dict[str, object]:
-    """Everything a core knows, comparable."""
+    """Return a core's entire state in a comparable form."""
     return {name: _comparable(value) for name, value in vars(core).items() if name not in ("upper", "emit", "random")}
 
 
@@ -64,7 +64,7 @@ def _comparable(value: Any) -> object:
 
 
 def twin_of(core: Core) -> tuple[Core, list[RingEffect], Recorder]:
-    """A copy that shares nothing that changes, what it emits, and what it calls."""
+    """Return a deep copy of the core, the list of its effects, and the recorder of its upcalls."""
     effects: list[RingEffect] = []
     recorder = Recorder(core.upper.waits_for_token())
     emit: Any = effects.append
@@ -73,7 +73,7 @@ def twin_of(core: Core) -> tuple[Core, list[RingEffect], Recorder]:
 
 
 def hand_on(effects: list[Any], recorder: Recorder, emit: Any, upper: Any) -> None:
-    """Have done what was only noted."""
+    """Replay recorded effects and upcalls on the real `emit` and `upper`."""
     for effect in effects:
         emit(effect)
     for name, arguments in recorder.calls:

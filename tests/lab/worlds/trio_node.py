@@ -1,4 +1,4 @@
-"""A node alone in its ring on trio's clock, for a front with real connections: no ring sockets, no disk."""
+"""A single node on trio's clock, to test a front end with real connections. No ring sockets or disk."""
 
 import os
 import select
@@ -15,7 +15,7 @@ QUICK = "token: 200\nconsensus: 240\njoin: 30"
 
 
 class Front(Protocol):
-    """What the loop has to do with a front."""
+    """The interface that the event loop needs from a front end."""
 
     @property
     def busy(self) -> bool: ...
@@ -47,7 +47,7 @@ class TrioNode:
             self.log.append(effect.text)
 
     def pump(self) -> None:
-        """What a front calls after each input of a client."""
+        """Called by the front end after each client input."""
         self.front.flush()
         self._moved.set()
 

@@ -1,4 +1,4 @@
-"""What a node says to those who show their credentials, by its configuration."""
+"""How a node admits or refuses peers, given their credentials and its configuration."""
 
 from dataclasses import replace
 
@@ -33,7 +33,7 @@ def admission(configuration: Configuration, digest: bytes = DIGEST) -> Admission
 
 
 def shown(nodeid: int = 2, **changed: object) -> Credentials:
-    """What a good node shows, but for what is changed."""
+    """Return valid credentials, with the fields in `changed` overridden."""
     plain = Credentials(CLUSTER, UUIDS[nodeid] if nodeid < 5 else b"x" * 16, nodeid, f"n{nodeid}", 5, DIGEST, 0)
     return replace(plain, **changed)  # type: ignore[arg-type]
 
@@ -76,7 +76,7 @@ def test_an_unknown_digest_is_compared_with_nothing() -> None:
 
 
 def test_unmanaged_clusters_check_only_the_nodelist() -> None:
-    """Versions are whatever people write; nobody has a uuid."""
+    """Configuration versions are arbitrary there, and nodes have no uuids."""
     plain = small_configuration("10.0.0.1", "10.0.0.2", totem="config_version: 5")
     judge = admission(plain).judge
     ident = cluster_id_of(plain)

@@ -1,4 +1,4 @@
-"""Members know how well they hear each other, and who is to blame where packets get lost."""
+"""Members measure the packet loss between them and identify the node that causes it."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -66,7 +66,7 @@ def test_a_node_that_loses_packets_on_all_paths_is_named(count, data):
 
 @given(st.dictionaries(st.tuples(st.integers(1, 9), st.integers(10, 19)), st.floats(0, 1)))
 def test_each_lossy_path_is_covered_by_a_warning(losses):
-    """By a warning that has both its ends."""
+    """The warning must name both ends of the path."""
     told = [set(warning.nodes) for warning in loss_warnings(losses)]
     for way, share in losses.items():
         assert (share >= WARNING_LOSS) <= any(set(way) <= nodes for nodes in told)
@@ -80,6 +80,6 @@ def test_skipped_sequence_numbers_count_as_lost():
     assert peer.losses.count == 1 + 2 + 3 + SAMPLES_MIN - 1
     assert round(peer.loss * peer.losses.count) == 3
     before = peer.losses.count
-    # A new life.
+    # A new incarnation.
     assert peer.heard(1, 2.0)
     assert peer.losses.count == before

@@ -1,4 +1,4 @@
-"""A node behind its seal: sizes, answers to whom, keys, new nodelists, and what is told of it."""
+"""A node with encryption: packet sizes, reply addresses, keys, nodelist changes and reporting."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ QUICK = "secauth: on\ntoken: 1000\ntoken_coefficient: 0"
 
 
 class Sealed:
-    """A node, what it sends, and what it logs. Its disk answers at once."""
+    """An encrypted node with its sent datagrams and its log. Disk operations complete immediately."""
 
     def __init__(self, configuration: Configuration, key: Key = KEY, number: int = 0) -> None:
         self.random = Random(f"{configuration.local.nodeid} {number}")
@@ -38,7 +38,7 @@ class Sealed:
         self.sent: list[tuple[str | NodeId | None, bytes]] = []
         self.logged: list[str] = []
         self.wills: list[bytes] = []
-        """Last wills, as they are handed over."""
+        """The last wills that the node has emitted, in order."""
         self.now = 100.0
         self.node = Node(
             configuration,
@@ -99,7 +99,7 @@ class Sealed:
 
 
 class Wire:
-    """Passes on what nodes send until nobody sends, or until time is up."""
+    """Forwards datagrams between nodes until all are idle or the time is up."""
 
     def __init__(self, *nodes: Sealed) -> None:
         self.nodes = {node.address: node for node in nodes}
@@ -182,7 +182,7 @@ def test_a_node_with_another_key_stays_alone_and_logs_it_once(monkeypatch: pytes
 
 
 def test_two_clusters_of_one_name_notice_each_other():
-    """Somebody has typed `create` on the second machine, too, instead of `join`."""
+    """The operator ran `create` instead of `join` on the second host."""
     two: list[Sealed] = []
     for address, key, ident in ((ADDRESSES[0], KEY, "1"), (ADDRESSES[1], OTHER_KEY, "2")):
         managed = f"cluster_id: {ident * 32}\ntoken: 1000"
@@ -199,7 +199,7 @@ def test_two_clusters_of_one_name_notice_each_other():
 
 
 def test_an_unlisted_node_is_answered_at_its_source_address() -> None:
-    """By the others' nodelist there is nothing at its address."""
+    """The other nodes' nodelist does not contain its address."""
     two = [Sealed(small_configuration(*ADDRESSES[:2], local=address, totem=QUICK)) for address in ADDRESSES[:2]]
     third = Sealed(small_configuration(*ADDRESSES, local=ADDRESSES[2], totem=QUICK))
     wire = started(*two)
@@ -220,7 +220,7 @@ def test_a_node_removed_from_the_nodelist_is_ignored() -> None:
     wire.run(2.0)
     for node, address in zip(three[:2], ADDRESSES, strict=False):
         node.node.configuration_read(small_configuration(*ADDRESSES[:2], local=address, totem=QUICK), node.now)
-        # The ring goes on with it until nobody lists it.
+        # Node 3 stays in the ring until no node lists it.
         assert node.sealing.seal.admitted(3)
     wire.run(0.1 + REMOVAL_DELAY_S)
     assert not any(node.sealing.seal.admitted(3) for node in three[:2])
@@ -242,7 +242,10 @@ def test_a_restarted_node_is_back_at_once() -> None:
 
 
 def test_an_encrypted_last_will_avoids_the_timeouts() -> None:
-    """It is sealed anew with the keys; what was sealed before is older than it, and its sender may be back at once."""
+    """The will is re-encrypted after a key change and supersedes earlier packets.
+
+    Its sender may rejoin at once.
+    """
     three = nodes()
     wire = started(*three)
     wire.run(2.0)
@@ -268,7 +271,7 @@ def test_an_encrypted_last_will_avoids_the_timeouts() -> None:
 
 
 def test_a_node_that_left_cleanly_is_admitted_at_once_on_restart() -> None:
-    """Nobody waits for a sign of life of the session that is over."""
+    """Peers do not wait to see whether the closed session is still alive."""
     three = nodes()
     wire = started(*three)
     wire.run(2.0)
@@ -341,7 +344,7 @@ def ring_sizes(node: Sealed) -> tuple[int, int, int]:
 
 
 def snapshot(node: Sealed) -> tuple[object, ...]:
-    """What a datagram might change besides counters of what is dropped."""
+    """Return the state that a datagram might change, except for the drop counters."""
     ring = node.node.ring
     return (
         ring.state,
@@ -354,7 +357,7 @@ def snapshot(node: Sealed) -> tuple[object, ...]:
 
 
 def kinds_of_datagrams() -> tuple[list[Sealed], dict[str, bytes]]:
-    """A ring of two, and what the first has sent to the second, by kind; the latter has seen none of it."""
+    """Return a two-node ring, and undelivered datagrams from the first node to the second, by kind."""
     two = nodes(2)
     wire = started(*two)
     wire.run(2.0)
@@ -381,7 +384,7 @@ def test_flipped_bits_and_truncation_are_rejected(kind: str) -> None:
     (first, second), datagrams = kinds_of_datagrams()
     data = datagrams[kind]
     second.sent.clear()
-    # The timer by which drops are told of begins with the first.
+    # The first drop starts the timer for reporting drops.
     second.sealing.open(b"", first.address, second.now)
     dropped = sum(second.sealing.statistics().values())
     for bit in range(8 * len(data)):
@@ -391,7 +394,7 @@ def test_flipped_bits_and_truncation_are_rejected(kind: str) -> None:
         changes_nothing(second, data[:size], first.address)
     changes_nothing(second, data + b"\0", first.address)
     assert sum(second.sealing.statistics().values()) == dropped + 9 * len(data) + 1
-    # And it was none of that which made it invalid.
+    # The corrupted copies have not invalidated the original.
     opened = second.sealing.open(data, first.address, second.now)
     assert (opened is not None) == (kind in ("token", "message"))
 

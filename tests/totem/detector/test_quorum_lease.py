@@ -86,7 +86,7 @@ def test_quorum_never_overlaps(count, seed, victim, cut_s, way, busy, forming_s)
 
 
 def any_trouble(nodes, chance):
-    """A fault, and how long it is until the next one."""
+    """Choose a fault and the delay until the next one."""
     one, other = chance.sample(nodes, 2)
     kind = chance.choice(("forms", "stands", "stands", "link", "side", "side"))
     fault = ("forms", one)
@@ -100,7 +100,7 @@ def any_trouble(nodes, chance):
 
 
 def overlaps_in(count, seed, loss, troubles):
-    """Each fault comes on top of those before."""
+    """Inject the faults cumulatively, and return the overlapping quorum claims."""
     world = formed(count, seed)
     world.network.path = NetworkPath(delay_s=0.0003, jitter=0.4, loss=loss)
     for fault, then_s in troubles:
@@ -222,7 +222,7 @@ def test_a_node_that_is_cut_off_does_not_rely_on_the_pause_of_another(count):
 
 
 def test_a_majority_that_restarts_on_the_other_side_does_not_overlap():
-    """Three of five restart, and the network parts them from the two others, of which one stalls just then."""
+    """Three of five nodes restart and are partitioned from the other two, one of which stalls just then."""
     for after_s in (0.006, 0.012, 0.018):
         world = formed(5, 0)
         for nodeid in (3, 4, 5):
@@ -242,7 +242,7 @@ def test_a_majority_that_restarts_on_the_other_side_does_not_overlap():
 # Restarts
 
 LEASE_S = 5.57
-"""Of a failure timeout of 5 s."""
+"""The lease duration for a failure timeout of 5 s."""
 
 
 def restart(world, *nodes):

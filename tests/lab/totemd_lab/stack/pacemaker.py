@@ -1,4 +1,4 @@
-"""Debian's pacemaker on a node of the laboratory, with directories of its own."""
+"""Debian's pacemaker on a lab node, with private directories."""
 
 import contextlib
 import os
@@ -28,14 +28,14 @@ chmod 600 /var/lib/pacemaker/cib/cib.xml
 CRM_CONFIG = '<crm_config><cluster_property_set id="options">{}</cluster_property_set></crm_config>'
 
 OPTIONS = {"dc-deadtime": "2s"}
-"""By default it waits twenty seconds for a coordinator before it elects one."""
+"""By default, pacemaker waits 20 s for a designated controller before it elects one."""
 
 PROGRAMS = "/usr/lib/pacemaker/"
 ENVIRONMENT = {"PCMK_logfile": "none", "PCMK_logfacility": "none", "PCMK_stderr": "1"}
 
 
 class Pacemaker:
-    """One node's."""
+    """One node's pacemaker instance."""
 
     def __init__(
         self,
@@ -54,12 +54,12 @@ class Pacemaker:
         self._process = Process(node.place, [*prefix, "pacemakerd"], self.log, {**ENVIRONMENT, **(environment or {})})
 
     def command(self, *argv: str) -> str:
-        """What one of its commands prints beside the node, whatever its exit status."""
+        """Run a pacemaker command on the node and return its output, ignoring the exit status."""
         result = run(self._node.place, argv, check=False)
         return result.stdout + result.stderr
 
     def online(self) -> list[str]:
-        """The nodes that it calls online, once it has elected a coordinator."""
+        """Return the nodes that pacemaker reports as online, once it has elected a designated controller."""
         text = self.command("crm_mon", "-1")
         found = re.search(r"Online: \[ (.*) \]", text)
         return found[1].split() if found and "Current DC: n" in text else []
@@ -70,16 +70,16 @@ class Pacemaker:
         return found[1] if found else None
 
     def has_quorum(self) -> bool:
-        """Whether it believes its partition has quorum."""
+        """Return whether pacemaker reports that its partition has quorum."""
         return "partition with quorum" in self.command("crm_mon", "-1")
 
     def stop(self) -> int:
-        """Have it end all its parts. Returns the exit status."""
+        """Shut down pacemaker and its subdaemons, and return the exit status."""
         self._process.signal(signal.SIGTERM)
         return self._process.wait(30)
 
     def close(self) -> None:
-        """Kill what is left of it: parts of it survive their parent. Idempotent."""
+        """Kill all remaining processes, since subdaemons outlive their parent. Idempotent."""
         self._process.close()
         for pid in _parts(self._node):
             with contextlib.suppress(ProcessLookupError):
@@ -87,7 +87,7 @@ class Pacemaker:
 
 
 def _parts(node: Node) -> list[int]:
-    """Process ids of pacemaker's parts in the node's own mount namespace."""
+    """Return the pids of pacemaker's daemons in the node's mount namespace."""
     assert isinstance(node.place, Namespace)
     home = os.readlink(f"/proc/{node.place.pid}/ns/mnt")
     found = []
@@ -96,5 +96,5 @@ def _parts(node: Node) -> list[int]:
             if os.readlink(directory / "ns/mnt") == home and PROGRAMS in (directory / "cmdline").read_text():
                 found.append(int(directory.name))
         except OSError:
-            continue  # it has ended
+            continue  # the process has exited
     return found
