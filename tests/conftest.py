@@ -16,21 +16,21 @@ from file_times import FileTimes
 from totemd_lab import copies
 from totemd_lab.network.reservations import release_ports
 
-# How long an example takes is the machine's affair (bench/ measures); a busy one must not fail a test.
+# No deadline: a busy host must not fail a test. Speed is measured in bench/.
 settings.register_profile("totemd", deadline=None, print_blob=True)
 settings.load_profile("totemd")
 settings.register_profile("quick", settings.get_profile("totemd"), max_examples=15)
 
-# Each worker would compile all tests, and each of the thousands of programs that they start all of totemd.
+# Without cached bytecode, each worker would recompile all tests, and each of thousands of programs all of totemd.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# Six thousand tests are a large heap, which the collector looked through again and again while they were read, and in
-# every simulated world: a quarter of the time went there.
+# Six thousand tests make a large heap. With the default threshold, the garbage collector rescanned it during test
+# collection and in every simulation, which took a quarter of the time.
 gc.set_threshold(50_000)
 
 COPYING = ("tests/integration/test_copies.py", "tests/integration/managed/test_managed_configuration.py")
-"""Tests that start totemd's programs as copies (tests/lab/totemd_lab/copies.py). Others also test how they start."""
+"""Tests that start programs by fork server (tests/lab/totemd_lab/copies.py). The others also test startup."""
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -48,7 +48,7 @@ def _ports() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """`pytest tests/scenarios --rewrite`; look at the difference before you keep it."""
+    """Add the option for `pytest tests/scenarios --rewrite`. Review the diff before you commit it."""
     parser.addoption("--rewrite", action="store_true", help="write what happens into tests/scenarios/*.txt")
     parser.addoption("--suite", choices=suites.NAMES, help="run only this suite (tests/lab/suites.py)")
     parser.addoption("--quick", action="store_true", help="a part: no daemons, nothing slow, few examples")
@@ -81,12 +81,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_collection_finish() -> None:
-    """The tests themselves live to the end."""
+    """Exempt the collected tests from garbage collection: they live for the whole session."""
     gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> None:
-    """Before the fixtures of the test are set up, for they start daemons, too."""
+    """This hook runs before the test's fixtures, which also start daemons."""
     lanes.set_priority(item)
     copies.enabled = item.nodeid.startswith(COPYING)

@@ -1,4 +1,4 @@
-"""Tests with daemons and tests that compute are run beside each other."""
+"""Tests with daemons and CPU-bound tests are scheduled in parallel."""
 
 from pathlib import Path
 from types import SimpleNamespace

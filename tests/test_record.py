@@ -27,7 +27,7 @@ class Other:
 
 @record
 class Longer(Pair):
-    """A field more than its base."""
+    """One more field than its base class."""
 
     third: bytes = b""
 
@@ -46,7 +46,7 @@ class Nothing:
 
 @dataclass(slots=True, unsafe_hash=True)
 class Model:
-    """What `Pair` is to behave like."""
+    """The reference for the behaviour of `Pair`."""
 
     first: int
     second: str = "two"

@@ -1,4 +1,4 @@
-"""Which alerts there are, and who tells them: judges beside whole nodes in the virtual world."""
+"""Which alerts fire, and which node sends them, on complete nodes in the simulator."""
 
 import json
 from dataclasses import replace
@@ -16,7 +16,7 @@ from worlds.noting import Cluster
 
 
 class Watched(Cluster):
-    """Each node has a judge, which looks every second, as long as its daemon runs."""
+    """A cluster in which each node evaluates its alerts every second while its daemon runs."""
 
     def __init__(self, *watching):
         super().__init__()
@@ -24,7 +24,7 @@ class Watched(Cluster):
         self.judges = {nodeid: AlertPolicy(nodeid) for nodeid in watching or (1, 2, 3)}
         self.tellers = set()
         self.told = []
-        """By whom, state, sentence."""
+        """Sent alerts: (sender, state, message)."""
         self.watch(2 * JOIN_S)
 
     def watch(self, duration_s):
@@ -111,7 +111,7 @@ def test_another_node_takes_over_alerting_from_a_failed_one(cluster):
     cluster.crash(1)
     cluster.watch(10.0)
     assert [(teller, state) for teller, state, _ in cluster.take()] == [(2, "firing")]
-    # What had just been told, too: nobody knows whether it was.
+    # Recent alerts are sent again, because nobody knows whether they were delivered.
     cluster.crash(2)
     cluster.watch(10.0)
     sentences = [sentence for teller, _, sentence in cluster.take() if teller == 3]
@@ -152,7 +152,7 @@ def test_flapping_alerts_back_off(cluster):
     warnings = (ClusterWarning("link down", (1, 2), "link 1 to node 2 is down"),)
     alerts = []
     for second in range(1600):
-        # For 40 s each.
+        # Alternate every 40 s.
         shown = () if second // 40 % 2 else warnings
         alerts += cluster.judges[1].look(replace(status, warnings=shown), nodes, events, cluster.now + second)
     assert [(alert.state, alert.found[0].cause) for alert in alerts] == [

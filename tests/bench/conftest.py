@@ -1,4 +1,4 @@
-"""When the tests of the benchmark are skipped."""
+"""Skip conditions for the benchmark's tests."""
 
 import pytest
 

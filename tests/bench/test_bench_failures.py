@@ -1,4 +1,4 @@
-"""What the benchmark makes of failures: silence, time in a working ring, needless changes; and whom it has fail."""
+"""The failure benchmark: outage time, availability, needless membership changes, and the choice of failing node."""
 
 from types import SimpleNamespace
 from typing import Any

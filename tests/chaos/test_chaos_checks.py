@@ -1,4 +1,4 @@
-"""What daemons may occupy, and how they may end."""
+"""The checks of the daemons' resource usage and exit statuses."""
 
 import pytest
 

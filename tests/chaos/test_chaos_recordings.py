@@ -1,4 +1,4 @@
-"""Recordings become the history that their lines tell, and checkers see in it what is wrong."""
+"""Recordings are converted to the correct history, in which the checkers detect violations."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What is read from the tools of corosync and pacemaker, and what is made of it."""
+"""Parsing and interpreting the output of corosync's and pacemaker's tools."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""`totemctl demo` with real daemons: it ends well, it ends badly, it is interrupted, and leaves nothing in any case."""
+"""`totemctl demo` with real daemons cleans up after success, failure and interruption."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""`totemctl replace-corosync --now` where something goes wrong between stop and start."""
+"""`totemctl replace-corosync --now` with failures between stopping one daemon and starting the other."""
 
 import signal
 from argparse import Namespace
@@ -14,7 +14,7 @@ UNITS = ("corosync.service", "pacemaker.service")
 
 @pytest.fixture
 def machine(monkeypatch):
-    """A node whose units are a list of what was asked of systemd."""
+    """Mock systemd, and yield the list of requests made to it."""
     asked = []
 
     def systemctl(*words):

@@ -1,4 +1,4 @@
-"""`totemd` as its users meet it: mistakes cost one clear line, signals and second starts do what is expected."""
+"""Command-line behaviour of `totemd`: one-line error messages, signals, and starting a second instance."""
 
 import json
 import os
@@ -27,14 +27,14 @@ from worlds.small_configuration import small_text
 WAIT_S = 10.0
 NETWORK = reserve_network()
 ABSENT = ("198.51.100.1", "198.51.100.2")
-"""Addresses of no machine (RFC 5737)."""
+"""Documentation addresses that no host has (RFC 5737)."""
 
 QUICK = "token: 300\nconsensus: 360\ntoken_coefficient: 0"
 
 
 @dataclass
 class Run:
-    """What a command that has ended leaves."""
+    """The result of a finished command."""
 
     status: object
     out: str
@@ -56,7 +56,7 @@ Check = Callable[..., Run]
 
 @pytest.fixture
 def check(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> Check:
-    """`totemd -t` of a file with that text."""
+    """Return a function that runs `totemd -t` on a configuration text."""
 
     def run(text: str, *options: str) -> Run:
         file = tmp_path / "corosync.conf"
@@ -188,7 +188,7 @@ def test_uidgid_file_that_cannot_be_read(check: Check, tmp_path: Path) -> None:
     ("name", "content"), [(".pcmk.swp", b"b0VIM 9.0\0\0\0\0"), ("pcmk~", b"uidgid {\n uid: who_has_gone\n}\n")]
 )
 def test_editor_backups_of_uidgid_files_are_ignored(check: Check, tmp_path: Path, name: str, content: bytes) -> None:
-    """Nor does it keep the daemon from starting."""
+    """A backup file does not prevent startup either."""
     (tmp_path / "uidgid.d").mkdir()
     (tmp_path / "uidgid.d" / name).write_bytes(content)
     result = check(small_text("127.0.0.1"))
@@ -222,7 +222,7 @@ def test_no_config_file_causes_a_traceback(
     assert (result.status == 0) == ("is valid" in result.out)
     if result.status == 1:
         said = result.err.splitlines()
-        # A file that a package brought gets a second line, which says how a cluster is made.
+        # For a package's default file, a second line explains how to create a cluster.
         assert len(said) == (2 if "is a package's default file" in said[-1] else 1)
         assert all(line.startswith("totemd: ") for line in said)
 
@@ -247,12 +247,12 @@ def test_wrong_usage(capsys: pytest.CaptureFixture[str], arguments: list[str]) -
     assert "see totemd --help" in result.err
 
 
-# Daemons that run
+# Running daemons
 
 
 @dataclass
 class Totemd:
-    """A daemon of its own, alone in its ring."""
+    """A daemon process in a single-node ring."""
 
     path: Path
     address: str = f"{NETWORK}.1"
@@ -310,7 +310,7 @@ MakeTotemd = Callable[..., Totemd]
 
 @pytest.fixture
 def make(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeTotemd]:
-    """Makes daemons; those that still run are killed at the test's end."""
+    """A daemon factory. Daemons still running at the end of the test are killed."""
     made: list[Totemd] = []
 
     def totemd(**options: object) -> Totemd:
@@ -325,7 +325,7 @@ def make(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MakeTotemd]:
 
 
 def refused(daemon: Totemd) -> str:
-    """The one line of a daemon that does not start."""
+    """Return the single error line of a daemon that fails to start."""
     assert daemon.wait() == 1
     (line,) = daemon.text().splitlines()
     assert line.startswith("totemd: ")
@@ -333,7 +333,7 @@ def refused(daemon: Totemd) -> str:
 
 
 def test_daemon_lifecycle(make: MakeTotemd) -> None:
-    """Started, asked, a wrong reload, a good one, stopped: and nothing but its log and its number is left."""
+    """Start, query, reload with and without errors, and stop. Only the log and the ring number remain."""
     daemon = make().start()
     daemon.wait_quorate()
     socket_path = daemon.run_dir / "totemd.sock"
@@ -360,7 +360,7 @@ def test_daemon_lifecycle(make: MakeTotemd) -> None:
     assert stats is not None
 
     while daemon.running():
-        # Whoever asks once more, in its very last moment even, does not kill it.
+        # A repeated SIGTERM does not kill the daemon, even just before it exits.
         daemon.signal(signal.SIGTERM)
         time.sleep(0.003)
     assert daemon.wait() == 0
@@ -380,7 +380,7 @@ def test_reload_under_a_name_that_no_longer_resolves_to_us(make: MakeTotemd) -> 
 
 
 def test_address_stays_stable_with_round_robin_dns(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Name servers give them in turns: a reload would be refused every other time."""
+    """DNS servers rotate the addresses, which would make every other reload fail."""
     addresses = ["192.0.2.1", "198.51.100.1"]
 
     def look_up(name: str, port: None, *_: object) -> list[tuple[object, ...]]:
@@ -444,7 +444,7 @@ def test_damaged_ring_number(make: MakeTotemd) -> None:
 
 
 def heard(manager: socket.socket) -> bytes:
-    """The next that is said to the service manager, and not only shown to people."""
+    """Return the next notification to the service manager, skipping STATUS= messages."""
     while (word := manager.recv(2000)).startswith(b"STATUS="):
         pass
     return word
@@ -460,7 +460,7 @@ def test_service_manager_is_notified_of_start_and_stop(make: MakeTotemd, abstrac
         daemon.env["NOTIFY_SOCKET"] = "@" + name if abstract else name
         daemon.start()
         assert heard(manager) == b"READY=1"
-        # Ready means that signals are obeyed.
+        # Once the daemon reports readiness, it handles signals.
         daemon.signal(signal.SIGTERM)
         assert heard(manager) == b"STOPPING=1"
     assert daemon.wait() == 0

@@ -1,4 +1,4 @@
-"""`totemd` on a node of a managed cluster: what is committed decides, and what stands in its way is told."""
+"""`totemd` on a managed node: the committed configuration is authoritative, and obstacles are reported."""
 
 import os
 from pathlib import Path
@@ -41,7 +41,7 @@ class Machine:
         self.key.chmod(0o600)
 
     def commit(self, text: str, version: int) -> None:
-        """Have a version in force."""
+        """Store a configuration version as committed."""
         change = Change(os.urandom(16), "edit", version - 1, version, with_version(text, version))
         (self.state / "changes" / "committed").write_bytes(change.encode())
 
@@ -82,7 +82,7 @@ def test_a_removed_node_stays_down_and_explains_how_to_rejoin(machine, capsys):
     machine.commit(
         machine.text.replace("127.9.8.1", "192.0.2.1").replace(machine.identity.uuid.hex(), other.uuid.hex()), 4
     )
-    # The unit does not start it again after this status.
+    # The unit does not restart the daemon after this status.
     assert machine.run() == 255
     told = capsys.readouterr().err
     assert "this host was taken out of the cluster sea" in told
@@ -107,7 +107,7 @@ def test_a_damaged_record(machine: Machine, capsys: pytest.CaptureFixture[str]) 
 def test_a_host_without_the_node_identity_is_rejected(
     machine: Machine, capsys: pytest.CaptureFixture[str], kind: str, says: str
 ) -> None:
-    """A copied configuration does not make a machine the node; a copied disk is refused by the others."""
+    """A copied configuration does not give a host the node's identity. Peers reject a cloned disk."""
     identity = machine.state / "identity"
     if kind == "none":
         identity.unlink()

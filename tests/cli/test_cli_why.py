@@ -1,4 +1,4 @@
-"""`totemctl why` and `totemctl report` as their users meet them."""
+"""Command-line behaviour of `totemctl why` and `totemctl report`."""
 
 import json
 import tarfile
@@ -43,7 +43,7 @@ def daemon(tmp_path):
 
 @pytest.fixture
 def run(tmp_path):
-    """Here no daemon runs, unless `daemon` does."""
+    """Command runner. No daemon runs unless the test also uses the `daemon` fixture."""
     (tmp_path / "corosync.conf").write_text(CONFIG)
     files = ("--config", str(tmp_path / "corosync.conf"), "--state-dir", str(tmp_path))
     return lambda command, *words: ctl.main(["--socket", str(tmp_path / "socket"), command, *files, *words])

@@ -1,4 +1,4 @@
-"""The cluster's files from Python, with both clients on a real store."""
+"""The Python API for shared files, with both clients on a real store."""
 
 import asyncio
 import inspect
@@ -146,7 +146,7 @@ def test_a_lost_lock_raises_lock_lost(lonely, files):
 
 
 class Clock:
-    """Time passes when a plan wants it to."""
+    """A fake clock for plans, advanced by setting `now`."""
 
     now = 0.0
 
@@ -159,7 +159,7 @@ def test_a_lease_is_counted_from_before_its_last_renewal():
     plan = _plans.acquire("web", 10.0, 60.0, clock)
     assert next(plan).do == "lock_acquire"
     clock.now = 30.0
-    # It was waited for: nobody knows when it came.
+    # The client had to wait, so it does not know when the lock was granted.
     assert plan.send(7).do == "lock_renew"
     clock.now = 31.0
     with pytest.raises(StopIteration) as ended:
@@ -170,7 +170,7 @@ def test_a_lease_is_counted_from_before_its_last_renewal():
 
 @pytest.fixture(params=["asyncio", "trio"])
 def run(request):
-    """Runs an async function as a program does it."""
+    """Return a function that runs an async function as an application would."""
     return trio.run if request.param == "trio" else lambda main: asyncio.run(main())
 
 

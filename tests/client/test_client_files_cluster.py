@@ -1,4 +1,4 @@
-"""The files of three real nodes: what is written on one is read on the others, and a service moves between them."""
+"""Shared files on three real nodes: writes replicate, and a service moves between the nodes."""
 
 import json
 import signal
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
-    """Three stores beside their daemons."""
+    """Three stores and their daemons."""
     with Cluster() as cluster:
         for daemon in cluster.daemons:
             daemon.start()

@@ -1,4 +1,4 @@
-"""What Prometheus reads is what the node said: the library's own parser gives it back."""
+"""Exported metrics survive a round trip through the Prometheus library's parser."""
 
 from dataclasses import replace
 
@@ -15,7 +15,7 @@ from worlds.node_world import World
 
 
 def read(text):
-    """Each value by its name and labels; a name or a sample that comes twice is an error."""
+    """Parse the values by name and labels. A duplicate name or sample is an error."""
     families = list(text_string_to_metric_families(text.decode()))
     assert len({family.name for family in families}) == len(families)
     samples = [(sample.name, sample.labels, sample.value) for family in families for sample in family.samples]
@@ -54,7 +54,7 @@ def test_a_daemon_that_does_not_answer():
 
 
 def test_metrics_match_ha_cluster_exporter():
-    """As its own documentation has them."""
+    """The expected metrics come from ha_cluster_exporter's documentation."""
     status = decode_status(STATUS)
     ours, other, third = status.members
     ends = (NodeLink(0, "10.0.0.1", up=True), NodeLink(1, "10.1.0.1", up=True))
@@ -84,7 +84,7 @@ words = st.text(st.characters(exclude_categories=["Cs"]), min_size=1)
 
 @given(names=st.lists(words, min_size=4, max_size=4), kind=words, cluster=words)
 def test_user_supplied_text_is_escaped(names, kind, cluster):
-    """Also where it looks like a line of the format."""
+    """This includes text that looks like a line of the exposition format."""
     status = replace(decode_status(STATUS), cluster_name=cluster, warnings=(ClusterWarning(kind, (1,), "text"),) * 2)
     nodes = [replace(node, name=name) for node, name in zip(decode_nodes(NODES), names, strict=True)]
     found = read(prometheus.text(status, (), nodes))

@@ -61,7 +61,7 @@ def client(first: FakeDaemon, path: Path) -> Iterator[BlockingClient]:
 
 
 def restart(first: FakeDaemon, reason: str = "the daemon ends") -> FakeDaemon:
-    """The next daemon, for a `with`."""
+    """Stop the daemon and return its successor, a context manager."""
     for connection in first.connections:
         with suppress(OSError):
             connection.event(0, "closing", {"reason": reason})
@@ -120,7 +120,7 @@ def test_calls_time_out_without_a_daemon_and_recover_later(client: BlockingClien
     with a_daemon(first.path, "b2"):
         events = []
         while len(events) < 2:
-            # No call waits; each does some of it.
+            # No call blocks; each one advances the reconnection.
             event = group.next_event(0)
             events += [] if event is None else [type(event)]
         assert events == [DaemonRestarted, MembersChanged]
@@ -249,7 +249,7 @@ def test_a_selector_wakes_for_events(client: BlockingClient, first: FakeDaemon) 
         selector.register(client, selectors.EVENT_READ)
 
         def woken() -> list[object]:
-            """All that has come, once the selector says so."""
+            """Wait for the selector, then return all pending events."""
             assert selector.select(5.0)
             return [found[1] for found in iter(lambda: client.next_event(timeout_s=0), None)]
 

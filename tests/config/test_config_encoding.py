@@ -1,4 +1,4 @@
-"""Files as editors leave them: encodings, marks, line ends, and what nobody sees."""
+"""Configuration file encodings, byte order marks, line endings and invisible characters."""
 
 import codecs
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""A file read again: what takes effect, what waits, what is refused."""
+"""Configuration reload: which changes are applied, deferred or rejected."""
 
 import re
 from collections.abc import Callable

@@ -12,10 +12,10 @@ PRIORITIES = "alert crit debug emerg err error info notice warning warn panic no
 CANDIDATES = {"syslog_facility": FACILITIES, "syslog_priority": PRIORITIES, "logfile_priority": PRIORITIES}
 OTHER_CANDIDATES = "yes no on off none"
 OWN_KEYS = ("direct_token", "qb_ipc")
-"""corosync does not know them, and so takes any value."""
+"""Keys that corosync does not know, and for which it therefore accepts any value."""
 
 REFUSED_ON_PURPOSE = {
-    # corosync takes these for off, and runs unencrypted.
+    # corosync treats these values as off, and runs unencrypted.
     ("secauth", "yes"),
     ("secauth", "none"),
 }

@@ -1,4 +1,4 @@
-"""The manual is of the present code: its pages' tables, its links, its commands and its examples."""
+"""The manual's tables, links, commands and examples match the code."""
 
 import argparse
 import contextlib
@@ -59,7 +59,7 @@ def test_the_index_links_every_page() -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """What its headings are called in links."""
+    """Return the link anchors of the page's headings."""
     text = FENCE.sub("", page.read_text())
     headings = re.findall(r"^#+ (.*)$", text, re.M)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).strip().replace(" ", "-") for heading in headings}
@@ -77,7 +77,7 @@ def test_links_resolve(page: Path) -> None:
 
 
 def commands(page: Path) -> Iterator[list[str]]:
-    """The words of each totemctl and totemd that a page has somebody type."""
+    """Extract the arguments of each totemctl and totemd command on a page."""
     text = page.read_text()
     blocks = [block.replace("\\\n", " ") for language, block in FENCE.findall(text) if language != "python"]
     lines = [line for block in blocks for line in block.splitlines()]
@@ -113,7 +113,7 @@ def test_documented_commands_parse(page: Path) -> None:
             except WrongUsage as error:
                 status = error.exit_status
                 said.write(str(error))
-        # In a sentence a command may stand without its arguments.
+        # Prose may mention a command without its arguments.
         named = "are required" in said.getvalue()
         assert not status or named, f"{program} {' '.join(words)}: {said.getvalue()}"
 

@@ -1,11 +1,11 @@
-"""How an input that is more than one message is cut."""
+"""Splitting a fuzz input into several messages."""
 
 import struct
 from collections.abc import Iterator
 
 
 def chunks(data: bytes, most: int = 256) -> Iterator[tuple[int, bytes]]:
-    """(kind, bytes): a byte of kind, two of length, that many bytes or what is left."""
+    """Split into (kind, bytes). A chunk has a kind byte, a two-byte length and data, which may be truncated."""
     start = 0
     for _ in range(most):
         if start + 3 > len(data):
@@ -16,5 +16,5 @@ def chunks(data: bytes, most: int = 256) -> Iterator[tuple[int, bytes]]:
 
 
 def chunk(kind: int, data: bytes) -> bytes:
-    """One chunk; `data` has at most 65535 bytes."""
+    """Encode one chunk of at most 65535 bytes."""
     return struct.pack("<BH", kind, len(data)) + data

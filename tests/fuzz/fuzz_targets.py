@@ -1,8 +1,7 @@
-"""What is fuzzed: everything that takes bytes from outside, one function each.
+"""Fuzz targets: one function for each consumer of external input.
 
-A target returns whatever the bytes are; that a documented exception (BadPacket, ConfigError, BadFrame, BadRing,
-OperatorError, TotemdClientError) was raised inside is as good as none. Any other exception is a finding, and so is a
-broken promise that a target asserts.
+A target must return for any input. Documented exceptions (BadPacket, ConfigError, BadFrame, BadRing, OperatorError,
+TotemdClientError) are expected inside it. Any other exception or failed assertion is a finding.
 """
 
 from __future__ import annotations
@@ -53,11 +52,11 @@ Target: TypeAlias = Callable[[bytes], None]
 T = TypeVar("T")
 
 
-# Decoders: what they accept, the encoder must give again, and that must mean the same.
+# Decoders: any accepted input must survive an encoding round trip.
 
 
 def ring_packet(data: bytes) -> None:
-    """Ring packets, and `totemctl decode`'s second reader of them, which never raises."""
+    """The ring packet decoder, and the separate one of `totemctl decode`, which must never raise."""
     try:
         packet = packets.decode_packet(data)
     except BadPacket:
@@ -87,7 +86,7 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
 
 
 def group_packets(data: bytes) -> None:
-    """Packets of several senders put together, between changes of the set in use."""
+    """Reassembly of packets from several senders, with switches between the regular and transitional buffers."""
     reassembly = Reassembly()
     for kind, payload in chunks(data):
         if kind & 0x80:
@@ -103,7 +102,7 @@ def group_packets(data: bytes) -> None:
 
 
 def synchronization(data: bytes) -> None:
-    """Messages of synchronization."""
+    """Synchronization messages."""
     try:
         message = sync.decode_sync(data)
     except BadPacket:
@@ -159,14 +158,14 @@ def changes_messages(data: bytes) -> None:
             if isinstance(message, changes.Propose | changes.Record):
                 change_records(message.data)
             if isinstance(message, changes.Rejected | changes.Withdraw | changes.Checked):
-                # What is not UTF-8 is shown with replacement characters, which may need more room than it had.
+                # Invalid UTF-8 becomes replacement characters, which may need more bytes.
                 assert len(message.reason) <= changes.REASON_MAX
             else:
                 assert changes.decode_changes(function, changes.encode_changes(message)) == message, message
 
 
 def change_records(data: bytes) -> None:
-    """Changes, their history, what is stored and handed over of both, and the witness's messages."""
+    """Changes and their history, in stored and transferred form, and the witness's messages."""
     for decode, encode in (
         (Change.decode, Change.encode),
         (HistoryEntry.decode, HistoryEntry.encode),
@@ -211,15 +210,19 @@ def node_representative(data: bytes) -> None:
 
 
 RAW, RECORDED, WAIT, NEXT = 0, 1, 2, 3
-"""Kinds of what happens to a node: a datagram as it stands; a recorded one, some bytes of it changed; time passes; one
-of those that came next in the record, some bytes of it changed."""
+"""Chunk kinds: a raw datagram, a mutated recorded one, a delay, and a mutated one from next in the recording."""
 
 
 def _node(nodeid: int, data: bytes) -> None:
-    """The first byte is the phase, the rest chunks. A chunk of kind RAW + 4 * (sender - 1) is a datagram; of RECORDED,
-    the number of a recorded datagram (two bytes) and changes to it (place, new value: two bytes and one); of WAIT, so
-    many milliseconds; of NEXT, how many datagrams are left out (one byte), and changes. Whatever arrives, the node
-    raises nothing and stays within its bounds."""
+    """Feed input to a node, which must neither raise nor exceed its limits.
+
+    The first byte selects the phase. The rest are chunks of these kinds:
+
+    - RAW + 4 * (sender - 1): a datagram.
+    - RECORDED: the index of a recorded datagram (two bytes), then mutations (two-byte offset, one-byte value).
+    - WAIT: a delay in milliseconds.
+    - NEXT: the number of recorded datagrams to skip (one byte), then mutations.
+    """
     if not data:
         return
     host, now, cursor = node_in_phase(nodeid, data[0] / 255)
@@ -249,10 +252,10 @@ def _node(nodeid: int, data: bytes) -> None:
 
 
 def check_effects(host: Host) -> None:
-    """What a node sends, its peers must be able to read."""
+    """Check that peers can decode everything the node sends."""
     for effect in host.take():
         sent = getattr(effect, "data", None)
-        # An empty last will is none.
+        # An empty last will means that there is none.
         if isinstance(sent, bytes) and sent and not hasattr(effect, "name"):
             packets.decode_packet(sent)
 
@@ -268,7 +271,7 @@ def _changed(data: bytes, changes: bytes) -> bytes:
 
 
 def frames(data: bytes) -> None:
-    """The frames of a stream do not depend on the pieces in which it comes, and nothing is kept but the last piece."""
+    """Framing does not depend on how the stream is split, and only the last piece stays buffered."""
     cut = data[0] if data else 0
     whole, pieces = FrameDecoder(), FrameDecoder()
     try:
@@ -287,8 +290,11 @@ def frames(data: bytes) -> None:
 
 
 def session(data: bytes) -> None:
-    """Clients of a live node of one: chunks of kind 0 are raw bytes, of kind 1 the body of a frame; + 2: another client
-    sends it; + 4: then the token goes round. What they are told back must be readable."""
+    """Client sessions on a running single node. All replies must be decodable.
+
+    Chunk kind 0 is raw bytes, and 1 a frame body. Add 2 to send from another client, and 4 to rotate the token
+    afterwards.
+    """
     host, now = lone_node()
     node = host.node
     clients = [_open(host, now, uid) for uid in (0, 0)]
@@ -325,7 +331,7 @@ def _open(host: Host, now: float, uid: int) -> Session:
 
 
 def client_protocol(data: bytes) -> None:
-    """A client of a daemon that says anything; odd: it has been welcomed before."""
+    """A client that receives arbitrary bytes. If the first byte is odd, the handshake is already complete."""
     protocol = ClientProtocol("fuzz")
     if data[:1] and data[0] & 1:
         protocol.append(encode_frame({"hello": _WELCOME}))
@@ -374,7 +380,7 @@ def _read_as_every_reply(value: object) -> None:
 
 
 def config(data: bytes) -> None:
-    """corosync.conf, and a file of uidgid.d after two newlines and a form feed; then as a reload of another one."""
+    """Load corosync.conf, then compare it as for a reload. Two newlines and a form feed start a uidgid.d file."""
     text, _, uidgid = data.decode("utf-8", "replace").partition("\n\n\f")
     try:
         result = load(
@@ -421,7 +427,7 @@ def capture(data: bytes) -> None:
 
 
 def doctor_probes(data: bytes) -> None:
-    """What comes to the port of a doctor, from a listed node."""
+    """Datagrams from a listed node to the doctor's port."""
     doctor = Exchange(1, {2: "192.0.2.2"}, 1455)
     doctor.receive(data, "192.0.2.2", 1000.0)
     (peer,) = doctor.peers.values()

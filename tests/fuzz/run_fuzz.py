@@ -1,11 +1,11 @@
-"""Fuzzing, guided by coverage: `make fuzz SECONDS=60`, or with more choice
+"""Coverage-guided fuzzing. Run `make fuzz SECONDS=60` or, for more options:
 
     python tests/fuzz/run_fuzz.py [--seconds N] [--jobs N] [--keep] [target ...]
 
-The seconds are divided among the targets. An input that makes a target fail is written to tests/fuzz/crashes and its
-traceback shown; once the cause is repaired, it goes to tests/fuzz/corpus/<target> under a name that says what it was.
-With --keep the corpus also takes what reached new code, minimised. Exit status 0, 1 for findings, 77 where atheris is
-not installed (`pip install -e .[fuzz]`).
+The time is divided among the targets. A failing input is written to tests/fuzz/crashes and its traceback is shown.
+After fixing the cause, move it to tests/fuzz/corpus/<target> under a descriptive name. With --keep, inputs that reached
+new code are minimised and added to the corpus. The exit status is 0, 1 for findings, or 77 if atheris is not installed
+(`pip install -e .[fuzz]`).
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ SKIPPED: Final = 77
 MEMORY_MB_MAX: Final = 512
 INPUT_TIMEOUT_S: Final = 20
 KEPT_SIZE_MAX: Final = 600
-"""Bytes of an input that --keep takes into the corpus; a large one is rarely the only way to its code."""
+"""The largest input, in bytes, that --keep adds to the corpus. Large inputs rarely add unique coverage."""
 KEPT_BYTES_MAX: Final = 20_000
-"""Of one target."""
+"""The corpus size limit per target."""
 LONGEST: Final = {"config": 4096, "capture": 4096, "ring_packet": 4096, "session": 2048, "library_requests": 4096}
 LONGEST_USUAL: Final = 1600
 WEIGHTS: Final = {
@@ -49,12 +49,12 @@ WEIGHTS: Final = {
     "config": 2,
     "knet_node": 2,
 }
-"""How much more of the time than a decoder gets; an execution of these is a life of a node."""
+"""Share of the time relative to a decoder. These targets are slow: an execution runs a whole node."""
 
 
 @dataclass
 class Result:
-    """What became of one target."""
+    """The result of fuzzing one target."""
 
     target: str
     executions: int
@@ -79,7 +79,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     targets = sorted(options.targets or known, key=_weight, reverse=True)
     share_s = options.seconds * min(options.jobs, len(targets)) / sum(map(_weight, targets))
     seconds = [max(1, round(share_s * _weight(target))) for target in targets]
-    # All that is loaded here, which takes some ten seconds, is there in forks.
+    # Forked workers inherit the imports, which take about ten seconds.
     with ProcessPoolExecutor(options.jobs, get_context("fork")) as pool:
         results = list(pool.map(partial(_fuzz, keep=options.keep), targets, seconds))
     _report(results)
@@ -87,11 +87,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _load() -> Mapping[str, Callable[[bytes], None]]:
-    """The targets, with what they test made to tell where it has been."""
+    """Import the targets with coverage instrumentation."""
     import atheris
 
     sys.path[:0] = [str(HERE), str(HERE.parent / "lab")]
-    # It names each module.
+    # Silence atheris, which prints the name of each instrumented module.
     with (
         Path(os.devnull).open("w") as nowhere,
         redirect_stderr(nowhere),
@@ -139,7 +139,7 @@ def _fuzz(target: str, seconds: int, *, keep: bool) -> Result:
 
 
 def _executable(target: str, path: Path) -> Path:
-    """A program that fuzzes `target`: libFuzzer starts itself anew for some of its work."""
+    """Write an executable that fuzzes `target`, because libFuzzer re-executes itself for some tasks."""
     words = (sys.executable, __file__, "--one", target, str(path))
     path.write_text(f'#!/bin/sh\nexec {" ".join(map(shlex.quote, words))} "$@"\n')
     path.chmod(0o755)
@@ -147,7 +147,7 @@ def _executable(target: str, path: Path) -> Path:
 
 
 def _libfuzzer(target: str, again: Path, arguments: list[str], patience_s: int) -> tuple[int, str]:
-    """Run it in a fork, as it ends its process; the exit status, and what it says."""
+    """Run libFuzzer in a fork, because it exits the process. Return its exit status and output."""
     flags = [
         f"-artifact_prefix={CRASHES}/{target}-",
         f"-rss_limit_mb={MEMORY_MB_MAX}",
@@ -184,7 +184,7 @@ def _result(target: str, status: int, output: str, seconds: float) -> Result:
 
 
 def _take_over(minimal: Path, kept: Path, seeds: set[bytes]) -> None:
-    """The smallest of the new inputs, up to the target's share of the corpus; named regressions stay."""
+    """Add the smallest new inputs to the corpus, up to the target's limit. Keep named regression inputs."""
     kept.mkdir(parents=True, exist_ok=True)
     for path in kept.iterdir():
         if not path.name.startswith("regression-"):
@@ -212,7 +212,7 @@ def _report(results: list[Result]) -> None:
 
 
 def _fuzz_here(target: str, arguments: list[str]) -> NoReturn:
-    """What the program of `_executable` does: its own name and libFuzzer's arguments."""
+    """The entry point of `_executable`'s program. `arguments` are its name and libFuzzer's arguments."""
     import atheris
 
     atheris.Setup(arguments, _load()[target])

@@ -18,7 +18,7 @@ SENDER = 7
 
 
 class CorosyncSender:
-    """How corosync packs: densely, a message's tail shares its packet with what follows."""
+    """Packs densely like corosync: a message's tail shares its packet with the next messages."""
 
     def __init__(self, payload_size: int) -> None:
         self.size = payload_size
@@ -82,7 +82,7 @@ corosync_messages = st.lists(st.tuples(st.lists(st.integers(0, 250), min_size=1,
 
 
 def corosync_stream(items: list[tuple[list[int], bool]], payload_size: int) -> tuple[list[bytes], list[bytes]]:
-    """The messages that result, and corosync's packets for them."""
+    """Return the resulting messages and corosync's packets for them."""
     sender = CorosyncSender(payload_size)
     messages, payloads = [], []
     for number, (sizes, flush) in enumerate(items):
@@ -252,7 +252,7 @@ def test_arbitrary_packets_never_raise(packets: list[tuple[int, int, list[bytes]
 
 
 class TwoQueues(RuleBasedStateMachine):
-    """Two senders with two queues each, an old member and one that joins: every switch of queues loses nothing.
+    """Switching queues loses no message, for two senders with two queues each, an old member and a joiner.
 
     Senders and receivers switch together here, as they do in the total order.
     """
@@ -306,7 +306,7 @@ class TwoQueues(RuleBasedStateMachine):
                 self.deliver_to_joiner(self.joiner, sender, payload, messages)
 
     def deliver_to_joiner(self, joiner: Reassembly, sender: int, payload: bytes, messages: list[bytes]) -> None:
-        """It gets what the member gets, except the one message of this queue that had begun when it joined."""
+        """The joiner gets the same messages as the member, except one that was partly sent when it joined."""
         continued = decode_group_packet(payload).continuation
         unknown = self.unknown.get((sender, self.transitional), 0)
         got = joiner.receive(sender, payload)

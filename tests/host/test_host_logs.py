@@ -1,4 +1,4 @@
-"""The log: levels, repeats, hostile text, and readers that do not read."""
+"""Logging: levels, repeated messages, hostile text and blocked readers."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ QUIET = LoggingSettings(to_syslog=False, to_stderr=False, timestamp=False)
 
 
 def written(path: Path, log: Callable[[Logger], None], **settings: object) -> list[str]:
-    """The lines that a file has after `log` has logged and the logger was closed."""
+    """Call `log`, close the logger, and return the lines of the log file."""
     logger = Logger(replace(QUIET, to_logfile=True, logfile=str(path), **settings))  # type: ignore[arg-type]
     log(logger)
     logger.close()
@@ -225,7 +225,7 @@ def unread_pipe() -> Iterator[int]:
 
 
 def test_a_blocked_log_reader_does_not_block_the_daemon(unread_pipe: int) -> None:
-    """Neither while it runs nor at its end, where a stuck thread could make the interpreter abort."""
+    """This also holds at exit, where a stuck thread could abort the interpreter."""
     result = subprocess.run(
         [sys.executable, "-c", STUCK], stdout=subprocess.PIPE, stderr=unread_pipe, timeout=30, check=False
     )
@@ -234,7 +234,7 @@ def test_a_blocked_log_reader_does_not_block_the_daemon(unread_pipe: int) -> Non
 
 
 def test_closed_stderr_is_never_written_to() -> None:
-    """Its number may be another file's then; nothing may be written there."""
+    """Its descriptor may have been reused for another file."""
     script = "import os, sys\nsys.stderr = None\n" + STUCK
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, timeout=30, check=False)
     assert (result.returncode, result.stdout, result.stderr) == (0, b"logged\n", b"")
@@ -262,7 +262,7 @@ def syslog_lines(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_a_failing_log_sink_does_not_affect_the_others(
     log_file: Path, syslog_lines: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A terminal that was closed, say, and a full disk; that one is written to again when the file is another one."""
+    """For example a closed terminal and a full disk. File logging resumes when the path changes."""
     reader, writer = os.pipe()
     os.close(reader)
     with os.fdopen(writer, "w") as stderr:
@@ -282,7 +282,7 @@ def test_a_failing_log_sink_does_not_affect_the_others(
 
 @contextmanager
 def standard_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, journal: bool) -> Iterator[None]:
-    """It goes into a file, which the environment says to be the journal, or not."""
+    """Redirect stderr to a file. With `journal`, the environment identifies that file as the journal."""
     with (tmp_path / "stderr").open("w") as stderr:
         status = os.fstat(stderr.fileno())
         monkeypatch.setattr(sys, "stderr", stderr)

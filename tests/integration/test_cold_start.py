@@ -1,6 +1,6 @@
-"""Cold start: all nodes off, then started one by one in any order; what waits for quorum never runs before it is there.
+"""Cold start: as nodes start one by one in any order, nothing that waits for quorum runs before quorum exists.
 
-TOTEMD_COLD_START_GAP_S makes the gaps longer than the seconds of an ordinary run, TOTEMD_COLD_START_ORDER fixes the
+TOTEMD_COLD_START_GAP_S lengthens the gaps between starts, which default to seconds. TOTEMD_COLD_START_ORDER fixes the
 order ("3,1,5,2,4").
 """
 
@@ -27,11 +27,11 @@ PATIENCE_S = 40.0
 UNIT = Path(__file__).parents[2] / "packaging" / "systemd" / "totemd-quorum.service"
 SETTINGS = RingSettings(transport="udpu", token_ms=1000, token_coefficient_ms=0)
 NOTE = "date +%s.%N"
-"""What a guest does: it notes when it began."""
+"""The guest's workload, which records its start time."""
 
 
 class Guest:
-    """A process behind the command that totemd-quorum.service waits with."""
+    """A process gated by the wait command of totemd-quorum.service."""
 
     def __init__(self, node: Node) -> None:
         assert isinstance(node, TotemdNode)
@@ -44,7 +44,7 @@ class Guest:
         self.process = Process(node.place, [*control, "--", *guest], node.directory / "guest.log")
 
     def began(self) -> float | None:
-        """Seconds of the wall clock."""
+        """Return the wall-clock start time, or None if the guest has not started."""
         try:
             return float(self._began.read_text())
         except (FileNotFoundError, ValueError):
@@ -55,7 +55,7 @@ class Guest:
 
 
 def waiting_command() -> list[str]:
-    """Of the unit."""
+    """Return the wait command of totemd-quorum.service."""
     (command,) = re.findall(r"^ExecStart=(.*)$", UNIT.read_text(), re.MULTILINE)
     return str(command).split()
 
@@ -74,7 +74,7 @@ def random_order(lab: Lab) -> list[Node]:
 
 
 def play(lab: Lab, *, late: Node | None = None) -> None:
-    """Every node's guest waits from the beginning, but for that of `late`, which comes with its node."""
+    """Run a cold start. All guests wait from the beginning, except that of `late`, which starts with its node."""
     order = random_order(lab)
     gaps = [random.uniform(0, GAP_S) for _ in order]
     print(f"order {[node.nodeid for node in order]}, gaps {[round(gap, 2) for gap in gaps]} s")
@@ -82,7 +82,7 @@ def play(lab: Lab, *, late: Node | None = None) -> None:
     try:
         for count, (node, gap_s) in enumerate(zip(order, gaps, strict=True), 1):
             if count == QUORUM:
-                # Nobody has had quorum, and no guest runs, up to this moment.
+                # So far no node has had quorum and no guest has started.
                 assert not any(quorate(one) for one in lab.nodes)
                 assert [guest.began() for guest in guests.values()] == [None] * len(guests)
                 third_started = time.time()
@@ -103,7 +103,7 @@ def play(lab: Lab, *, late: Node | None = None) -> None:
 
 
 def test_guests_start_after_quorum_and_never_before(make_loopback_lab: LabMaker) -> None:
-    """R10."""
+    """Management rule R10."""
     lab = make_loopback_lab("TTTTT", SETTINGS)
     play(lab, late=random.choice(lab.nodes))
 

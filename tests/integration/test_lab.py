@@ -1,4 +1,4 @@
-"""The laboratory itself, on real corosync alone: what the other tests rely on."""
+"""Test the lab infrastructure that other tests rely on, using only corosync."""
 
 from pathlib import Path
 
@@ -41,7 +41,7 @@ def test_partition_and_heal(make_lab: LabMaker) -> None:
 
 
 def test_waiting_stops_when_a_corosync_node_aborts(make_lab: LabMaker) -> None:
-    """The test is played again at once."""
+    """This lets the test be retried immediately."""
     attempts = 0
 
     @again_when_a_real_node_aborts

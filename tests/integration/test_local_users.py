@@ -1,5 +1,7 @@
-"""What users of a node's own machine can do and cannot: the installed service, asked by users whom the configuration's
-`uidgid` or `readers` lists, and by any other (protocol/, chapter "Sealed datagrams", has the table)."""
+"""Access control of the installed service for local users: those in `uidgid` or `readers`, and all others.
+
+The table of permissions is in protocol/, chapter "Sealed datagrams".
+"""
 
 import subprocess
 from collections.abc import Iterator
@@ -26,7 +28,7 @@ KEEP_RUN_DIR = {"totemd.service.d/lab.conf": "[Service]\nRuntimeDirectoryPreserv
 
 @contextmanager
 def booted(conf: str) -> Iterator[BootedMachine]:
-    """A machine of one node; without `conf` it makes a managed, sealed cluster."""
+    """Boot a single-node host. Without `conf`, create a managed, encrypted cluster on it."""
     with closing(Bridge()) as bridge:
         machine = BootedMachine(
             "hake" if conf else "ling", bridge, f"{ADDRESS}/24", conf, KEEP_RUN_DIR, ["totemd.service"]
@@ -53,7 +55,7 @@ def by_hand() -> Iterator[BootedMachine]:
 
 
 def told(machine: BootedMachine, *argv: str) -> str:
-    """What a command prints that must succeed."""
+    """Run a command that must succeed, and return its output."""
     status, text = machine.run(*argv, timeout_s=60)
     assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
     return text
@@ -68,7 +70,7 @@ def user(uid: int, gid: int = 0) -> list[str]:
 
 
 def refused(machine: BootedMachine, uid: int, *argv: str) -> str:
-    """What a command prints that must fail."""
+    """Run a command that must fail, and return its output."""
     status, text = machine.run(*user(uid), *argv, timeout_s=60)
     assert status != 0, f"{argv}: {text}"
     return text
@@ -76,7 +78,7 @@ def refused(machine: BootedMachine, uid: int, *argv: str) -> str:
 
 @contextmanager
 def going_on(machine: BootedMachine, *argv: str) -> Iterator[None]:
-    """Run a command beside what follows; it says something once it has begun."""
+    """Run a command in the background until the context ends. It must print a line once it is ready."""
     process = subprocess.Popen(
         machine.command(["sh", "-c", 'echo $$; exec "$0" "$@"', *argv]),
         stdin=subprocess.PIPE,
@@ -166,14 +168,14 @@ def test_keys_are_read_by_no_other_user(managed: BootedMachine, uid: int) -> Non
     for path in (*SECRETS, f"/proc/{pid}/mem", f"/proc/{pid}/environ"):
         told(managed, "test", "-e", path)
         assert "Permission denied" in refused(managed, uid, "head", "-c", "1", path)
-    # Nor by another process of the daemon's own user, and no core file has them.
+    # The daemon is not dumpable: its own user's other processes cannot read the keys, and no core file has them.
     assert managed.run("stat", "--format=%U", f"/proc/{pid}/mem")[1] == "root\n"
-    # What everybody may know.
+    # The configuration is public.
     assert "public_key" in told(managed, *user(uid), "cat", "/etc/corosync/corosync.conf")
 
 
 def test_client_shared_memory_is_private(managed: BootedMachine) -> None:
-    """Also against others of its group."""
+    """Even other users in the client's group have no access."""
     with going_on(managed, *user(LISTED), "stdbuf", "-oL", "corosync-cmapctl", "-T", "my."):
         ((directory,),) = [told(managed, "sh", "-c", "echo /dev/shm/qb-*").split()]
         told(managed, *user(LISTED), "ls", directory)
@@ -203,7 +205,7 @@ def test_no_lock_of_another_user_keeps_the_daemon_down(managed: BootedMachine) -
 
 
 def test_another_user_can_take_the_port_of_a_daemon_that_is_down(managed: BootedMachine) -> None:
-    """As with corosync. The log says where to look, and it is over with that user's process."""
+    """Same as corosync. The log names the port, and the daemon starts once that user's process has exited."""
     managed.systemctl("stop", "totemd.service")
     take = f"s = socket.socket(2, 2); s.bind(('{ADDRESS}', 5405)); print(1, flush=True); time.sleep(60)"
     with going_on(managed, *user(OTHER), *PYTHON, f"import socket, time; {take}"):

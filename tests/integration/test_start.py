@@ -1,4 +1,4 @@
-"""What a daemon loads until it serves: each module costs every start of every node, and stays in memory."""
+"""Imports at daemon startup: each module slows down every start and stays in memory."""
 
 import re
 

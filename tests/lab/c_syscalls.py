@@ -16,12 +16,12 @@ from totemd import daemon
 from totemd_lab.requirements import refuse
 
 FLAGS = "TOTEMD_TEST_CFLAGS"
-"""In the environment: more flags for the compiler."""
+"""The environment variable with extra compiler flags."""
 
 
 @cache
 def c_syscalls() -> Any:
-    """The module; the test is skipped where there is no compiler."""
+    """Return the compiled module, or skip the test if there is no compiler."""
     try:
         check_compiler()
     except CannotCompile as error:

@@ -1,4 +1,4 @@
-"""Debian's libknet1 as a node of its own: the judge of our knet. For tests alone."""
+"""A node built on Debian's libknet1, the reference for testing our knet implementation."""
 
 import ctypes
 import os
@@ -32,7 +32,7 @@ class _CompressConfig(ctypes.Structure):
 
 
 class LinkStatus(ctypes.Structure):
-    """As far as it is looked at."""
+    """libknet's link status structure, in as much detail as the tests need."""
 
     _fields_ = [
         ("size", c_size_t),
@@ -76,7 +76,7 @@ _CALLS = {
 
 
 def load():
-    """The library. OSError: it is not there."""
+    """Load the library. Raises OSError if it is not installed."""
     library = ctypes.CDLL(LIBRARY, use_errno=True)
     for name, arguments in _CALLS.items():
         function = getattr(library, f"knet_{name}")
@@ -86,23 +86,23 @@ def load():
 
 
 def _socket_address(address, port):
-    """All 128 bytes count."""
+    """Build a zero-padded sockaddr_storage; all 128 bytes are significant."""
     return (socket.AF_INET.to_bytes(2, "little") + port.to_bytes(2, "big") + socket.inet_aton(address)).ljust(
         128, b"\0"
     )
 
 
 class RealKnet:
-    """One node, with links to one other."""
+    """A libknet node with links to one peer."""
 
     def __init__(self, nodeid, other, *, protection=None, compression=None, policy="passive"):
-        """`other` is its node id; `protection` as in totemd.knet; `compression` a model."""
+        """`other` is the peer's node id, `protection` is as in totemd.knet, and `compression` is a model name."""
         self._library = load()
         self.other = other
         self._links = []
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         try:
-            # Without privileges its sockets' buffers are as large as the machine allows.
+            # Without privileges, socket buffers are capped by the host's limits.
             flags = (PRIVILEGED, 0)
             self._handle = next(
                 filter(None, (self._library.knet_handle_new_ex(nodeid, 0, 0, each) for each in flags)), None
@@ -133,18 +133,18 @@ class RealKnet:
             raise OSError(error, f"knet_{name}: {os.strerror(error)}")
 
     def open_also(self, protection, slot):
-        """Take what is encrypted like that, too; slots are 1 and 2."""
+        """Also accept packets encrypted with `protection`. The slot is 1 or 2."""
         config = _CryptoConfig(b"nss", protection.cipher.encode(), protection.hash.encode())
         config.key_size = len(protection.key)
         ctypes.memmove(config.key, protection.key, len(protection.key))
         self._call("handle_crypto_set_config", byref(config), slot)
 
     def send_with(self, slot):
-        """Encrypt like that."""
+        """Encrypt outgoing packets with this slot's configuration."""
         self._call("handle_crypto_use_config", slot)
 
     def add_link(self, number, own_address, address, port, *, interval_ms, timeout_ms):
-        """Both ends have the same port."""
+        """Add a link with the same port at both ends."""
         ends = _socket_address(own_address, port), _socket_address(address, port)
         self._call("link_set_config", self.other, number, UDP, *ends, 0)
         self._links.append(number)
@@ -153,28 +153,28 @@ class RealKnet:
         self._call("link_set_enable", self.other, number, 1)
 
     def hears(self):
-        """Whether it takes what the other one sends: some time after a link is up."""
+        """Whether libknet accepts the peer's packets, which begins some time after a link is up."""
         status = (c_uint8 * 3)()
         self._call("host_get_status", self.other, byref(status))
         return bool(status[0])
 
     def status(self, number) -> LinkStatus:
-        """Of a link."""
+        """Return a link's status."""
         status = LinkStatus()
         self._call("link_get_status", self.other, number, byref(status), ctypes.sizeof(status))
         return status
 
     def send(self, data):
-        """To all others."""
+        """Send to all peers."""
         os.write(self.descriptor, data)
 
     def receive(self):
-        """What has come, if anything."""
+        """Return the received data, if any."""
         with suppress(BlockingIOError):
             return os.read(self.descriptor, 65536)
 
     def close(self):
-        """Takes most of a second."""
+        """Close the handle, which takes almost a second."""
         self._call("handle_setfwd", 0)
         for number in self._links:
             self._call("link_set_enable", self.other, number, 0)

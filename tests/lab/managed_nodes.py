@@ -1,4 +1,4 @@
-"""Real daemons of one managed, sealed cluster on loopback, each with its own files, as on machines of their own."""
+"""Real daemons of a managed, encrypted cluster on loopback, each with its own files as if on separate hosts."""
 
 import json
 import os
@@ -46,7 +46,7 @@ class ManagedNode:
         (self.state / "identity").write_bytes(self.identity.to_bytes())
 
     def listed(self) -> ListedNode:
-        """As it stands in the nodelist."""
+        """The node's entry in the nodelist."""
         return ListedNode(self.nodeid, self.name, self.address, self.identity.uuid, self.identity.public_key)
 
     def install(self, text: str, keys: bytes) -> None:
@@ -56,7 +56,7 @@ class ManagedNode:
         self.keyfile.chmod(0o600)
 
     def start(self, crash_at: str = "") -> None:
-        """Start the daemon; `crash_at`: a step of crashing_daemon.py at which it is to end."""
+        """Start the daemon. `crash_at` names the step of crashing_daemon.py at which it crashes."""
         program = [str(Path(__file__).with_name("crashing_daemon.py"))] if crash_at else ["-m", "totemd.cli.daemon"]
         command = [sys.executable, *program, "-c", str(self.config), "--node", self.name]
         command += ["--state-dir", str(self.state), "--run-dir", str(self.socket.parent)]
@@ -73,13 +73,13 @@ class ManagedNode:
         return self.process is not None and self.process.poll() is None
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Send SIGKILL."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
 
     def stop(self) -> int:
-        """SIGTERM, and its exit status."""
+        """Send SIGTERM, and return the exit status."""
         assert self.process is not None
         self.process.terminate()
         with suppress(subprocess.TimeoutExpired):
@@ -88,7 +88,7 @@ class ManagedNode:
         return -signal.SIGKILL
 
     def pause(self) -> None:
-        """SIGSTOP; `go_on` ends it."""
+        """Send SIGSTOP; `go_on` resumes the daemon."""
         assert self.process is not None
         self.process.send_signal(signal.SIGSTOP)
 
@@ -117,17 +117,17 @@ class ManagedNode:
         return ended
 
     def command(self, *words: str) -> "subprocess.Popen[str]":
-        """The same, begun."""
+        """Start `totemctl` with the daemon's socket, without waiting for it."""
         command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(self.socket), *words]
         return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
     def json(self, *words: str, check: int | None = 0) -> Any:
-        """What a command prints with --json."""
+        """Run a command with --json, and return the parsed output."""
         return json.loads(self.ctl("--json", *words, check=check).stdout)
 
 
 class ManagedCluster:
-    """Nodes 1 to `count`; a context manager that ends every daemon."""
+    """Nodes 1 to `count`. As a context manager, stops all daemons on exit."""
 
     def __init__(self, directory: Path, count: int = 3, token_ms: int = 400) -> None:
         net = reserve_network()
@@ -165,7 +165,7 @@ class ManagedCluster:
                 print(f"--- {node.name}\n{node.logged()[-6000:]}")
 
     def start(self, nodes: Iterable[ManagedNode] | None = None) -> None:
-        """Start these nodes (all), and wait until they are one quorate ring."""
+        """Start these nodes (default: all), and wait until they form one quorate ring."""
         started = list(self.nodes if nodes is None else nodes)
         for node in started:
             node.start()
@@ -185,7 +185,7 @@ class ManagedCluster:
         return status.quorate and not status.syncing and {member.nodeid for member in status.members} == ids
 
     def wait_version(self, version: int, nodes: Iterable[ManagedNode] | None = None) -> None:
-        """Wait until these nodes have that version in force, confirmed and in their files."""
+        """Wait until these nodes have applied, confirmed and written this version."""
         for node in self.nodes if nodes is None else nodes:
             wait(lambda node=node: _has(node, version), f"{node.name} with version {version}")  # type: ignore[misc]
 
@@ -197,7 +197,7 @@ def _has(node: ManagedNode, version: int) -> bool:
 
 
 def wait(done: Callable[[], bool], what: str, seconds: float = WAIT_S) -> None:
-    """Wait until `done()`; an AssertionError says for what in vain."""
+    """Wait until `done()`. On timeout, raise an AssertionError that names `what`."""
 
     def is_done() -> bool:
         with suppress(TotemdClientError, OSError):

@@ -1,4 +1,4 @@
-"""A joining node that says what it is told to, over a connection of its own to a member that the test has started."""
+"""A scripted joining node that connects directly to a member started by the test."""
 
 import socket
 import ssl
@@ -10,7 +10,7 @@ from totemd.managed.join.ticket import Ticket
 
 
 class RawJoiner:
-    """One conversation; a context manager that ends it."""
+    """One join connection. As a context manager, closes it on exit."""
 
     def __init__(self, contact: tuple[str, int]) -> None:
         self.stream = secured(contact)
@@ -22,7 +22,7 @@ class RawJoiner:
         self.stream.close()
 
     def say(self, message: Message) -> Message:
-        """The answer to a message."""
+        """Send a message and return the reply."""
         self.stream.sendall(encode(message))
         data = b""
         while len(data) < 4 or len(data) < 4 + int.from_bytes(data[:4], "big"):
@@ -32,8 +32,10 @@ class RawJoiner:
         return decode(data[4:])
 
     def introduce(self, ticket: Ticket, who: Identity, name: str, address: str, public_key: bytes = b"") -> Message:
-        """Come with a ticket as that node; gives what the member says to the proof, or in place of asking for one.
-        `public_key`: another one than that of `who`, for which the proof must be wrong."""
+        """Present a ticket as `who`. Return the member's reply to the proof, or to the hello if it asks for no proof.
+
+        With `public_key`, claim that key instead of `who`'s and send an invalid proof.
+        """
         key = public_key or who.public_key
         answer = self.say(Hello(1, ticket.secret, ticket.cluster, name, who.uuid, key, address, 1, None, 2))
         if not isinstance(answer, Prove):
@@ -42,7 +44,7 @@ class RawJoiner:
 
 
 def secured(contact: tuple[str, int]) -> ssl.SSLSocket:
-    """A connection whose other end may be anybody."""
+    """Open a TLS connection without verifying the peer."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -1,4 +1,4 @@
-"""Identities and boxes: what is sealed for a node opens there, and nowhere else, for nothing else, and not changed."""
+"""Identities and boxes: a box decrypts only for its recipient, in its context, and if unmodified."""
 
 import hashlib
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from totemd.managed.identity import BadIdentity, Identity, new_identity
 
 
 def random_of(seed: bytes) -> Callable[[int], bytes]:
-    """Bytes that follow from `seed`, never the same twice."""
+    """Return a deterministic, non-repeating source of random bytes."""
     state = [seed]
 
     def take(size: int) -> bytes:
@@ -64,7 +64,7 @@ def test_two_boxes_with_the_same_content_have_nothing_in_common() -> None:
 
 @pytest.mark.parametrize("key", [b"", bytes(31), bytes(32), b"\1" + bytes(31)])
 def test_invalid_public_keys_are_rejected(key: bytes) -> None:
-    """Also those for which every secret is the same."""
+    """This includes low-order keys, which always give the same shared secret."""
     with pytest.raises(BadPacket):
         seal_box(ALICE, key, b"data", b"", random_of(b"1"))
     box = bytearray(seal_box(ALICE, BOB.public_key, b"data", b"", random_of(b"1")))
@@ -92,7 +92,7 @@ def test_each_recipient_gets_its_own_box() -> None:
 
 
 def test_a_box_from_an_independent_implementation_opens() -> None:
-    """The construction spelt out once more, with the primitives alone."""
+    """Reimplement the construction with only the cryptographic primitives."""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
     from cryptography.hazmat.primitives.hashes import SHA256

@@ -1,4 +1,4 @@
-"""The messages of a join: there and back, and whatever else may come over the connection."""
+"""Join messages: encoding round trips and malformed input."""
 
 from dataclasses import replace
 

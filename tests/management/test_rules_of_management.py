@@ -1,7 +1,7 @@
-"""The rules of cluster management, by number; protocol/, chapter "Proof", tells where each of them is shown.
+"""The numbered rules of cluster management. protocol/, chapter "Proof", lists where each is tested.
 
-Here are those that need no history of their own: the arithmetic, the configuration of many nodes, and what one daemon
-that dies leaves to its clients.
+This module covers those that need no scenario of their own: quorum arithmetic, the configuration of many nodes, and the
+effect of a daemon's crash on its clients.
 """
 
 import tempfile
@@ -30,7 +30,7 @@ EXIT_ERROR = 1
 @settings(max_examples=150)
 @given(st.data())
 def test_r01_one_quorate_component_at_most(data: st.DataObject) -> None:
-    """However up to seven nodes with zero to three votes are split, crash and start again."""
+    """For any splits, crashes and restarts of up to seven nodes with zero to three votes each."""
     votes = data.draw(st.lists(st.integers(0, 3), min_size=1, max_size=7).filter(any), label="votes")
     cluster = VotingCluster(len(votes), votes=dict(enumerate(votes, 1)))
     for _ in range(data.draw(st.integers(1, 4), label="changes")):
@@ -47,8 +47,8 @@ def test_r01_one_quorate_component_at_most(data: st.DataObject) -> None:
 
 
 def test_r02_quorum_formula() -> None:
-    """max((E + 2) div 2, (T + 2) div 2): half and one more, of what is expected or of what is present."""
-    # Some of these are any number up to 31 together.
+    """Quorum is max((E + 2) div 2, (T + 2) div 2): a majority of the expected or of the present votes."""
+    # Subsets of these votes add up to every number up to 31.
     votes = {1: 1, 2: 2, 3: 4, 4: 8, 5: 16, 6: 1}
     for expected in range(1, 33):
         cluster = VotingCluster(len(votes), QuorumSettings(expected_votes=expected), votes)
@@ -59,7 +59,7 @@ def test_r02_quorum_formula() -> None:
 
 
 def _check_quorum(cluster: VotingCluster, members: list[int], expected: int, present: int) -> None:
-    """Of a ring of these nodes, which have all just started."""
+    """Check the quorum of a ring of these nodes, all freshly started."""
     cluster.form()
     cluster.form(members)
     quorum = max((expected + 2) // 2, (present + 2) // 2)
@@ -86,7 +86,7 @@ def _load(text: str, address: str) -> Configuration:
 
 
 def test_r05_thirty_one_joins_raise_the_version_once_for_each_change() -> None:
-    """Each join is two changes, and every node reads the same text as itself."""
+    """Each join is two changes, and every node loads the same text under its own identity."""
     text = new_cluster(name="sea", cluster_id=CLUSTER_ID, node=_node(1))
     version = 1
     for nodeid in range(2, 33):
@@ -117,7 +117,7 @@ def test_r08_the_id_of_a_removed_node_is_not_reused() -> None:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[ManagedCluster]:
-    # Short, because the path of a Unix socket may have 107 bytes.
+    # A short directory, because a Unix socket path is limited to 107 bytes.
     with (
         tempfile.TemporaryDirectory(prefix="totemd-r-") as directory,
         ManagedCluster(Path(directory), token_ms=300) as made,
@@ -127,7 +127,7 @@ def cluster() -> Iterator[ManagedCluster]:
 
 
 def test_r03_all_members_show_the_same(cluster: ManagedCluster) -> None:
-    """But for who they are themselves. One ring is looked at: on a busy machine it may form anew between two looks."""
+    """Only the local identity differs. Views must be of one ring, which can change between queries on a busy host."""
     views: list[Any] = []
 
     def look() -> bool:
@@ -147,8 +147,8 @@ def _ring_of(node: ManagedNode) -> object:
 
 
 def _view_of(node: ManagedNode) -> object:
-    """What it shows, but for who it is, and how well it hears the others."""
-    # Without quorum the exit status is another one.
+    """Return the node's view without its own identity and its link quality to peers."""
+    # The exit status differs without quorum.
     nodes, status = (node.json(*words, check=None) for words in (("cluster", "nodes", "--all"), ("status",)))
     for entry in nodes if isinstance(nodes, list) else nodes["nodes"]:
         entry.pop("local", None)
@@ -158,7 +158,7 @@ def _view_of(node: ManagedNode) -> object:
 
 
 def test_r11_a_client_that_lost_the_daemon_can_change_nothing(cluster: ManagedCluster, tmp_path: Path) -> None:
-    """At once: no call goes on as if there were quorum, and none waits for a daemon that is gone."""
+    """Calls fail immediately: none assumes quorum, and none waits for the dead daemon."""
     node = cluster.nodes[0]
     file = tmp_path / "corosync.conf"
     file.write_text(node.text().replace("token: 300", "token: 310"))
@@ -167,7 +167,7 @@ def test_r11_a_client_that_lost_the_daemon_can_change_nothing(cluster: ManagedCl
     with node.client() as client:
         assert client.status().quorate
         node.kill()
-        # Neither says that nobody answered in time.
+        # Neither the client nor totemctl reports a timeout.
         with pytest.raises(ConnectionLost, match="the daemon closed the connection"):
             client.status()
         told = node.ctl("cluster", "config", "apply", str(file), check=None)

@@ -1,4 +1,4 @@
-"""Whole nodes in a virtual world."""
+"""Fixtures for complete nodes in the simulator."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from worlds.node_world import World
 
 @pytest.fixture
 def formed_world():
-    """Makes a world whose nodes are in one ring, with their programs in the group."""
+    """A factory for simulated clusters whose nodes are in one ring and whose clients have joined the group."""
 
     def make(count, **settings):
         world = World(count, **settings)

@@ -1,4 +1,4 @@
-"""The last minutes of the token, second by second, at nodes of the virtual world."""
+"""The flight record on simulated nodes: per-second token statistics for the last minutes."""
 
 from itertools import pairwise
 
@@ -23,7 +23,7 @@ def test_token_history_is_recorded():
     assert abs(record[-1]["time"] - node.now - node.clock_ahead_s()) < 2.5
     assert all(0 < after["time"] - before["time"] < 1.5 for before, after in pairwise(record[-5:]))
     assert all(second["visits"] for second in record)
-    # Someone waits for the token while its holder stands still.
+    # A node waits for the token while its holder is stalled.
     assert sorted(second["longest_ms"] for second in record[-5:])[-1] > 190
     assert any(second["received"] for second in record[-8:])
 

@@ -1,4 +1,4 @@
-"""Members of an open ring whose packets somebody changes: nothing may raise or grow, and no harm may last."""
+"""Tampered packets in an unencrypted ring cause no exception, unbounded growth or lasting damage."""
 
 from random import Random
 
@@ -24,15 +24,15 @@ TOTEM_OPTIONS = (
     ("heartbeat_failures_allowed", "2"),
 )
 SHARE = 0.02
-"""Of packets that are followed by a forged one."""
+"""The fraction of packets that are followed by a forged one."""
 
 HARM_S = 4.0
 PEACE_S = 300.0
-"""Within this all has to be well: a stuck synchronization may have to be noticed more than once."""
+"""The time allowed for recovery. A stuck synchronization may have to be detected more than once."""
 
 
 class Program(Process):
-    """Takes whatever it hears."""
+    """A client that accepts any delivery."""
 
     def __init__(self, life):
         super().__init__(life)
@@ -46,7 +46,7 @@ class Program(Process):
 
 
 class HostileWorld(World):
-    """A cluster of random size and quality, whose programs send all the time."""
+    """A cluster of random size and network quality whose clients send continuously."""
 
     def __init__(self, seed):
         self.choices = Random(f"hostile {seed}")
@@ -83,15 +83,15 @@ class HostileWorld(World):
         return self.whole() and all(life.process.joined for life in self.living)
 
     def reconnect(self):
-        """A join that was changed on its way is lost: its program gives up waiting, and comes back."""
+        """Reconnect the clients whose join was corrupted in transit and therefore lost."""
         for life in self.living:
             if not life.process.joined:
                 life.call(lambda: life.node.cpg.disconnect(life.process))  # noqa: B023
                 life.process.join()
 
 
-# Seeds of a former world once led to rings stuck in recovery, in synchronization and in two, and to a node that a
-# forged commit token told that it had lost itself.
+# In an earlier simulator, some seeds left rings stuck in recovery, in synchronization or split in two, and a forged
+# commit token told a node that it had itself left the ring.
 @pytest.mark.parametrize("seed", range(8))
 def test_forged_member_packets_cause_no_permanent_damage(seed):
     world = HostileWorld(seed)
@@ -104,7 +104,7 @@ def test_forged_member_packets_cause_no_permanent_damage(seed):
     while world.now < until:
         world.run(0.5)
         for nodeid, life in world.lives.items():
-            # A forged order to stop is obeyed like any other.
+            # A forged shutdown request is obeyed like any other.
             if not life.alive:
                 world.start(nodeid)
     world.harm = world.sending = False
@@ -112,7 +112,7 @@ def test_forged_member_packets_cause_no_permanent_damage(seed):
     assert world.run(PEACE_S, world.whole), world.unfinished()
     world.reconnect()
     assert world.run(PEACE_S, world.well), world.unfinished()
-    # What a forged message changed on some nodes only, the next synchronization puts right.
+    # The next synchronization repairs state that a forged message changed on only some nodes.
     one = world.lives[1]
     one.call(lambda: one.node.ring.gather_again(Cause(CauseKind.REQUESTED), one.node.now))
     world.run(1.0)

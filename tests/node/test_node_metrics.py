@@ -1,4 +1,4 @@
-"""The list of metrics has all that is counted, and what is made of it says the same."""
+"""The metrics list covers all counters, and the outputs derived from it agree with it."""
 
 from collections.abc import Mapping
 from dataclasses import fields, replace
@@ -18,7 +18,7 @@ NAMED_ANEW = {"ring.gather_causes": "ring.gather_cause"}
 
 @pytest.fixture
 def node() -> Node:
-    """In a ring of its own since the time 110."""
+    """A node that has been in a single-node ring since time 110."""
     configuration = small_configuration("10.0.0.1", "10.0.0.2")
     effects: list[object] = []
     node = Node(

@@ -1,4 +1,4 @@
-"""What nodes note of what happens to them: on whole nodes in the virtual world."""
+"""Event recording on complete nodes in the simulator."""
 
 from types import SimpleNamespace
 

@@ -1,4 +1,4 @@
-"""What a node says of itself before its first ring and alone in it, and how its services use it."""
+"""A node's status before its first ring and in a single-node ring, and its interface to services."""
 
 import errno
 from dataclasses import replace
@@ -24,7 +24,7 @@ HERE = "10.0.0.1"
 
 
 class Lone:
-    """A node whose datagrams reach nobody, on a clock of its own."""
+    """An isolated node with a simulated clock."""
 
     def __init__(self, quorum: str = "") -> None:
         self.effects: list[NodeEffect] = []
@@ -138,7 +138,7 @@ def test_timers_of_different_services_do_not_collide(formed: Lone) -> None:
 
 
 def test_a_reload_requested_during_a_read_gets_the_next_read(formed: Lone) -> None:
-    """Names may take their time; the file may be corrected meanwhile."""
+    """Name resolution can be slow, and the file may be corrected meanwhile."""
     host = formed.node.service_host("TEST")
     answers: list[str | None] = []
 
@@ -174,7 +174,7 @@ def test_shut_down_ends_once(formed: Lone, at_once: bool, status: int) -> None:
 
 
 def test_failure_to_store_the_ring_number_exits_at_once() -> None:
-    """Not even for the farewell that a voter with allow_downscale would wait for."""
+    """The node does not even wait to announce its leave, as it normally would with allow_downscale."""
     lone = Lone("allow_downscale: 1")
     lone.node.start(lone.now)
     lone.run(10)
@@ -233,7 +233,7 @@ def test_synchronization_waits_for_a_quorum_device_then_times_out() -> None:
 
 
 def test_an_incomplete_join_leaves_no_trace(formed: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It was listed for a while, and has no tombstone. Where the file is kept by hand all that were seen are shown."""
+    """The node was listed briefly and has no tombstone. Unmanaged clusters show every node ever seen."""
     node = formed.node
     assert node.votequorum is not None
     standing = [*node.votequorum.nodes(), NodeVotes(4, VoterState.DEAD, 0)]
@@ -264,7 +264,7 @@ def test_cpu_starvation_raises_a_warning(formed: Lone) -> None:
     assert not warned(0.0015, 50)
     assert not warned(0.003, 30)
     assert warned(0.003, 80)
-    # What changes little is not told of again and again.
+    # Hysteresis keeps small changes from raising the warning repeatedly.
     assert warned(0.0015, 50)
     assert not warned(0.0005, 20)
 

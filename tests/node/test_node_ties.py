@@ -1,4 +1,4 @@
-"""auto_tie_breaker while a cluster is in two halves and the files of one of them change."""
+"""auto_tie_breaker when the configuration files change in one half of a split cluster."""
 
 import pytest
 
@@ -10,7 +10,7 @@ TOTEM = (("token", "3000"), ("token_coefficient", "0"), ("silence", "1000"))
 
 @pytest.fixture
 def halves():
-    """Four nodes of which 1 and 2 have quorum, as node 1 breaks ties; a fifth machine is beside 3 and 4."""
+    """Four nodes split in half. Nodes 1 and 2 have quorum, as 1 breaks ties; a fifth host is on the other side."""
     world = World(5, totem=TOTEM, quorum=(("auto_tie_breaker", "1"), ("wait_for_all", "0")))
     for nodeid in (1, 2, 3, 4):
         world.set_nodelist(nodeid, (1, 2, 3, 4), 1)
@@ -29,7 +29,7 @@ def quorate(world):
 
 
 def edit(world, nodes, listed, version=2):
-    """The files of some nodes, one after the other."""
+    """Edit the configuration files of these nodes, one at a time."""
     for nodeid in nodes:
         world.set_nodelist(nodeid, listed, version)
         life = world.lives.get(nodeid)
@@ -66,7 +66,7 @@ def test_the_half_with_quorum_keeps_it_when_it_takes_out_a_node(halves):
 
 
 def test_removing_the_other_half_from_the_nodelist_gives_quorum(halves):
-    """Files that list nobody who could be elsewhere are the administrator's word."""
+    """A nodelist with no nodes outside the partition counts as the administrator's decision."""
     for nodeid in (1, 2):
         halves.crash(nodeid)
     edit(halves, (3, 4), (3, 4))

@@ -1,4 +1,4 @@
-"""Which nodelist is followed where nodes state different ones: alike for all who have heard the same."""
+"""Choosing among conflicting nodelists: nodes that received the same announcements make the same choice."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,13 +13,13 @@ def stated(*nodeids, version=0, quorate=False, votes=1):
 
 
 def groups(lists):
-    """Whom each speaker may be in a ring with."""
+    """Return, for each node, the nodes with which it may form a ring."""
     return {me: {node.nodeid for node in nodes_to_follow(me, lists)} for me in lists}
 
 
 @st.composite
 def statements(draw):
-    """Up to six speakers, each with a list that has itself."""
+    """Generate up to six nodes, each announcing a nodelist that includes itself."""
     speakers = draw(st.sets(st.integers(1, 6), min_size=1))
     return {
         me: stated(
@@ -44,7 +44,7 @@ def test_peer_choice_is_symmetric(lists):
 
 @given(st.integers(3, 9), st.data())
 def test_one_differing_file_does_not_separate_the_other_nodes(count, data):
-    """Whatever it has: by its length, its votes or its version it can win only those whom it lists all the same."""
+    """Whatever its length, votes or version, the differing nodelist can win over only the nodes that it lists."""
     everybody = set(range(1, count + 1))
     odd = data.draw(st.sampled_from(sorted(everybody)))
     lists = {me: stated(*everybody) for me in everybody}

@@ -1,4 +1,4 @@
-"""`make image` where there is a builder of some kind, or none; the image itself is tried by `make image-test`."""
+"""`make image` with each image builder, and with none. `make image-test` tests the image itself."""
 
 import os
 import shutil
@@ -14,7 +14,7 @@ NEEDED = ("sh", "sed", "grep", "tail", "cut", "dirname", "printf")
 
 @pytest.fixture
 def build(tmp_path: Path) -> Callable[..., subprocess.CompletedProcess[str]]:
-    """Runs packaging/image/build where only those builders are installed; they write down how they were called."""
+    """Return a function that runs packaging/image/build with only the given fake builders, which log their calls."""
 
     def build(
         *builders: str, broken: tuple[str, ...] = (), failing: tuple[str, ...] = (), **environment: str

@@ -1,4 +1,4 @@
-"""Alerts and dashboard ask for what a node tells: Prometheus' own tool runs both on what simulated nodes say."""
+"""Alert rules and dashboard queries match the exported metrics: promtool runs both on data from simulated nodes."""
 
 import json
 import re
@@ -45,7 +45,7 @@ def promtool(*arguments, **given):
 
 
 def told(world, nodeid):
-    """What the node's machine has for Prometheus."""
+    """Return the metrics text that the node's host exports."""
     life = world.lives[nodeid]
     if not life.alive:
         return prometheus.text(None)
@@ -62,7 +62,7 @@ def told(world, nodeid):
 
 
 def scene(world):
-    """All of it, as Prometheus names it."""
+    """Return the samples of all nodes by Prometheus series name."""
     found = {}
     for nodeid in (1, 2, 3):
         for family in text_string_to_metric_families(told(world, nodeid).decode()):
@@ -75,7 +75,7 @@ def scene(world):
 
 @pytest.fixture(scope="module")
 def scenes():
-    """Three nodes; one of them loses packets; then two nodes; then one, without quorum."""
+    """Samples of four states: three nodes, packet loss on one, two nodes, and one node without quorum."""
     world, found = World(3), []
     for nodeid in (1, 2, 3):
         world.start(nodeid)
@@ -90,11 +90,11 @@ def scenes():
 
 
 def over_time(scenes):
-    """Each scene for a while, as promtool's tests write it."""
+    """Convert the scenes to promtool input series, each scene lasting SCENE_MINUTES."""
     for series in sorted(set().union(*scenes)):
         values = []
         for each in scenes:
-            # What is gone is so at once, as when Prometheus finds it gone.
+            # Mark a missing series as stale immediately, as Prometheus does.
             values += [each.get(series, "stale")] * SCENE_MINUTES
         yield {"series": series, "values": " ".join(map(str, values))}
 
@@ -162,7 +162,7 @@ def test_two_of_three_votes_are_enough_with_a_ready_witness(scenes, tmp_path, re
 
 
 def queries():
-    """Each of the dashboard's, with its variables filled in."""
+    """The dashboard's queries, with variables substituted."""
     dashboard = json.loads(DASHBOARD.read_text())
     for panel in dashboard["panels"]:
         for target in panel.get("targets", ()):

@@ -1,4 +1,4 @@
-"""That what is held to the released answers can fail."""
+"""The comparison with the released version's replies detects incompatible changes."""
 
 from typing import Any
 

@@ -15,7 +15,7 @@ PROMPT = "> "
 
 @dataclass
 class Entry:
-    """A command with what it prints, or (command "") lines between commands that are kept as they are."""
+    """A command and its output, or, if the command is empty, lines between commands that are kept verbatim."""
 
     line: int
     command: str
@@ -23,7 +23,7 @@ class Entry:
 
 
 def read_transcript(text: str) -> list[Entry]:
-    """Entries in order: "> command", the lines it prints up to an empty line, a comment or the next command."""
+    """Parse the entries: "> command", then its output up to an empty line, a comment or the next command."""
     entries: list[Entry] = []
     for number, line in enumerate(text.splitlines(), 1):
         if line.startswith(PROMPT):

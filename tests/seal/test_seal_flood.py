@@ -1,4 +1,4 @@
-"""Floods change nothing but counters: no answer, or next to none, no growth, and who belongs here is still heard."""
+"""Floods change only counters: replies are minimal, state does not grow, and legitimate peers still get through."""
 
 from collections.abc import Callable, Iterator
 from random import Random
@@ -14,7 +14,7 @@ FORGERIES = 10_000
 
 
 def forgeries(air: Air) -> dict[str, Callable[[int, Random], bytes]]:
-    """What somebody without a key can make of what is on the wire."""
+    """Generate datagrams that an attacker without the key can derive from captured traffic."""
     ring = air.sent[-1]
 
     def header(number: int, random: Random) -> bytes:
@@ -55,7 +55,7 @@ def test_a_flood_of_forgeries_changes_only_counters(which: str) -> None:
 
 
 def old_recording(air: Air, sessions: int) -> Iterator[bytes]:
-    """What earlier boots of node 1 have said."""
+    """Yield datagrams from earlier boots of node 1."""
     for number in range(sessions):
         boot = SealedNode(1, Random(1000 + number))
         boot.seal.start(air.now)

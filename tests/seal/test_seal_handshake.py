@@ -1,4 +1,4 @@
-"""Sessions, challenges and rotations over a network that loses, delays, repeats and plays old recordings."""
+"""Sessions, challenges and key rotation under packet loss, delay, duplication and replay."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Boot(SealedNode):
 
 
 class BadNetwork(RuleBasedStateMachine):
-    """Three nodes, restarted at will; each packet of the ring says which boot said it, and when."""
+    """Three nodes that restart at random. Each ring packet records which boot sent it, and when."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -42,7 +42,7 @@ class BadNetwork(RuleBasedStateMachine):
         for nodeid in NODES:
             self._boot(nodeid)
 
-    # What happens
+    # Actions
 
     def _boot(self, nodeid: NodeId) -> None:
         self.step += 1
@@ -57,7 +57,7 @@ class BadNetwork(RuleBasedStateMachine):
                 self._send(node.nodeid, target, data)
 
     def _send(self, source: NodeId, target: NodeId | None, data: bytes) -> None:
-        """What is on the wire; no key is used with a nonce twice, ever."""
+        """Queue and record a datagram, and assert that no key and nonce pair is reused."""
         assert data[5:HEADER_SIZE] not in self.nonces
         self.nonces.add(data[5:HEADER_SIZE])
         for nodeid in NODES:
@@ -100,7 +100,7 @@ class BadNetwork(RuleBasedStateMachine):
     @precondition(lambda self: self.under_way)
     @rule(data=st.data())
     def deliver_some(self, data: st.DataObject) -> None:
-        """In another order than they were sent."""
+        """Deliver some datagrams out of order."""
         for _ in range(data.draw(st.integers(1, 6))):
             if self.under_way:
                 self._deliver(self.under_way.pop(data.draw(st.integers(0, len(self.under_way) - 1))))
@@ -119,14 +119,14 @@ class BadNetwork(RuleBasedStateMachine):
     @precondition(lambda self: self.recorded)
     @rule(data=st.data())
     def play_a_recording(self, data: st.DataObject) -> None:
-        """Any datagrams of the past, to anybody."""
+        """Replay arbitrary earlier datagrams to any node."""
         for _ in range(data.draw(st.integers(1, 8))):
             source, _, datagram = self.recorded[data.draw(st.integers(0, len(self.recorded) - 1))]
             self._deliver((source, data.draw(nodeids), datagram))
 
     @rule(source=nodeids, victim=nodeids, kept=st.integers(1, 4))
     def play_all_of_a_node(self, source: NodeId, victim: NodeId, kept: int) -> None:
-        """All that it has ever sent, or every second, third, fourth datagram of it, in order."""
+        """Replay a node's datagrams in order: all, or every second, third or fourth."""
         for datagram in [one for one in self.recorded if one[0] == source][-200::kept]:
             self._deliver((source, victim, datagram[2]))
 
@@ -140,7 +140,7 @@ class BadNetwork(RuleBasedStateMachine):
 
     @rule(nodeid=nodeids)
     def go_on_with_the_rotation(self, nodeid: NodeId) -> None:
-        """Accept, send, settle; nobody goes ahead before the others have done the step before."""
+        """Take the next rotation step (accept, send, settle) once all nodes have finished the previous one."""
         if self.phase[nodeid] > min(self.phase.values()):
             return
         if not any(phase > self.phase[nodeid] for phase in self.phase.values()) and self.phase[nodeid] % 3 == 0:
@@ -155,7 +155,7 @@ class BadNetwork(RuleBasedStateMachine):
             seal.set_keys(seal.keys.settled())
         self._collect()
 
-    # What must hold
+    # Invariants
 
     @invariant()
     def nothing_grows(self) -> None:
@@ -172,7 +172,7 @@ class BadNetwork(RuleBasedStateMachine):
         raise AssertionError("they talk for ever")
 
     def teardown(self) -> None:
-        """Once nothing is lost any more, all hear all, soon."""
+        """Check that all nodes can communicate soon after packet loss stops."""
         for _ in range(30):
             self.wait(0.1)
             for nodeid in NODES:

@@ -1,4 +1,4 @@
-"""A node whose memory was cloned or put back goes on in a session of its own, and believes no old counter."""
+"""A node cloned or restored from a memory snapshot starts a new session and trusts no old counter."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def test_the_next_datagram_is_of_a_new_session_and_the_others_admit_it() -> None
     assert decode_header(old).session != decode_header(new).session
     assert decode_header(new).counter == 2, "a hello went before"
     assert (1, b"at once") not in second.heard
-    # The last session might be alive; it does not answer.
+    # The previous session might still be alive, so wait until it has failed to answer.
     air.wait(0.5)
     air.say(first, b"after")
     air.say(second, b"and back")
@@ -24,7 +24,7 @@ def test_the_next_datagram_is_of_a_new_session_and_the_others_admit_it() -> None
 
 @pytest.mark.parametrize("told", ["by the machine", "by a hook"])
 def test_old_datagrams_cannot_be_replayed_after_renewal(told: str) -> None:
-    """With its memory the node has forgotten which counters it has seen."""
+    """The restored node has forgotten which counters it has seen."""
     air, first, second = pair()
     heard = air.say(second, b"fire once")
     assert first.heard == [(2, b"fire once")]

@@ -1,6 +1,8 @@
-"""The service "changes" under everything that can happen to it: one history, one version in a component (chapter
-"Replicated configuration"). Nodes crash between any two things they do, disks are held up, rings break in the middle of
-attempts and of synchronization, and clients go on proposing."""
+"""The "changes" service under random faults keeps one history, and one version per partition.
+
+Nodes crash between any two steps, disks stall, and rings break during attempts and synchronization, while clients keep
+proposing. See the chapter "Replicated configuration".
+"""
 
 from __future__ import annotations
 

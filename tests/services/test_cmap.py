@@ -284,7 +284,7 @@ def test_trackers_see_the_whole_new_configuration() -> None:
 
 
 class CmapCluster(ServiceCluster[Cmap]):
-    """Nodes with the cmap service and a config_version each (None: none), every one alone at first."""
+    """Initially isolated nodes with the cmap service, each with an optional config_version."""
 
     def __init__(self, *versions: int | None) -> None:
         super().__init__(len(versions), lambda host: Cmap(host, lambda nodeid: (f"10.0.0.{nodeid}",)))

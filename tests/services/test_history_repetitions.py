@@ -1,4 +1,4 @@
-"""What comes and goes all night does not push everything else out of the history."""
+"""A flapping condition does not push all other events out of the history."""
 
 from totemd.services.history.repetitions import BURST_EVENTS, KNOWN_MAX, RATE_LIMIT_INTERVAL_S, EventRateLimiter
 from worlds.service_cluster import FakeHost

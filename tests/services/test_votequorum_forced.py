@@ -1,4 +1,4 @@
-"""Expected votes by force: who knows of it, what ends it, and what it must not outlive."""
+"""Forced expected votes: how the override propagates, and when it must end."""
 
 import pytest
 from hypothesis import given, settings
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def survivor(size: int, present: int = 1) -> VotingCluster:
-    """A cluster of which only the first nodes are left, and these are forced to have quorum for ten minutes."""
+    """Return a cluster in which only the first nodes remain, with quorum forced for ten minutes."""
     cluster = VotingCluster(size)
     cluster.form(range(1, size + 1))
     cluster.form(range(1, present + 1))
@@ -56,7 +56,7 @@ def test_force_ends_when_a_returning_node_restores_quorum() -> None:
 
 
 def test_a_node_that_returns_early_learns_of_the_force_and_ends_it() -> None:
-    """Whoever knew it first may be gone when the time is over."""
+    """The node that set the override may be gone when it expires."""
     cluster = survivor(5)
     cluster[1].host.now += 100
     cluster.form([1, 2])
@@ -78,7 +78,7 @@ def test_all_members_know_the_force_and_one_message_ends_it() -> None:
 
 
 def test_a_majority_may_be_forced_to_tolerate_more_failures() -> None:
-    """No node has come back, so that there is quorum without force ends nothing."""
+    """Having quorum without the override does not end it unless a node has returned."""
     cluster = survivor(5, present=3)
     assert cluster[1].votes.get_info().quorum == 2
     cluster.form([1, 2])
@@ -153,7 +153,7 @@ def test_invalid_force_requests_are_rejected(votes: int, seconds: int, yes: bool
 
 
 def test_votes_of_members_missing_from_a_file_count_as_configured() -> None:
-    """Else each half of a ring whose files differ could be given quorum without a yes."""
+    """Otherwise both halves of a ring with differing files could be given quorum without confirmation."""
     cluster = VotingCluster(3)
     cluster.form([1, 2, 3])
     cluster.form([1, 2])
@@ -210,7 +210,7 @@ def test_hostile_announcements_are_bounded(claims: list[tuple[int, int]]) -> Non
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[tuple[list[int], int, int]]:
-    """Where each of up to five nodes is, again and again, and who then forces how many votes."""
+    """Generate a sequence of partitions of up to five nodes, and the votes that a node forces in each."""
     size = draw(st.integers(2, 5))
     places = st.lists(st.integers(0, 2), min_size=size, max_size=size)
     return draw(st.lists(st.tuples(places, st.integers(1, size), st.integers(1, size + 1)), min_size=1, max_size=6))
@@ -243,7 +243,7 @@ def test_without_yes_at_most_one_component_is_quorate(history: list[tuple[list[i
 def test_every_remaining_node_reverts_when_the_force_expires(
     history: list[tuple[list[int], int, int]], data: st.DataObject
 ) -> None:
-    """When the time is over on all, nothing is forced, and each node expects what is configured."""
+    """After expiry on all nodes, no override remains and expected votes have their configured value."""
     cluster = play(history, yes=True)
     for nodeid in data.draw(st.permutations(sorted(cluster.nodes)), label="turns"):
         cluster.fire(TIMER, nodeid)

@@ -1,7 +1,7 @@
-"""Votes of nodes that crash, restart, split and merge, against a few sentences of votequorum(5).
+"""Votequorum under crashes, restarts, splits and merges, checked against a model of votequorum(5).
 
-The model knows nothing of messages, flags or orders: a component is quorate when it has more than half of all votes
-(with two_node: any vote), and, with wait_for_all, if all votes are there or it goes on from a quorate component.
+The model ignores messages, flags and ordering. A component is quorate if it has more than half of all votes (with
+two_node: any vote). With wait_for_all, it must also have all votes or descend from a quorate component.
 """
 
 import pytest
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 
 class VotingMachine(RuleBasedStateMachine):
-    """`component` and `quorate` of each living node, as they should be."""
+    """Tracks the expected `component` and `quorate` of each running node."""
 
     @initialize(
         votes=st.lists(st.sampled_from((1, 1, 1, 2, 3, 0)), min_size=1, max_size=6).filter(any),
@@ -38,7 +38,7 @@ class VotingMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def new_components(self, data: st.DataObject) -> None:
-        """Every node is in one of some components, or down."""
+        """Assign every node to a random component, or take it down."""
         places = {node: data.draw(st.integers(0, 3), label=f"node {node}") for node in self.votes}
         self.form([frozenset(n for n in places if places[n] == place) for place in (1, 2, 3)])
 
@@ -53,7 +53,7 @@ class VotingMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def split(self, data: st.DataObject) -> None:
-        """All that live, in two components."""
+        """Split the running nodes into two components."""
         here = frozenset(node for node in self.component if data.draw(st.booleans(), label=f"node {node}"))
         self.form([here, frozenset(self.component) - here])
 

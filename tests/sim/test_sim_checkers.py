@@ -1,4 +1,4 @@
-"""The checkers find what is wrong, and nothing else: small histories by hand, and corruptions of correct ones."""
+"""The checkers detect violations without false positives, on small explicit histories and corrupted random ones."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def deliveries(history: History, node: int | None = None) -> list[Delivered]:
     return [event for event in history if isinstance(event, Delivered) and node in (None, event.node)]
 
 
-# The list
+# The list of checkers
 
 
 def test_each_property_has_a_name_and_a_sentence_of_its_own() -> None:
@@ -94,7 +94,7 @@ def test_one_checker_does_not_flood_the_others() -> None:
     assert len(find(history, "integrity")) == FINDINGS_MAX
 
 
-# By hand: what passes
+# Explicit histories that pass
 
 
 def test_a_late_recorder_causes_no_false_violation() -> None:
@@ -123,7 +123,7 @@ def test_a_member_that_crashes_needs_not_deliver_what_is_safe() -> None:
 
 
 def test_a_minority_may_be_late() -> None:
-    """1 and 2 leave 3 behind, which says quorate of the old ring until it has formed its own."""
+    """Nodes 1 and 2 drop node 3, which reports the old ring as quorate until it has formed its own."""
     cluster = in_one_ring()
     cluster.form((1, 2))
     cluster.form((3,))
@@ -138,7 +138,7 @@ def test_accepted_may_be_recorded_after_the_delivery() -> None:
     assert check_all([*cluster.history, accepted], LIMITS) == []
 
 
-# By hand: what does not
+# Explicit histories that fail
 
 
 def test_different_order_in_another_incarnation_is_detected() -> None:
@@ -155,7 +155,7 @@ def test_different_order_in_another_incarnation_is_detected() -> None:
 
 
 def test_an_ordering_cycle_of_three_is_detected() -> None:
-    """Any two lives have one message in common only, so no two of them disagree."""
+    """Any two incarnations share only one message, so no pair disagrees."""
     events: History = [Accepted(0.0, life, life, (life, 0), False) for life in (1, 2, 3)]
     for life, (first, second) in {1: (1, 2), 2: (2, 3), 3: (3, 1)}.items():
         for sender in (first, second):
@@ -239,7 +239,7 @@ def test_a_late_joiner_is_checked_from_its_first_delivery() -> None:
 
 @pytest.mark.parametrize(("word", "fine"), [("procdown", True), ("nodedown", False)])
 def test_synchronization_aborted_after_the_groups_phase(word: str, fine: bool) -> None:
-    """Node 2 was away and is back; the next ring comes before synchronization ends, and its process is gone."""
+    """Node 2 rejoins. The next ring forms before synchronization ends, and node 2's process is gone."""
     again, last = RingId(1, 12), RingId(1, 16)
     first = [
         *_configured(1, again, (1, 2), of=(1,)),
@@ -305,7 +305,7 @@ def test_options_decide_only_where_votes_are_missing(
 
 
 def test_a_node_dropped_while_others_stop_is_detected() -> None:
-    """The others are together again in time, but were not meanwhile."""
+    """The remaining nodes reunite in time, but were split in between."""
     cluster = in_one_ring()
     stopping = Stopping(cluster.tick(), (3,), 1.0)
     cluster.note(stopping)
@@ -363,13 +363,16 @@ def test_a_leave_that_ends_after_faults_stop_is_no_failure() -> None:
     assert check_all(cluster.history, LIMITS) == []
 
 
-# For each property one of the smallest histories that break it: (before, after) differ in that only
+# A minimal violating history for each property: (before, after) differ only in the violation
 
 RING, NEXT = RingId(1, 4), RingId(1, 8)
 
 
 def _configured(life: int, ring: RingId, members: tuple[int, ...], *, of: tuple[int, ...] = ()) -> History:
-    """The two memberships at life `life` of the node of that number, which comes from a ring of all with `of`."""
+    """Return the transitional and regular configurations of node and incarnation `life`.
+
+    `of` is the transitional membership. If it is given, the previous ring had both nodes.
+    """
     joined = tuple(node for node in members if node not in of)
     before = (1, 2) if of else ()
     left = tuple(node for node in before if node not in of)
@@ -397,7 +400,7 @@ def _synchronized(life: int, ring: RingId, members: tuple[int, ...], *, quorate:
 
 
 def _pair(*, first: History, second: History) -> History:
-    """Nodes 1 and 2 in one ring; 2 is in the group, then 1 joins; what either hears after that."""
+    """Nodes 1 and 2 in one ring. Node 2 joins the group, then node 1; `first` and `second` are their later events."""
     events: History = []
     for life in (1, 2):
         events += [*_configured(life, RING, (1, 2)), *_synchronized(life, RING, (1, 2))]
@@ -418,12 +421,12 @@ def _gone(life: int, other: int, word: str) -> GroupChanged:
 
 
 def _stays(cut: tuple[int, int]) -> LinksStay:
-    """Nodes 1 and 2 run: with the link between them cut node 1 is well alone."""
+    """Nodes 1 and 2 run with a lasting cut. If the cut is between them, node 1 may rightly be alone."""
     return LinksStay(0.5, (1, 2), (cut,), 20.0, 5.0)
 
 
 def _watched(until: float = 100.0) -> History:
-    """Nodes 1 and 2 are in one quorate ring, and it is known from then on who has to go."""
+    """Nodes 1 and 2 in one quorate ring, after which the checker knows which nodes must be evicted."""
     events: History = []
     for life in (1, 2):
         events += [*_configured(life, RING, (1, 2)), *_synchronized(life, RING, (1, 2))]
@@ -439,7 +442,7 @@ def _without_quorum(life: int, time: float) -> QuorumChanged:
 
 
 def _goes_on(life: int, time: float, *, quorate: bool = False) -> History:
-    """In a ring of its own."""
+    """Return the events of a node that continues in a ring of its own."""
     ring = RingId(life, 8)
     return [
         Configured(time, life, life, TRANSITIONAL, ring, (life,), (), (3 - life,)),
@@ -454,12 +457,12 @@ def _calm(*events: Event) -> History:
 
 
 def _version(life: int, version: int, content: bytes = b"a", *, time: float = 0.5) -> VersionInForce:
-    """A version in force at life `life`, made from the one before."""
+    """A configuration version, based on the previous one, takes effect in incarnation `life`."""
     return VersionInForce(time, life, life, version, content * version, version, content * version, version - 1)
 
 
 def _with_versions(first: History, second: History) -> History:
-    """Nodes 1 and 2 in one ring, both with version 1 from the start; what follows in it."""
+    """Nodes 1 and 2 in one ring with version 1, followed by the given events."""
     events: History = [_version(1, 1), _version(2, 1)]
     for life in (1, 2):
         events += [*_configured(life, RING, (1, 2)), *_synchronized(life, RING, (1, 2))]
@@ -471,7 +474,7 @@ _SENT: History = [_joined(1), *_accepted(1, 0), *_delivered(1, 1, 0)]
 
 
 def _links_fail(*cuts: tuple[int, int, int]) -> History:
-    """Three nodes run, and long afterwards the first two go on in a ring; the cuts were a moment before."""
+    """Three nodes form a ring. Much later the links are cut, and nodes 1 and 2 form a new ring."""
     starts = [Started(0.0, nodeid, nodeid, None) for nodeid in (1, 2, 3)]
     rings = [
         Configured(1.0, 1, 1, REGULAR, RING, (1, 2, 3), (1, 2, 3), ()),
@@ -618,7 +621,7 @@ KNOWN = {
     "no overlap": Limits(leases=True),
     "healthy majority": HEALTHY,
 }
-"""What has to be known of a cluster for that."""
+"""The facts about the cluster that these properties' checkers need."""
 
 
 def test_each_property_can_be_broken() -> None:
@@ -637,7 +640,7 @@ def test_a_minimal_change_breaks_each_property(name: str) -> None:
 
 
 def random_history(seed: int) -> History:
-    """A correct history, drawn."""
+    """Generate a random correct history."""
     random = Random(seed)
     cluster = in_one_ring(random.randint(2, 5))
     for _ in range(random.randint(5, 40)):
@@ -674,7 +677,7 @@ def test_correct_histories_pass(seed: int) -> None:
 
 
 Corruption = Callable[[History, Random], "History | None"]
-"""Makes a history wrong in one place; None: nothing in it can be made wrong so."""
+"""Corrupts a history in one place, or returns None if it has no suitable place."""
 
 
 def _at(history: History, random: Random, wanted: Callable[[Event], bool]) -> int | None:
@@ -691,8 +694,10 @@ def _is_delivery(event: Event) -> bool:
 
 
 def _drop(history: History, random: Random) -> History | None:
-    """A delivery is missing of a life that goes on with another one that has it, or with whom it is in the end. (Where
-    a process left in the ring, it may not be known from where on it is to be held to anything.)"""
+    """Remove a delivery that another incarnation with the same next ring, or the same final ring, also has.
+
+    Skip rings in which a process left, because the point from which it must deliver may be unknown.
+    """
     has: Counter[tuple[object, object]] = Counter()
     heard: list[tuple[object, Delivered]] = []
     for story in read(history).stories.values():
@@ -708,7 +713,7 @@ def _drop(history: History, random: Random) -> History | None:
 
 
 def _ended(history: History, event: Event | Span) -> bool:
-    """Whether its life has ended, in that span."""
+    """Whether the event's incarnation has ended; for a span, whether it ended within that span."""
     if isinstance(event, Span):
         return event.following is None and event.story.ended is not None
     life = getattr(event, "life", None)
@@ -716,7 +721,7 @@ def _ended(history: History, event: Event | Span) -> bool:
 
 
 def _own_drop(history: History, random: Random) -> History | None:
-    """A life lacks a message of its own, and lives to the end."""
+    """Remove the delivery of its own message from an incarnation that survives to the end."""
 
     def own(event: Event) -> bool:
         return isinstance(event, Delivered) and event.message[0] == event.life and not _ended(history, event)
@@ -731,7 +736,7 @@ def _duplicate(history: History, random: Random) -> History | None:
 
 
 def _swap(history: History, random: Random) -> History | None:
-    """A life delivers two messages the other way round that some other life delivers as well."""
+    """Swap two deliveries whose messages another incarnation also delivers."""
     pairs = []
     last: dict[int, int] = {}
     for index, event in enumerate(history):
@@ -764,7 +769,7 @@ def _foreign(history: History, random: Random) -> History | None:
 
 
 def _other_bytes(history: History, random: Random) -> History | None:
-    """One of several deliveries of a message has other bytes."""
+    """Change the payload in one of several deliveries of a message."""
     times: dict[object, int] = {}
     for event in deliveries(history):
         times[event.message] = times.get(event.message, 0) + 1
@@ -782,7 +787,7 @@ def _other_sender(history: History, random: Random) -> History | None:
 
 
 def _other_members(history: History, random: Random) -> History | None:
-    """A regular membership has a member less than at the others."""
+    """Remove a member from a regular configuration on one node."""
 
     def shared(event: Event) -> bool:
         return isinstance(event, Configured) and event.kind is REGULAR and len(event.members) > 1
@@ -796,7 +801,7 @@ def _without_last_member(event: Event) -> Event:
 
 
 def _no_transition(history: History, random: Random) -> History | None:
-    """A transitional membership is missing, and it is not the life's first."""
+    """Remove a transitional configuration other than an incarnation's first."""
 
     def later(event: Event) -> bool:
         return isinstance(event, Configured) and event.kind is TRANSITIONAL and bool(event.members)
@@ -806,13 +811,13 @@ def _no_transition(history: History, random: Random) -> History | None:
 
 
 def _old_ring(history: History, random: Random) -> History | None:
-    """A node installs a ring whose number it has had."""
+    """Make a node reuse a ring number."""
     at = _at(history, random, lambda e: isinstance(e, Configured) and e.kind is REGULAR and bool(e.joined or e.left))
     return _replaced(history, at, lambda e: replace(e, ring=RingId(1, 1)))
 
 
 def _view_without(history: History, random: Random) -> History | None:
-    """A change of the view is not told to a process that is told of a later one."""
+    """Remove a view change from a process that receives a later one."""
     changes = [i for i, e in enumerate(history) if isinstance(e, GroupChanged)]
     lives = [history[i].life for i in changes]  # type: ignore[union-attr]
     places = []
@@ -829,7 +834,7 @@ def _view_without(history: History, random: Random) -> History | None:
 
 
 def _late_synchronization(history: History, random: Random) -> History | None:
-    """That a ring is synchronized is not said of a life that delivers messages in it."""
+    """Remove the `Synchronized` event of a ring in which the incarnation delivers messages."""
     places = []
     for index, event in enumerate(history):
         if isinstance(event, Synchronized):

@@ -28,7 +28,7 @@ for seed in {SEEDS}:
 
 def digests(python: str, hash_seed: int) -> list[str]:
     """Return the trace digests that another process computes."""
-    # What the core imports from elsewhere is in pure Python, too, so that any interpreter can use ours.
+    # The core's dependencies also work in pure Python, so any interpreter can use our installed copies.
     path = os.pathsep.join((str(ROOT / "src"), str(Path(msgpack.__file__).parents[1])))
     environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed), "PYTHONPATH": path}
     result = subprocess.run([python, "-c", PROGRAM], env=environment, capture_output=True, text=True, check=True)
@@ -51,7 +51,7 @@ def test_versions_of_python_agree(version: str) -> None:
 
 
 def _find_python(version: str) -> str | None:
-    """An interpreter of that version; a pyenv shim of a version that is not chosen does not count."""
+    """Find an interpreter of this version, ignoring pyenv shims of inactive versions."""
     candidates = [shutil.which(f"python{version}")]
     candidates += map(str, (Path.home() / ".pyenv/versions").glob(f"{version}.*/bin/python"))
     for candidate in candidates:

@@ -1,4 +1,4 @@
-"""Nodes that end in order, alone or together: nobody waits for a timeout (protocol/, chapter "Membership")."""
+"""Clean shutdown of one or several nodes costs no timeout (protocol/, chapter "Membership")."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def formed(make_cluster: Any, nodes: int, seed: int = 0) -> Cluster:
 
 
 def leave(cluster: Cluster, nodeid: int) -> list[float]:
-    """A node is told to stop; gives when its daemon may end, once that is known."""
+    """Ask a node to leave. Return a list that receives the time at which its daemon may exit."""
     member = cluster.members[nodeid]
     ended: list[float] = []
 
@@ -115,7 +115,7 @@ def test_nodes_that_leave_together_are_removed_at_once(
     lost = set(data.draw(st.sets(st.tuples(st.sampled_from(leavers), st.integers(1, nodes)))))
     cluster = formed(make_cluster, nodes, seed)
     if numbers == "old":
-        # As real nodes say it: with the number of the ring they are in, and once.
+        # Like corosync, send the leave once, with the current ring number.
         lost = set()
 
     def drop(source: int, target: int, packet: bytes) -> bool:
@@ -142,7 +142,7 @@ def test_nodes_that_leave_together_are_removed_at_once(
     began = cluster.now
     rest = [nodeid for nodeid in range(1, nodes + 1) if nodeid not in leavers]
     assert cluster.run(10.0, lambda: cluster.formed(*rest))
-    # A real node's leave has the number of its ring alone: when nearly all go, one may count as old, at the cost of a
+    # A corosync leave carries only its ring number. When nearly all nodes leave, one may look stale, which costs a
     # timeout.
     assert numbers == "old" or cluster.now - began < AT_ONCE_S
 
@@ -151,7 +151,7 @@ def test_nodes_that_leave_together_are_removed_at_once(
 def test_a_representative_hears_at_once_that_its_proposal_is_refused(
     make_cluster: Any, first: int, second: int
 ) -> None:
-    """One that listens to no older join while it waits for its commit token, as real ones do."""
+    """The representative ignores older joins while it waits for its commit token, as corosync does."""
     cluster = formed(make_cluster, 4)
     proposed = cluster.members[1].ring
     cluster.drop = lambda source, target, data: is_leave(data) and source == second and target == 1

@@ -1,4 +1,4 @@
-"""Causes: the sentences that people read stay as they are, and the specification names what programs are given."""
+"""Causes: the human-readable messages are stable, and the specification lists the machine-readable names."""
 
 from pathlib import Path
 

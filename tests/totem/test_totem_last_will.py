@@ -1,5 +1,4 @@
-"""Last wills: what is said for a node that has crashed spares the others every timeout, and harms nobody who lives
-(protocol/, chapter "Membership")."""
+"""Last wills: a crash notice saves all timeouts and harms no running node (protocol/, chapter "Membership")."""
 
 from __future__ import annotations
 
@@ -30,18 +29,18 @@ def formed(make_cluster: Any, nodes: int, seed: int = 0) -> Cluster:
 
 
 def say(cluster: Cluster, nodeid: int, will: bytes) -> None:
-    """To every other node."""
+    """Send the will to all other nodes."""
     for other in cluster.members:
         if other != nodeid:
             cluster._send(nodeid, other, will)
 
 
 def crash(cluster: Cluster, nodeid: int) -> bytes:
-    """The node's process ends, and its keeper speaks once. Gives what it says."""
+    """Crash the node and send its will once, as the crash notifier does. Return the will."""
     will = cluster.members[nodeid].ring.core.membership.will
     assert will is not None
     cluster.crash(nodeid)
-    # What it sent itself has arrived by then.
+    # Let the node's own last packets arrive first.
     cluster.run(0.0005)
     if will.data:
         say(cluster, nodeid, will.data)
@@ -49,7 +48,7 @@ def crash(cluster: Cluster, nodeid: int) -> bytes:
 
 
 def regular(cluster: Cluster, nodeid: int) -> list[RingMembership]:
-    """The rings that the node has installed in this life."""
+    """Return the rings that the node's current incarnation has installed."""
     log = cluster.members[nodeid].log
     return [entry for entry in log if isinstance(entry, RingMembership) and entry.kind is MembershipKind.REGULAR]
 
@@ -69,18 +68,18 @@ def test_survivors_reform_at_once_and_report_a_crash(make_cluster: Any) -> None:
 @PROPERTY
 @given(nodes=st.integers(2, 8), seed=st.integers(0, 1 << 32), data=st.data())
 def test_a_crash_at_any_moment_costs_no_timeout(make_cluster: Any, nodes: int, seed: int, data: st.DataObject) -> None:
-    """Also while a ring is being agreed on, tried or recovered."""
+    """This includes the gather, commit and recovery states."""
     victim, came = data.draw(st.permutations(range(1, nodes + 1)))[:2]
     cluster = formed(make_cluster, nodes, seed)
     cluster.members[came].start()
     cluster.run(data.draw(st.floats(0.0, 0.02)))
     began = cluster.now
     will = crash(cluster, victim)
-    # Once more, as its keeper does: who has just started may not have known the node yet.
+    # Repeat the will, as the crash notifier does: a peer that just started may not have known the node yet.
     cluster.run(0.01)
     say(cluster, victim, will)
     assert cluster.run(10.0, cluster.formed)
-    # Joins are said again after one or two join timeouts.
+    # Joins are retransmitted after one or two join timeouts.
     assert cluster.now - began < 3 * AT_ONCE_S
 
 
@@ -89,8 +88,7 @@ def test_a_crash_at_any_moment_costs_no_timeout(make_cluster: Any, nodes: int, s
 def test_duplicate_wills_change_nothing_once_the_node_is_back(
     make_cluster: Any, nodes: int, seed: int, data: st.DataObject
 ) -> None:
-    """Of its last life and of those before, whatever the others do just then: nobody is lost, and no ring more is
-    formed than without them."""
+    """Wills of any earlier incarnation, whenever they arrive, cause no eviction and no extra ring."""
     victim = data.draw(st.integers(1, nodes))
     pauses = data.draw(st.lists(st.floats(0.0, 0.02), max_size=5))
 
@@ -123,7 +121,7 @@ def test_duplicate_wills_change_nothing_once_the_node_is_back(
 
 @pytest.mark.parametrize("state", [State.GATHER, State.COMMIT, State.RECOVERY, State.OPERATIONAL])
 def test_a_late_will_is_attributed_to_the_previous_incarnation(make_cluster: Any, state: State) -> None:
-    """By its ring number alone."""
+    """Only the will's ring number identifies the incarnation."""
     cluster = formed(make_cluster, 3)
     will = cluster.members[2].ring.core.membership.will.data
     cluster.crash(2)
@@ -169,7 +167,7 @@ def test_a_will_is_renewed_with_the_ring_and_ends_with_a_leave(make_cluster: Any
 
 
 def test_a_node_that_exits_without_leaving_keeps_its_will(make_cluster: Any) -> None:
-    """A node that is killed by another one ends like one that crashes."""
+    """Being killed by another node is treated like a crash."""
     cluster = formed(make_cluster, 3)
     ring = cluster.members[2].ring
     ring.abandon()
@@ -177,7 +175,7 @@ def test_a_node_that_exits_without_leaving_keeps_its_will(make_cluster: Any) -> 
 
 
 def test_a_will_is_repeated_only_if_no_member_would_misread_it(make_cluster: Any) -> None:
-    """A real node that has a new ring already would look for whom it hears."""
+    """A corosync node that already has a new ring would start gathering to find the sender."""
     cluster = formed(make_cluster, 3)
     core = cluster.members[2].ring.core
     assert core.membership.will.repeat

@@ -1,4 +1,4 @@
-"""The ring's window against a dict of everything that was ever offered."""
+"""The ring's message window, checked against a dict of all messages ever offered."""
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -20,7 +20,7 @@ def message(seq: int) -> Mcast:
 
 
 class WindowMachine(RuleBasedStateMachine):
-    """`held`: what a window must still have; `released`: the highest number that was given up."""
+    """`held` has the messages that the window must retain; `released` is the highest released sequence number."""
 
     def __init__(self) -> None:
         super().__init__()

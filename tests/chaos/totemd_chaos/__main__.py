@@ -1,4 +1,4 @@
-"""python -m totemd_chaos: five real daemons, faults by a seed, and the simulator's checkers on what clients saw."""
+"""Run five real daemons under seeded faults, and apply the simulator's checkers to what their clients saw."""
 
 import argparse
 import json
@@ -32,7 +32,6 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def main() -> int:
-    """The command."""
     options = _parser().parse_args()
     kinds = options.kinds or (MIXED if options.mixed else PURE)
     seed = options.seed or secrets.token_hex(4)
@@ -65,7 +64,7 @@ def main() -> int:
 
 
 def report(result: Result, json_file: Path | None) -> None:
-    """Say what came out."""
+    """Report the result."""
     print(summary(result))
     for text in result.violations:
         print(f"VIOLATION: {text}")

@@ -1,13 +1,13 @@
-"""The recorders' files as one history (totemd.sim.history), the form that the simulator's checkers read.
+"""Merge the recorders' files into one history (totemd.sim.history) for the simulator's checkers.
 
-A life of the history is one connection of a recorder. It ends with its daemon; where the daemon lived on, the recorder
-was cut off, which ends the life like a crash. A message that had no answer yet when the life ended counts
-as accepted: the daemon may have sent it.
+An incarnation ("life") in the history is one recorder connection. It ends with its daemon. If the daemon survived, the
+recorder was disconnected, which counts as a crash. A message still unacknowledged at that point counts as accepted,
+because the daemon may have sent it.
 
-Lives have no `Started`: their recorders find daemons that have been in rings before. Clients of real nodes hear of no
-transitional configurations, and of regular ones late, or never if the next one came first. Whether their configurations
-are in the history is the caller's choice: with them only that holds which is said about the end of a history, or about
-which ring came before which.
+Incarnations have no `Started` event, because recorders connect to daemons that have already been in rings. Clients of
+corosync see no transitional configurations, and see regular ones late, or never if the next one came first. The caller
+chooses whether to include these configurations. With them, only the properties about the end of a history or about the
+order of rings hold.
 """
 
 from collections.abc import Iterable, Iterator
@@ -33,7 +33,7 @@ from totemd.totem.api import MembershipKind
 from totemd_chaos.ring import DaemonRun
 
 STOPPED = "stopped"
-"""The reason with which a recorder ends that was told to."""
+"""The exit reason of a recorder that was asked to stop."""
 
 END_SLACK_S = 4.0
 """How far apart the recorder and the harness may notice that a daemon has exited."""
@@ -46,38 +46,38 @@ class Reading:
     node: NodeId
     ours: bool
     configurations: bool
-    """Whether its configurations are wanted."""
+    """Whether to include the file's configurations."""
     runs: list[DaemonRun]
     life: LifeId = 0
     unanswered: tuple[int, bool] | None = None
     cut: bool = False
     found: bool = False
     ring: RingId | None = None
-    """The ring in which the recorder found its daemon, as long as that is all that is known."""
+    """The daemon's ring when the recorder connected, until more is known."""
     cuts: list[str] = field(default_factory=list)
-    """Connections that were lost without the daemon's end."""
+    """Connections that were lost while the daemon kept running."""
     changes: list[Configured] = field(default_factory=list)
     configured: bool = False
     told: str = ""
-    """The ring that a real node's client was told of last."""
+    """The last ring reported to a corosync client."""
     held: list[Event] = field(default_factory=list)
-    """What a real node's client heard before its first configuration."""
+    """Events that a corosync client received before its first configuration."""
 
 
 @dataclass
 class Recordings:
-    """What the files of one round say."""
+    """The parsed recordings of one round."""
 
     events: list[Event]
     cuts: list[str]
     changes: list[Configured]
-    """Of our nodes, without the configurations in which a recorder found its daemon."""
+    """Configuration changes on totemd nodes, without each recorder's initial configuration."""
 
 
 def read_recordings(
     paths: Iterable[Path], kinds: str, runs: Iterable[DaemonRun], *, real_configurations: bool = False
 ) -> Recordings:
-    """All events of these files (one for each node, by number), by time."""
+    """Read the events of these files (one per node id), sorted by time."""
     runs = list(runs)
     events: list[Event] = []
     cuts: list[str] = []
@@ -90,7 +90,7 @@ def read_recordings(
         events += reading.held
         cuts += reading.cuts
         changes += reading.changes
-    # Stable: the events of a life stay in their order.
+    # The sort is stable, so each incarnation's events keep their order.
     events.sort(key=lambda event: event.time)
     changes.sort(key=lambda event: event.time)
     return Recordings(events, cuts, changes)
@@ -114,7 +114,7 @@ def _read(lines: Iterable[str], reading: Reading) -> Iterator[Event]:
         words[-1] = words[-1].rstrip("\n")
         if kind == "C" and not reading.ours:
             if words[1] == reading.told:
-                # A client that joins while they synchronize hears of the ring before its join, and again after it.
+                # A client that joins during synchronization is notified of the ring both before and after its join.
                 continue
             reading.told = words[1]
         events = _READERS[kind](reading, float(time_word), words)
@@ -125,8 +125,7 @@ def _read(lines: Iterable[str], reading: Reading) -> Iterator[Event]:
 
 
 def _in_place(reading: Reading, kind: str, events: list[Event]) -> Iterator[Event]:
-    """The same events, but the first configuration, in which the recorder found its daemon, before the own join: real
-    nodes tell it right after."""
+    """Move the initial configuration before the recorder's own join; corosync reports it just after."""
     if kind == "L":
         reading.configured, reading.told, reading.held = False, "", []
     elif kind == "C" and not reading.configured:
@@ -146,7 +145,7 @@ def _in_place(reading: Reading, kind: str, events: list[Event]) -> Iterator[Even
 def _started(reading: Reading, time: float, words: list[str]) -> Iterator[Event]:
     reading.life = int(words[0])
     reading.unanswered = None
-    # The same daemon's earlier rings belong to the former life.
+    # The same daemon's earlier rings belong to the previous incarnation.
     reading.found = not reading.cut
     reading.ring = None
     reading.cut = False
@@ -180,7 +179,7 @@ def _delivered(reading: Reading, time: float, words: list[str]) -> Iterator[Even
 def _view(reading: Reading, time: float, words: list[str]) -> Iterator[Event]:
     members, joined, left = (_split(word) for word in words)
     if reading.ring is not None:
-        # A join is taken once synchronization is complete, which was before the recorder came.
+        # A join is accepted only after synchronization, which completed before the recorder connected.
         yield Synchronized(time, reading.node, reading.life, reading.ring)
         reading.ring = None
     yield GroupChanged(

@@ -1,4 +1,4 @@
-"""`totemctl cluster` as its user meets it: views, expected votes, waiting for quorum, names, separating."""
+"""Command-line behaviour of `totemctl cluster`: views, expected votes, waiting for quorum, names, separating."""
 
 import json
 import signal
@@ -276,7 +276,7 @@ def test_suggested_command_keeps_the_requested_duration(run, daemon, capsys):
     out = capsys.readouterr().out
     assert "or 1 hour." in out
     assert "totemctl cluster expected 4 --for 3600 --yes" in out
-    # No time at all, for the daemon.
+    # The daemon would treat this duration as zero.
     assert run("expected", "4", "--for", "0.5") == 64
 
 
@@ -303,7 +303,7 @@ def test_expected_below_the_votes_present_is_refused(run: Run, capsys: pytest.Ca
 def test_expected_is_compared_with_what_is_configured(
     run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A second force must not take the first for the configuration."""
+    """A second override must not mistake the first for the configured value."""
     forced = {"votes": 1, "configured": 3, "seconds_left": 9.0}
     daemon.on("status", {**ALONE, "votes": {**ALONE["votes"], "expected": 1}, "forced": forced})
     assert run("expected", "2") == 0
@@ -332,7 +332,7 @@ def test_wait_quorum_times_out(run: Run, daemon: FakeDaemon, capsys: pytest.Capt
 
 
 def test_wait_quorum_reacts_to_quorum_events(run: Run, daemon: FakeDaemon) -> None:
-    """It is told, not only found by asking from time to time; a verdict amid synchronization is none."""
+    """The command does not rely on polling alone, and ignores a quorum verdict during synchronization."""
     ring = {"rep": 1, "seq": 13, "id": "1.d"}
     verdict = {"quorate": True, "ring": ring, "expected_votes": 3, "total_votes": 3, "quorum": 2, "nodes": []}
     answers = [ALONE, {**MANAGED, "syncing": True}, MANAGED]
@@ -351,7 +351,7 @@ def test_wait_quorum_reacts_to_quorum_events(run: Run, daemon: FakeDaemon) -> No
         return {"membership": None, "quorum": None}
 
     daemon.handlers.update(status=status, track=tracked)
-    # Who only asks is done after 20 s, and in vain.
+    # Polling alone would time out after 20 s.
     assert run("wait-quorum", "--timeout", "20") == 0
     assert answers == [MANAGED]
 
@@ -421,7 +421,7 @@ def test_wait_quorum_for_a_command_that_is_not_there(
 
 
 def test_wait_quorum_for_a_command_that_is_empty(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
-    """Nobody tracks here: it does not wait first."""
+    """The command fails before it waits: this daemon has no `track` handler."""
     assert run("wait-quorum", "--", "") == 64
     assert "the command to run is empty" in capsys.readouterr().err
 
@@ -491,7 +491,7 @@ def test_separate_needs_confirmation(node: tuple[str, ...], tmp_path: Path, caps
     assert ctl.main([*node]) == 0
     out = capsys.readouterr().out
     assert "To leave sea" in out
-    # With the files of another node it would take that one out.
+    # Without these options, the suggested command would separate a different node.
     assert f"Nothing was changed. To proceed: totemctl cluster {' '.join(node[3:])} --yes" in out
     assert files_below(tmp_path) == before
 
@@ -535,7 +535,7 @@ def test_separate_refuses_while_the_daemon_runs(
     assert files_below(tmp_path) == before
 
 
-# --- the group
+# --- the command group
 
 
 def test_status_does_not_import_the_cluster_commands() -> None:
@@ -550,7 +550,7 @@ def test_status_does_not_import_the_cluster_commands() -> None:
 
 
 def test_every_command_has_a_function() -> None:
-    """The targets are words until they are used."""
+    """Targets are strings that are imported only on use."""
     from importlib import import_module
 
     for words, parser in walk(ctl.build_parser()):
@@ -599,7 +599,7 @@ nodelist {
 	}
 }
 """
-"""What Debian's package of corosync brings, in short."""
+"""An abridged version of Debian's default corosync.conf."""
 
 
 def test_create_replaces_a_file_that_came_with_a_package(tmp_path, capsys):
@@ -645,7 +645,7 @@ def test_daemon_without_a_cluster_explains_how_to_create_one(tmp_path, capsys, t
         (tmp_path / "corosync.conf").write_text(text)
     files = ["-c", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state"]
     assert totemd.main(["-t", *files]) == 1
-    # The unit starts the daemon again after 1, and not after 64.
+    # The unit restarts the daemon after exit status 1, but not after 64.
     assert totemd.main(files) == (1 if text is None else 64)
     assert (
         "To set up a cluster, run totemctl cluster create NAME on the first host and totemctl cluster join"

@@ -1,4 +1,4 @@
-"""When a ring may not become a managed cluster."""
+"""Conditions that prevent adopting a ring as a managed cluster."""
 
 import json
 from dataclasses import replace
@@ -46,7 +46,7 @@ def test_quorum_options_that_allow_split_brain_are_rejected(quorum: QuorumSettin
 def test_interrupted_adoption_explains_how_to_catch_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Programs in an object, as of other errors."""
+    """With --json the message is an error object, as for other errors."""
     (tmp_path / "adoption" / "new").mkdir(parents=True)
     (tmp_path / "adoption" / "new" / "places").write_text("[]")
 

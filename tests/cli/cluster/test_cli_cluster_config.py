@@ -1,4 +1,4 @@
-"""`totemctl cluster config ...`, `rotate-key` and `keygen` as their user meets them."""
+"""Command-line behaviour of `totemctl cluster config ...`, `rotate-key` and `keygen`."""
 
 import io
 import itertools
@@ -56,7 +56,7 @@ PENDING: Frame = {
 def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeDaemon]:
     monkeypatch.setattr(cluster_change, "POLL_S", 0.01)
     monkeypatch.setattr(cluster_change, "CONFIRM_EXTRA_S", 0.1)
-    # What is not applied is kept there.
+    # Edits that are not applied are saved in this directory.
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     with FakeDaemon(tmp_path / "socket") as daemon:
         daemon.on("config_show", {**SHOWN, "file": str(tmp_path / "corosync.conf")})
@@ -77,7 +77,7 @@ def file(tmp_path: Path) -> str:
 
 
 def accept(daemon: FakeDaemon, name: str, outcome: Frame = ACCEPTED) -> None:
-    """The request is answered, and version 8 is in force and confirmed then."""
+    """Make the daemon answer the request, then report version 8 as active and confirmed."""
 
     def answer(connection: FakeConnection, ident: int, arguments: Frame) -> object:
         daemon.on("config_show", {**SHOWN, "version": 8, "committed_version": 8})
@@ -376,7 +376,7 @@ def test_progress_of_each_node_is_shown(run: Run, daemon: FakeDaemon, capsys: py
         daemon.on("config_show", {**SHOWN, "version": 8, "committed_version": 8})
         return ACCEPTED
 
-    # Its own connection asks how things are: the answer to the change comes later.
+    # The command polls the progress on the same connection, so reply to the change asynchronously.
     def later(connection: FakeConnection, ident: int, arguments: Frame) -> object:
         def answer() -> None:
             connection.send({"id": ident, "ok": rotate(connection, ident, arguments)})
@@ -445,7 +445,7 @@ def test_history(
 
 
 def editor(expression: str) -> str:
-    """A program that makes another text `t` of a file."""
+    """Return an editor command that replaces the file's text `t` with `expression`."""
     program = f"import sys; p = sys.argv[1]; t = open(p).read(); open(p, 'w').write({expression})"
     return f'{sys.executable} -c "{program}"'
 
@@ -555,7 +555,7 @@ def edited_here(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 class Terminal(io.StringIO):
-    """Somebody who answers so; nothing is Ctrl-D."""
+    """A fake terminal with scripted input. Empty input means Ctrl-D."""
 
     def isatty(self) -> bool:
         return True
@@ -675,7 +675,7 @@ def test_a_change_that_outlasts_the_command_timeout(run, daemon, capsys, words):
     for name in ("cluster_remove", "cluster_leave", "cluster_remove_link"):
         daemon.on(name, SILENCE)
     daemon.on("config_show", {**SHOWN, "pending": PENDING})
-    # The time is that of the change: a daemon that answers is not told to hang, however short it is.
+    # The timeout applies to the change. However short it is, a responsive daemon is not reported as hung.
     for time_s in ("0.2", "0"):
         assert run(*words, "--timeout", time_s) == 1
         told = capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""`totemctl files` as its user meets it, on a real store."""
+"""Command-line behaviour of `totemctl files`, on a real store."""
 
 import io
 import json
@@ -41,7 +41,7 @@ def files(lonely):
 
 @pytest.fixture
 def told(lonely, capsys):
-    """Runs a command that must succeed, and gives what it says to programs."""
+    """Return a function that runs a command, asserts success and returns its JSON output."""
 
     def told(*words):
         status = main(["--json", "files", *map(str, words)])
@@ -53,13 +53,13 @@ def told(lonely, capsys):
 
 
 def failed(capsys, *words):
-    """The exit status of a command that does not succeed, and what it says to people."""
+    """Run a failing command, and return its exit status and error message."""
     status = main(["files", *map(str, words)])
     return status, capsys.readouterr().err
 
 
 def everything(files):
-    """What is there, without what belongs to the store."""
+    """Return all entries except the store's built-in directories."""
     return {
         (entry.path, entry.kind, entry.mode, entry.owner, entry.group, entry.mtime_ns // 1000, entry.to, entry.data)
         for entry in files.copy()
@@ -171,7 +171,7 @@ def test_a_backup_is_restored_on_a_new_cluster(lonely, files, told, tmp_path, mo
         monkeypatch.setenv(SOCKET_VARIABLE, str(other.socket))
         with new.watch() as changes:
             told("import", archive)
-            # Nobody sees a part of it.
+            # The import is atomic.
             seen = [changes.next_change(30).what]
             while seen[-1] != "renamed":
                 seen.append(changes.next_change(30).what)
@@ -225,7 +225,7 @@ def test_a_damaged_archive_is_detected(tmp_path, end):
     with open_source(archive) as items:
         assert [len(item.read()) for item in items] == [100_000] * 3
     whole = archive.read_bytes()
-    # Two are heads of members, where there is no compression.
+    # In an uncompressed archive, two of these offsets are member headers.
     for place in (100_864, 150_000, 201_728):
         archive.write_bytes(whole[:place] + bytes(100) + whole[place + 100 :])
         if end or place != 150_000:
@@ -284,7 +284,7 @@ def test_removed_files_can_be_restored(told, files, capsys):
     files.remove("/web", whole=True)
 
     def restore(path):
-        """As the command does it, but to the nanosecond."""
+        """Restore as the command does, but with nanosecond precision."""
         return restoring.restore(Namespace(socket=None, json=False, path=path, at=at))
 
     with pytest.raises(CommandError, match="/web no longer exists either: restore that"):
@@ -298,7 +298,7 @@ def test_removed_files_can_be_restored(told, files, capsys):
     assert restore("/web/sub/deep") == 0
     assert files.get("/web/sub/deep").data == b"old"
     assert "older versions" not in capsys.readouterr().err
-    # What lies in private/ is no other directory's, though others are told of it separately.
+    # Entries of private/ must not show up under other directories, although they are reported separately.
     assert [one["path"] for one in told("old", "/web/sub/deep")["versions"]] == ["/web/sub/deep"] * 4
     files.make_directory("/private/tls")
     files.put("/private/tls/key", b"lost")
@@ -358,7 +358,7 @@ def test_verify_repairs_a_damaged_replica(lonely, files, told, capsys):
     assert files.get("/web/empty").data == b""
     assert [copy["mended"] for copy in told("verify")["copies"]] == [0]
     assert "1 in memory, 1 on disk" in files.log()[-1].text
-    # Where both are wrong nobody knows here what was right.
+    # If both memory and disk are corrupt, this node cannot recover the content.
     (wrong,) = (entry for entry in lonely.store.state.tree.entries() if entry.data == b"y")
     lonely.store.disk._database._connection.execute(damage)
     wrong.data = b"x"

@@ -1,4 +1,4 @@
-"""The native socket with real connections: nobody's misbehaviour reaches anybody else, or the daemon."""
+"""The native socket with real connections: a misbehaving client affects neither other clients nor the daemon."""
 
 import fcntl
 import os
@@ -51,29 +51,31 @@ class Daemon(TrioNode):
         return client
 
     async def count(self, wanted: int) -> None:
-        """Wait until so many clients are connected."""
+        """Wait until `wanted` clients are connected."""
         with trio.fail_after(WAIT_S):
             while self.node.client_count != wanted:
                 await trio.sleep(0.01)
 
 
 class Client:
-    """A client that does what it is told, however rude."""
+    """A scripted client that may violate the protocol."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream
         self._decoder = FrameDecoder(REPLY_BOUNDS)
         self._last_id = 0
         self.events: list[Frame] = []
-        """What came before the replies to `ask`."""
+        """Events received while `ask` waited for replies."""
 
     async def send(self, frame: Frame) -> None:
         with trio.fail_after(WAIT_S):
             await self.stream.send_all(encode_frame(frame))
 
     async def ask(self, do: str, **arguments: object) -> Any:
-        """The value of the reply; events before it are in `events`. On a busy machine the ring may synchronize at any
-        time: then it is asked again."""
+        """Send a request and return the reply's value. Earlier events go to `events`.
+
+        Retry if the ring is synchronizing, which can happen at any time on a busy host.
+        """
         while True:
             self._last_id += 1
             await self.send({"id": self._last_id, "do": do, "with": arguments})
@@ -84,7 +86,7 @@ class Client:
             await trio.sleep(0.01)
 
     async def speak(self, group: str, count: int) -> None:
-        """So many large messages, each when the last one has come back: who sends faster may be cut off as well."""
+        """Send `count` large messages, waiting for each delivery: a faster sender might be disconnected too."""
         heard = len(self.events)
         for _ in range(count):
             await self.ask("cpg_multicast", group=group, data=BIG)
@@ -140,7 +142,7 @@ def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def fill(daemon: Daemon, group: str) -> Client:
-    """A member of `group` that does not read, and has more waiting than its socket takes."""
+    """Create a member of `group` that does not read and whose backlog exceeds its socket buffer."""
     await daemon.operational()
     slow = await daemon.connect()
     await slow.ask("cpg_join", group=group)
@@ -189,7 +191,7 @@ async def test_requests_beyond_one_turn_are_all_answered(daemon: Daemon) -> None
 
 @pytest.mark.trio
 async def test_unacknowledged_multicasts_are_flow_controlled(daemon: Daemon) -> None:
-    """More than the send queue holds: none is lost, none overtakes another, and others are served meanwhile."""
+    """Sending more than the queue holds loses and reorders nothing, and other clients are still served."""
     count, size = 600, 4000
     await daemon.operational()
     daemon.node.ring.core.queue_max = daemon.node.groups._queue_size = 60
@@ -293,7 +295,7 @@ async def test_client_without_a_hello_is_disconnected(daemon: Daemon, monkeypatc
         (last,) = await client.rest()
         assert last["event"] == "closing"
         assert "no hello within" in last["data"]["reason"]
-    # One that has said hello may be silent for ever.
+    # After its hello, a client may stay idle indefinitely.
     await trio.sleep(0.15)
     await idle.ask("ping")
     assert daemon.node.client_count == 1
@@ -367,7 +369,7 @@ async def test_no_descriptor_or_session_leaks(daemon: Daemon) -> None:
 def test_clients_cannot_take_all_descriptors(
     monkeypatch: pytest.MonkeyPatch, limits: tuple[int, int], allowed: int
 ) -> None:
-    """The disk and the interface's watch need some: without them the node would have to leave the ring."""
+    """Disk writes and the interface monitor need descriptors, or the node would have to leave the ring."""
     monkeypatch.setattr(resource, "getrlimit", lambda which: limits)
     monkeypatch.setattr(resource, "setrlimit", lambda which, wanted: None)
     assert connections_max(CLIENTS_MAX) == allowed
@@ -382,7 +384,7 @@ def test_descriptor_limit_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def stale_socket(path: Path) -> None:
-    """What a killed daemon leaves behind."""
+    """Create a stale socket file, as a killed daemon leaves behind."""
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
 
@@ -417,7 +419,7 @@ def test_socket_of_a_living_daemon_is_not_taken(tmp_path: Path) -> None:
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """What a daemon before the lock file does, and what anybody can do who may read the directory."""
+    """Lock the directory, as daemons did before the lock file existed, and as any user with read access can."""
     descriptor = os.open(directory, os.O_RDONLY)
     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     yield

@@ -1,4 +1,4 @@
-"""The replicated configuration on the disk: after a crash anywhere, what is committed decides, and the files say it."""
+"""The replicated configuration on disk: after a crash at any point, the files match the committed version."""
 
 import errno
 import os
@@ -42,7 +42,7 @@ TEXT = new_cluster(
 
 
 class Crash(BaseException):
-    """The process ends here."""
+    """A simulated process crash."""
 
 
 class Disk:
@@ -56,7 +56,7 @@ class Disk:
         self.keyfile.write_bytes(OLD_KEYS.to_bytes())
 
     def open(self) -> tuple[ConfigurationFiles, dict[str, bytes]]:
-        """A life begins."""
+        """Open the files as a starting daemon does."""
         committed = committed_change(self.state)
         files = ConfigurationFiles(file=self.config, state_dir=self.state, keyfile=self.keyfile, committed=committed)
         return files, files.open(meaning(TEXT if committed is None else committed.text))
@@ -244,7 +244,7 @@ def test_comments_and_whitespace_are_not_an_edit(disk: Disk) -> None:
 
 
 def test_a_manually_changed_config_version_is_corrected(disk: Disk) -> None:
-    """The cluster counts: reloads and commands would take it for what is in force."""
+    """The cluster assigns versions. Reloads and commands would mistake the edited number for the active one."""
     files, _ = disk.open()
     disk.config.write_text("# mine\n" + with_version(TEXT, 6))
     state = files.look()
@@ -316,7 +316,7 @@ def test_records_have_plain_names(disk: Disk, name: str) -> None:
 
 
 def test_proposer_of_a_new_key_may_already_use_it(disk: Disk) -> None:
-    """Then the version before knows the sender's key."""
+    """The sender's public key is then taken from the previous version."""
     other = new_identity(make)
     listed = ListedNode(2, "ling", "192.0.2.2", other.uuid, other.public_key)
     before = Change(make(16), "join", 0, 1, add_node(TEXT, listed))
@@ -347,7 +347,7 @@ def test_backups_of_earlier_edits_are_not_overwritten(disk: Disk) -> None:
 
 
 def test_checking_the_file_waits_for_a_concurrent_write(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A reload looks at the file from a thread of its own while a new version is written: both would write one file."""
+    """A reload checks the file in another thread while a new version is written; both would write the same file."""
     files, _ = disk.open()
     writing, go_on = threading.Event(), threading.Event()
 

@@ -1,4 +1,4 @@
-"""What a ring on knet needs of the machine: who lacks it is told before the ring begins, and at a reload."""
+"""Host requirements of knet: missing ones are reported before the ring starts and on reload."""
 
 import re
 import sys

@@ -51,7 +51,7 @@ def outcome(call, *arguments):
 
 
 def by(actor, call, *arguments):
-    """Call in the main thread, or in one that ends afterwards."""
+    """Make the call in the main thread or in a short-lived thread."""
     if actor == "main":
         return call(*arguments)
     with ThreadPoolExecutor(1) as pool:

@@ -1,4 +1,4 @@
-"""What programs find who open, write and read files of the mount: as with a local file, and with others. No kernel."""
+"""Open, read and write on the mount, without the kernel: local file semantics and concurrent access."""
 
 import errno
 import grp
@@ -45,7 +45,7 @@ def files(lonely):
 
 
 class LossyCalls(StoreCalls):
-    """Of a store that ends while it is asked for a change: nobody knows then whether that was `done`, or `lost`."""
+    """Simulates a store that exits during a change, so the caller cannot tell if it was `done` or `lost`."""
 
     fate = "told"
 
@@ -124,7 +124,7 @@ class Program:
 
 
 def refused(call):
-    """The error number that a program gets; None: none."""
+    """Return the errno that the call raises, or None if it succeeds."""
     try:
         call()
     except OSError as error:
@@ -411,7 +411,7 @@ def test_readers_are_served_while_writers_wait(lonely, files, monkeypatch):
         writers = [threading.Thread(target=program.mount.mkdir, args=(program.top, name, 0o755)) for name in names]
         for writer in writers:
             writer.start()
-        # One of them is on its way, and the other one waits for that.
+        # One change is in flight, and the other is queued behind it.
         while not held or len(list(lonely.store.replica._pending)) < 2:
             pass
         assert refused(lambda: program.mount.mkdir(program.top, "third", 0o755)) == errno.EAGAIN
@@ -473,7 +473,7 @@ def test_open_fstat_and_read_agree_however_the_file_is_replaced(steps, lonely, f
     files.put("/f", contents[0])
 
     def serve():
-        """As a web server does it, on a kernel that repeats a stale open once. Pauses between requests."""
+        """Read like a web server, on a kernel that retries a stale open once. Pause between requests."""
         while True:
             for is_retry in (False, True):
                 oldest = len(contents) - 1
@@ -561,7 +561,7 @@ def rescued(lonely, monkeypatch):
 
 @pytest.fixture
 def small(files):
-    """All files together may have 100 bytes."""
+    """Limit the total size of all files to 100 bytes."""
     files.set_limits(total_bytes=100)
     yield
     files.set_limits(total_bytes=Limits().total_bytes)

@@ -1,4 +1,4 @@
-"""Expected votes by force in a ring with real corosync nodes: they take the number, ignore what is ours, and return."""
+"""Forced expected votes in a mixed ring: corosync nodes adopt the value, ignore totemd's extension, and revert."""
 
 import re
 

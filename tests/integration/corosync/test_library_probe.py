@@ -1,4 +1,4 @@
-"""libcpg and libquorum, unmodified, on a node of totemd and on a real one: the same calls, the same results."""
+"""Unmodified libcpg and libquorum give the same results on totemd as on corosync."""
 
 import sys
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ def probe(node: Node, scenario: str) -> list[str]:
 
 @pytest.fixture
 def node(make_lab: LabMaker) -> Iterator[Node]:
-    """A node of totemd; what clients used in memory must be gone after the test."""
+    """A totemd node. Its clients' memory must be released after the test."""
     lab = make_lab("T")
     lab.start()
     lab.wait_formed()
@@ -70,7 +70,7 @@ def test_members_on_corosync_and_totemd_see_one_history(make_lab: LabMaker, tmp_
 
 
 def test_a_connection_may_join_again(node: Node) -> None:
-    """With a real daemon the second join gives EXIST, or libcpg asks for ever."""
+    """With corosync the second join returns EXIST, or libcpg retries forever."""
     lines = probe(node, "rejoin")
     assert lines.count("one: join b'a' 1") == 2
     assert lines[-4:] == [

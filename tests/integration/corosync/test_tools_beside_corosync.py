@@ -1,7 +1,7 @@
-"""corosync's own tools, unmodified, say the same of a totemd cluster as of a real one, byte for byte.
+"""corosync's unmodified tools print the same output for a totemd cluster and a corosync cluster.
 
-Two clusters of three nodes each are kept for the whole module. Every test runs the same commands on both, and compares
-what they print and their exit statuses. MASKS lists every line that may differ, with the reason; anything else fails.
+The whole module shares two three-node clusters. Every test runs the same commands on both and compares output and exit
+status byte for byte. MASKS lists every line that may differ, with the reason.
 """
 
 import re
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.root, pytest.mark.corosync]
 
 @pytest.fixture(scope="module")
 def beside(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Beside]:
-    """Both clusters."""
+    """A totemd cluster and a corosync cluster."""
     with closing(Beside(tmp_path_factory.mktemp("beside"))) as both:
         yield both
 
@@ -92,7 +92,7 @@ CFGTOOL = [
 
 
 def on_two_nodes(tool: str, options: list[str]) -> Script:
-    """All forms of a command that change nothing, on the node with the lowest id and on another."""
+    """All read-only forms of a command, on the node with the lowest id and on one other."""
     return [step for node in (1, 2) for option in options for step in runs(f"{tool} {option}".strip(), node=node)]
 
 
@@ -123,7 +123,7 @@ VOTES: Script = [
 
 
 def down(nodeid: int) -> Do:
-    """A node leaves."""
+    """Return a step that stops a node."""
 
     def leave(lab: Lab) -> None:
         lab.node(nodeid).terminate()
@@ -133,7 +133,7 @@ def down(nodeid: int) -> Do:
 
 
 def up(nodeid: int) -> Do:
-    """It returns."""
+    """Return a step that restarts a stopped node."""
 
     def come(lab: Lab) -> None:
         lab.start([lab.node(nodeid)])
@@ -512,7 +512,7 @@ def test_same_groups(beside: Beside, programs: Path, files: Path, options: str) 
                 player.call("open 0")
                 player.call(f"join 0 {group}")
                 player.event("members 0")
-            # The last join has to be known everywhere.
+            # Wait until the last join has reached all nodes.
             assert wait_until(lambda: tool(lab.node(2), ["corosync-cpgtool"]).out.count("(10.78.") == len(groups), 10)
             text = transcript(lab, [*runs(f"corosync-cpgtool {options}"), *runs("corosync-cpgtool", node=2)])
             return stage.anonymous(text)
@@ -535,7 +535,7 @@ QUORUM_SETTINGS = [
 
 @pytest.mark.parametrize("quorum", QUORUM_SETTINGS, ids=lambda quorum: "-".join(quorum))
 def test_same_quorum_of_two(make_lab: LabMaker, quorum: dict[str, str]) -> None:
-    """Status and keys with the settings of votequorum(5): both nodes, one, both again."""
+    """Compare status and keys for votequorum(5) settings with both nodes up, then one, then both again."""
     commands = ["corosync-quorumtool -s", "corosync-quorumtool -lp", "corosync-cmapctl runtime.votequorum. quorum."]
     texts = []
     for kind in ("C", SUBJECT):
@@ -583,11 +583,11 @@ def test_same_notifications(beside: Beside, files: Path) -> None:
         watch.wait_for("10.78.0.3 joined")
         wait_ready(lab)
         watch.kill()
-        # The lab itself connects while it waits, so clients' lines are compared of one program alone.
+        # The lab also connects while it waits, so compare the connection lines of only one client.
         lines = re.findall(r"^.*\[(?:notice|error)\].*\n", watch.text(), re.MULTILINE)
         clients = sorted(line for line in lines if "cfgtoo" in line)
         others = [line for line in lines if "onnected" not in line]
-        # They come from two sockets, and which of them notifyd reads first is the machine's affair.
+        # These lines come from two sockets, which notifyd may read in either order.
         others.sort(key=lambda line: " ip:" in line)
         return "".join(others + clients)
 

@@ -1,4 +1,4 @@
-"""Tests with real nodes are played again when a real node aborts by itself, and at no other failure."""
+"""Tests with corosync nodes are retried only if corosync itself aborts."""
 
 import warnings
 from types import SimpleNamespace

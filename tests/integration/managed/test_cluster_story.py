@@ -1,4 +1,4 @@
-"""The story of a cluster on four machines, as its script tells it; the script checks what it shows."""
+"""Run the self-checking walkthrough script of a four-host cluster."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""The cluster's files as installed: totemd-files.service beside the daemon, on machines that are booted for it."""
+"""The installed totemd-files.service and daemon, on booted hosts."""
 
 import re
 from collections.abc import Iterator
@@ -29,20 +29,20 @@ def room() -> Iterator[MachineRoom]:
 
 
 def told(machine: BootedMachine, *argv: str) -> str:
-    """What a command prints that must succeed."""
+    """Run a command that must succeed, and return its output."""
     status, text = machine.run(*argv, timeout_s=60)
     assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
     return text
 
 
 def ask(machine: BootedMachine, request: str, *prefix: str) -> tuple[int, str]:
-    """Of the store, by the Python client."""
+    """Send a request to the store with the Python client."""
     paths = ("PYTHONPATH=/lab/source/src:/lab/packages", "LD_LIBRARY_PATH=/lab/python/lib", "PYTHONDONTWRITEBYTECODE=1")
     return machine.run("env", *paths, *prefix, "/lab/python/bin/python3", "-c", ASK, request)
 
 
 def answers(machine: BootedMachine, request: str, part: str = "") -> None:
-    """Once the copies have found together."""
+    """Retry the request until the replicas have synchronized and it succeeds with `part` in its output."""
 
     def answered() -> bool:
         status, text = ask(machine, request)
@@ -68,7 +68,7 @@ def test_files_services_start_with_the_cluster_but_run_separately(room: MachineR
     assert re.findall(r"^Cap(Inh|Prm|Eff|Bnd|Amb):\s*0*$", process, re.MULTILINE) == ["Inh", "Prm", "Eff", "Bnd", "Amb"]
     places = ("/var/lib/totemd-files", "/var/lib/totemd-files/files.sqlite", "/run/totemd-files/files.sock")
     assert told(machine, "stat", "--format=%U %a", *places).splitlines() == ["totemd 700", "totemd 600", "totemd 666"]
-    # Everybody may ask, and has the rights of who asks.
+    # Any user may send requests, which run with that user's permissions.
     assert "data=b'one'" in ask(machine, "get('/a')", *USER)[1]
     assert "access" in ask(machine, "put('/a', b'two')", *USER)[1]
 
@@ -119,7 +119,7 @@ def restore_as_documented(machine: BootedMachine) -> None:
 
 
 def test_files_services_start_when_totemd_replaces_corosync(room: MachineRoom) -> None:
-    """Which is root's, and trusts the user of its service all the same. And a store that hangs is ended alone."""
+    """The daemon runs as root but trusts the store's service user. A hung store is restarted without the daemon."""
     machine = room.power_on(1, 0, {"totemd-files.service.d/lab.conf": "[Service]\nWatchdogSec=5s\n"}, [])
     told(machine, "totemctl", "replace-corosync")
     told(machine, "totemctl", "cluster", "create", "sea", "--transport", "udpu")

@@ -1,4 +1,4 @@
-"""When the tests of this front are skipped."""
+"""Skip conditions for the libqb tests."""
 
 import pytest
 

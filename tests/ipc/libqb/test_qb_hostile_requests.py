@@ -1,4 +1,4 @@
-"""Requests of any content, to all services of a whole node: answered or not, never more than that."""
+"""Arbitrary requests to all services of a node cause at most a reply."""
 
 from collections.abc import Sequence
 from struct import Struct
@@ -26,7 +26,7 @@ def _words(words: list[int]) -> bytes:
 
 
 def _named(key: bytes, rest: list[int]) -> bytes:
-    """As the requests of cmap and cpg begin."""
+    """Encode a request that starts with a name, as cmap and cpg requests do."""
     return Struct("=H6x256s").pack(min(len(key), 65535), key) + _words(rest)
 
 
@@ -81,7 +81,7 @@ def formed_node() -> tuple[Node, float]:
 
 
 def run(node: Node, now: float) -> float:
-    """Let two seconds go by."""
+    """Advance the time by two seconds."""
     end = now + 2
     while node.next_deadline() <= end:
         now = max(now, node.next_deadline())

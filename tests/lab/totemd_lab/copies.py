@@ -1,11 +1,11 @@
-"""Starts totemd's programs without importing them anew each time.
+"""A fork server that starts totemd's programs without importing them each time.
 
-Importing is most of what a start costs, and tests start thousands of programs. So a process imports each program once,
-and what is started here is a copy of that process that goes on as the program: with a process id, environment,
-directory and priority of its own. It ends with the process that asked for it.
+Imports dominate startup time, and tests start thousands of programs. So a server process imports each program once and
+forks a copy for each start. The copy has its own process id, environment, directory and priority, and exits with the
+process that requested it.
 
-Only tests that start many, and are about what those do, have them started like that (`enabled`, tests/conftest.py).
-Others start them as people do, and so does the benchmark.
+Only tests that start many programs and do not test startup use this (`enabled`, tests/conftest.py). Other tests and the
+benchmark start programs normally.
 """
 
 import ctypes
@@ -30,10 +30,10 @@ PROGRAMS: Final = {
     "totemd.cli.daemon": ("totemd.cli.running", "totemd.daemon.last_will", "totemd.daemon.managed.tasks"),
     "totemd.cli.ctl": ("totemd.cli.commands_ring", "totemd.cli.cluster.status", "totemd.cli.cluster.change"),
 }
-"""What can be started, and what each of them imports once it knows what to do."""
+"""The supported programs, each with the modules that it imports lazily."""
 
 SETTINGS: Final = ("PYTHON", "LANG", "LC_")
-"""Beginnings of the variables that Python reads only when it starts."""
+"""Prefixes of the environment variables that Python reads only at startup."""
 
 REQUEST_MAX: Final = 1 << 17
 DESCRIPTORS_MAX: Final = 4096
@@ -44,7 +44,7 @@ enabled = False
 
 
 class Running(Protocol):
-    """A program that was started: this way, or as `subprocess.Popen`."""
+    """The common interface of `Copy` and `subprocess.Popen`."""
 
     pid: int
 
@@ -60,7 +60,7 @@ class Running(Protocol):
 
 
 class Copy:
-    """A program that was started this way."""
+    """A program started by the fork server."""
 
     def __init__(self, pid: int, end: int) -> None:
         """`end`: the descriptor from which its exit status can be read."""
@@ -71,11 +71,11 @@ class Copy:
         weakref.finalize(self, os.close, end)
 
     def poll(self) -> int | None:
-        """Its exit status as `subprocess` has it, None while it runs."""
+        """Return the exit status as `subprocess` does, or None if still running."""
         return self._look(0)
 
     def wait(self, timeout: float | None = None) -> int:
-        """Its exit status, once it has ended. Raises TimeoutExpired."""
+        """Wait for the exit status. Raises TimeoutExpired."""
         status = self._look(None if timeout is None else int(timeout * 1000))
         if status is None:
             raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0)
@@ -88,12 +88,12 @@ class Copy:
             if watched.poll(timeout_ms):
                 with self._lock:
                     if self._status is None:
-                        # Nothing is told if the process that it is a copy of has ended, and it with that.
+                        # No status arrives if the fork server has exited, which also kills the copy.
                         self._status = int(os.read(self._end, 16) or -signal.SIGKILL)
         return self._status
 
     def send_signal(self, sig: int) -> None:
-        """No effect when it has ended."""
+        """Send a signal, unless the process has exited."""
         if self.poll() is None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, sig)
@@ -106,7 +106,7 @@ class Copy:
 
 
 class Original:
-    """A process that has imported a program, for copies of it."""
+    """The fork server for one program."""
 
     def __init__(self, python: str, program: str) -> None:
         self.settings = settings_of(os.environ)
@@ -114,7 +114,7 @@ class Original:
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             command = [python, "-P", __file__, str(theirs.fileno()), program]
-            # It ends when nobody has the channel's other side any more.
+            # The server exits when the other end of the channel is closed.
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
@@ -124,7 +124,7 @@ class Original:
             )
 
     def copy(self, request: dict[str, object], streams: Sequence[int]) -> Copy:
-        """Have one go on as `request` says, with these standard streams."""
+        """Fork a copy that runs `request` with these standard streams."""
         end, theirs = os.pipe()
         try:
             with self._lock:
@@ -145,7 +145,7 @@ _making = Lock()
 
 
 def settings_of(environment: Mapping[str, str]) -> dict[str, str]:
-    """The variables that a copy cannot have otherwise than its original."""
+    """Return the environment variables that must be equal in a copy and its fork server."""
     return {name: value for name, value in environment.items() if name.startswith(SETTINGS)}
 
 
@@ -154,8 +154,10 @@ def start(
     streams: Sequence[IO[Any]],
     environment: Mapping[str, str] = os.environ,
 ) -> Copy | None:
-    """Start `command`, with these files as standard input, output and error. None, and nothing is started, if it has to
-    be started in the usual way."""
+    """Start `command` with these files as standard input, output and error.
+
+    Return None, without starting anything, if the command must be started normally.
+    """
     if not enabled or len(command) < 3 or command[1] != "-m" or command[2] not in PROGRAMS:
         return None
     with _making:
@@ -180,7 +182,7 @@ def run(
     text_in: str = "",
     environment: Mapping[str, str] = os.environ,
 ) -> subprocess.CompletedProcess[str] | None:
-    """Run it to its end. None as with `start`; raises TimeoutExpired."""
+    """Run a command to completion. Return None if `start` does. Raises TimeoutExpired."""
     with (
         tempfile.TemporaryFile("w+") as given,
         tempfile.TemporaryFile("w+") as out,
@@ -197,26 +199,26 @@ def run(
             copy.kill()
             copy.wait()
             raise
-        # The copy has moved the places that we share with it.
+        # The copy has advanced the file offsets that we share with it.
         out.seek(0)
         errors.seek(0)
         return subprocess.CompletedProcess(command, status, out.read(), errors.read())
 
 
-# The process that is copied
+# The fork server
 
 
 def main() -> int:
-    """The exit status: of the program in a copy."""
+    """Run the fork server. In a forked copy, run the program and return its exit status."""
     channel, name = socket.socket(fileno=int(sys.argv[1])), sys.argv[2]
     if name != "totemd.cli.ctl":
-        # As the daemon does it, before anything imports trio.
+        # Like the daemon, do this before anything imports trio.
         from totemd.cli.deferred import defer
 
         defer("ssl", "hmac")
     program = import_module(name)
     for further in PROGRAMS[name]:
-        # A released totemd may not have it.
+        # A released totemd may lack the module.
         with suppress(ModuleNotFoundError):
             import_module(further)
     gc.freeze()
@@ -229,8 +231,10 @@ def main() -> int:
 
 
 def _serve(channel: socket.socket) -> dict[str, Any] | None:
-    """Make copies, and tell how they end. Returns a copy's request in the copy, and None in this process, when nobody
-    can ask for more."""
+    """Fork copies on request, and report their exit statuses.
+
+    In a copy, return its request. In the server, return None once the channel is closed.
+    """
     watched = select.poll()
     watched.register(channel, select.POLLIN)
     copies: dict[int, tuple[int, int]] = {}
@@ -245,7 +249,7 @@ def _serve(channel: socket.socket) -> dict[str, Any] | None:
                 if not pid:
                     for number, stream in enumerate(streams):
                         os.dup2(stream, number)
-                    # Else it would be closed later, when its number is something else's.
+                    # Otherwise the descriptor would be closed later, after its number has been reused.
                     channel.detach()
                     os.closerange(3, DESCRIPTORS_MAX)
                     request: dict[str, Any] = json.loads(data)
@@ -261,7 +265,7 @@ def _serve(channel: socket.socket) -> dict[str, Any] | None:
                 os.close(ready)
                 pid, end = copies.pop(ready)
                 _, status = os.waitpid(pid, 0)
-                # Nobody may want to know.
+                # The requester may have closed the pipe.
                 with suppress(BrokenPipeError):
                     os.write(end, b"%d" % os.waitstatus_to_exitcode(status))
                 os.close(end)
@@ -276,7 +280,7 @@ def _pidfd_open(pid: int) -> int:
 
 
 def _become(request: dict[str, Any]) -> None:
-    """Have all that a program has from whoever starts it."""
+    """Adopt the requested directory, priority, environment and arguments, in a new session."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     os.chdir(request["directory"])
     os.setsid()

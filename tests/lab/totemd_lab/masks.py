@@ -1,4 +1,4 @@
-"""What may differ in the output of corosync's tools, each with the reason."""
+"""Allowed differences in the output of corosync's tools, each with its reason."""
 
 from totemd_lab.beside import Mask
 

@@ -1,4 +1,4 @@
-"""A daemon of either kind as the tests see it: started, asked, stopped and killed."""
+"""Start, query, stop and kill corosync and totemd daemons through a common interface."""
 
 import os
 import re
@@ -20,7 +20,7 @@ sys.exit(totemd.cli.daemon.main(sys.argv[1:]))
 
 @dataclass(frozen=True)
 class View:
-    """What a node says of its cluster."""
+    """A node's view of its cluster."""
 
     ring: str
     """ "<representative>.<sequence number>", both hexadecimal."""
@@ -54,10 +54,10 @@ class Node(ABC):
 
     @abstractmethod
     def view(self) -> View | None:
-        """Its present view, or None while it gives none (starting, synchronizing, gone)."""
+        """Return the current view, or None while the daemon is starting, synchronizing or down."""
 
     def start(self) -> None:
-        """Start the daemon; its log continues."""
+        """Start the daemon, appending to its log."""
         if self.running():
             raise LabError(f"node {self.nodeid} runs already")
         self._log_mark = self.log.stat().st_size
@@ -72,7 +72,7 @@ class Node(ABC):
 
     @property
     def started(self) -> bool:
-        """Whether the daemon has come so far as to log something since its last start."""
+        """Whether the daemon has logged anything since its last start."""
         return self.log.stat().st_size > self._log_mark
 
     @property
@@ -98,7 +98,7 @@ class Node(ABC):
         return self._process.wait(timeout_s)
 
     def log_text(self, whole: bool = False) -> str:
-        """What it logged since its last start, or from the beginning."""
+        """Return the log since the last start, or all of it with `whole`."""
         with self.log.open("rb") as file:
             file.seek(0 if whole else self._log_mark)
             return file.read().decode(errors="replace")
@@ -110,7 +110,7 @@ class Node(ABC):
         return int(found[1]) * 1024 if found else 0
 
     def cpu_s(self) -> float:
-        """Processor time the daemon has used."""
+        """CPU time used by the daemon."""
         fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / 100
 
@@ -123,7 +123,7 @@ class Node(ABC):
 
 
 class CorosyncNode(Node):
-    """Debian's corosync. Only one fits a place: its sockets and its pid file have fixed names."""
+    """Debian's corosync. Only one can run per namespace, because its sockets and pid file have fixed names."""
 
     kind = "C"
 
@@ -131,7 +131,7 @@ class CorosyncNode(Node):
         return ["corosync", "-f", "-c", str(self.conf)]
 
     def tool(self, *argv: str, timeout_s: float = 5.0) -> tuple[int, str]:
-        """Run one of corosync's own tools beside the node. Returns its exit status and what it printed."""
+        """Run a corosync tool in the node's namespace. Return its exit status and output."""
         result = run(self.place, argv, check=False, timeout_s=timeout_s)
         return result.returncode, result.stdout + result.stderr
 
@@ -148,11 +148,11 @@ class CorosyncNode(Node):
 
 
 class TotemdNode(Node):
-    """Our own daemon."""
+    """A totemd daemon."""
 
     kind = "T"
     python = PYTHON
-    """The interpreter of an environment with totemd: which one is started, and which totemctl asks it."""
+    """The interpreter whose environment provides the node's totemd and totemctl."""
 
     _standby: Process | None = None
 
@@ -179,7 +179,7 @@ class TotemdNode(Node):
 
     @property
     def socket(self) -> Path:
-        """Its native socket; reachable from every place, since it is a file."""
+        """The native socket. It is a file, so it is reachable from every namespace."""
         return self.run_dir / "totemd.sock"
 
     def _argv(self) -> list[str]:

@@ -19,7 +19,7 @@ def just_formed(count, seed=0, *, token_ms=TOKEN_MS, silence_ms=1000, quorum=())
     if silence_ms is not None:
         totem.append(("silence", str(silence_ms)))
     world = World(count, seed, totem=totem, quorum=quorum)
-    # As in production: with less a new ring waits for the disk.
+    # The production value. With a smaller margin, a new ring waits for the disk.
     world.ring_seq_margin = RING_SEQ_MARGIN
     for nodeid in world.hosts:
         world.start(nodeid)
@@ -52,7 +52,7 @@ def power_off(world, nodeid):
 
 
 def form_anew(world, asker):
-    """Have a member begin a new ring with the same members."""
+    """Make a member start a new ring with the same members."""
     life = world.lives[asker]
     life.call(lambda: life.node.ring.gather_again(Cause(CauseKind.SYNC_STALLED), life.host.clock(world.now)))
 

@@ -1,5 +1,7 @@
-"""A cluster without daemons for joins: its configuration's text, its tickets, a joiner with its disk, and a connection
-between the two that can be cut at every step."""
+"""A model of joining without daemons: configuration, tickets, a joiner and its disk, and a connection.
+
+The connection can be cut at every step.
+"""
 
 import hashlib
 from collections.abc import Iterator
@@ -38,29 +40,29 @@ NOW = 1_000_000
 CLUSTER_ID = bytes(range(16))
 KEYS = b"a key ring"
 FINGERPRINT = bytes(32)
-"""Of the member's certificate."""
+"""The fingerprint of the member's certificate."""
 
 
 def identity(number: int) -> Identity:
-    """A node's, always the same."""
+    """Return a node's deterministic identity."""
     seed = hashlib.sha256(b"node %d" % number).digest()
     return Identity(seed[:16], hashlib.sha256(seed).digest())
 
 
 def listed(number: int, *, votes: int = 1, joining: int | None = None) -> ListedNode:
-    """Node `number` as the nodelist has it."""
+    """Return the nodelist entry of node `number`."""
     owner = identity(number)
     return ListedNode(number, f"n{number}", f"192.0.2.{number}", owner.uuid, owner.public_key, votes, joining)
 
 
 @lru_cache(maxsize=64)
 def loaded(text: str, local: str = "192.0.2.1") -> Configuration:
-    """What a text means."""
+    """Parse a configuration text."""
     return load(text, file="corosync.conf", resolve=lambda name, version: [], local_addresses=[local])
 
 
 def cluster(*links: tuple[int, str], nodes: int = 1) -> str:
-    """The text of a cluster whose nodes have addresses on the networks of `links`, too."""
+    """Return the configuration text of a cluster whose nodes also have addresses on the networks of `links`."""
     text = new_cluster(name="sea", cluster_id=CLUSTER_ID, node=replace(listed(1), links=links))
     for number in range(2, nodes + 1):
         own = tuple((link, f"{address.rpartition('.')[0]}.{number}") for link, address in links)
@@ -69,28 +71,28 @@ def cluster(*links: tuple[int, str], nodes: int = 1) -> str:
 
 
 def new_text() -> str:
-    """A cluster of node 1."""
+    """Return the configuration text of a new cluster with only node 1."""
     return new_cluster(name="sea", cluster_id=CLUSTER_ID, node=listed(1))
 
 
 def proofs_for(address: str) -> Proofs:
-    """What node 1 answers to the probes of a joiner there."""
+    """Return node 1's replies to the probes of a joiner at this address."""
     return ((1, ASK_UNICAST, address.encode().ljust(ANSWER_PROOF_SIZE, b".")),)
 
 
 def report_of(number: int) -> Report:
-    """What node `number` says when it has probed."""
+    """Return the probe report of node `number`."""
     return Report((), proofs_for(listed(number).address))
 
 
 def hello_of(number: int, ticket: Ticket) -> Hello:
-    """What node `number` says first."""
+    """Return the hello message of node `number`."""
     node = listed(number)
     return Hello(1, ticket.secret, "sea", node.name, node.uuid, node.public_key, node.address, 1, None, 2)
 
 
 def introduce(sponsor: Sponsor, hello: Hello, who: Identity) -> list[SponsorAction]:
-    """Say hello with the private key of `who`; gives what the member wants done after the proof, or in its place."""
+    """Authenticate as `who`. Return the sponsor's actions after the proof, or after the hello if it wants no proof."""
     actions = sponsor.receive(hello)
     [first, *_] = actions
     if not isinstance(first, Send) or not isinstance(first.message, Prove):
@@ -104,7 +106,7 @@ class Cut(Exception):
 
 @dataclass
 class World:
-    """The member's durable state: text and tickets. `changes` are the kinds of all that was committed."""
+    """The member's durable state: configuration and tickets. `changes` lists the kinds of committed changes."""
 
     text: str = field(default_factory=new_text)
     tickets: Tickets = field(default_factory=Tickets)
@@ -150,7 +152,7 @@ class World:
         uses: int = 1,
         replaces: ReplacedHost | None = None,
     ) -> Ticket:
-        """A ticket; `number` makes its secret."""
+        """Issue a ticket whose secret is derived from `number`."""
         secret = hashlib.sha256(b"ticket %d" % number).digest()
         ticket = Ticket((("192.0.2.1", 5406),), FINGERPRINT, secret, "sea", NOW + ttl_s, votes)
         self.tickets.add(
@@ -163,29 +165,29 @@ class World:
 
     def sponsor(self) -> Sponsor:
         """The member's side of a new connection."""
-        # Always the same, so that a corpus of conversations stays what it is.
+        # A fixed seed keeps the corpus of conversations valid.
         random = Random(1)
         return Sponsor(self, self.tickets, lambda: NOW, fingerprint=FINGERPRINT, random_bytes=random.randbytes)
 
     def restart(self) -> None:
-        """What was in memory is lost."""
+        """Discard the in-memory state."""
         self.tickets = Tickets.parse(self.tickets.to_bytes())
 
     def commit(self, kind: str, text: str) -> None:
-        """A change is in force."""
+        """Commit a configuration change."""
         self.text = with_version(text, self.configuration.config_version + 1)
         self.changes.append(kind)
         self.check()
 
     def check(self) -> None:
-        """Expected votes are those of the nodelist; a node that has not been a member has none of them."""
+        """Check that expected votes match the nodelist, and that a node has no votes before it has been a member."""
         for node in self.configuration.nodes:
             if joining_votes(self.configuration, node) is not None and self.changes[-1] == "join":
                 assert node.quorum_votes == 0
         assert self.configuration.quorum.expected_votes == sum(node.quorum_votes for node in self.configuration.nodes)
 
     def carry(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Propose what a sponsor asks for."""
+        """Propose the sponsor's change, and return its next actions."""
         if self.refuses:
             return sponsor.rejected((self.refuses,))
         try:
@@ -198,13 +200,13 @@ class World:
 
 @dataclass
 class Disk:
-    """The joiner's."""
+    """The joiner's disk."""
 
     reservation: Reservation | None = None
 
 
 class Conversation:
-    """One connection. `step` is called before each thing that happens, and may raise Cut."""
+    """One connection. `step` is called before each event, and may raise Cut."""
 
     def __init__(
         self, world: World, joiner: Joiner, disk: Disk, problems: tuple[str, ...] = (), links: Links = ()
@@ -221,7 +223,7 @@ class Conversation:
         self.cut_at = -1
 
     def run(self) -> Finish | Fail:
-        """To its end; Cut if it was."""
+        """Run the conversation to completion. Raises Cut if it is interrupted."""
         todo: list[tuple[str, JoinerAction | SponsorAction]] = [("joiner", a) for a in self.joiner.connected()]
         while todo:
             side, action = todo.pop(0)

@@ -1,4 +1,4 @@
-"""Nodes on knet without sockets: a network that loses, delays and copies datagrams, with paths that can be cut."""
+"""knet nodes on a simulated network with loss, delay, duplication and paths that can be cut."""
 
 import heapq
 from random import Random
@@ -17,7 +17,7 @@ PING_TIMEOUT_S = 1.5
 
 
 def packet(body, kind=1, flags=0):
-    """A packet of the ring, a multicast as a rule: header and contents."""
+    """Build a ring packet with its header; a multicast by default."""
     return bytes((0x70, 0xC0, 3, kind, flags, 3, 0, 0, 0, 0, 0, 0, 0)) + body
 
 
@@ -27,7 +27,7 @@ def link_settings(number=0, **other):
 
 
 def cipher_with_salt(protection, salt):
-    """One whose first datagram has this salt, which is what becomes of its random bytes."""
+    """Return a cipher whose random source is chosen so that its first datagram has this salt."""
     if protection.cipher == "none":
         return make_cipher(protection, bytes)
     aes = Cipher(AES(protection.key[: CIPHERS[protection.cipher]]), ECB())
@@ -41,9 +41,9 @@ class KnetNode:
         self.network, self.nodeid, self.settings = network, nodeid, settings
         self.knet = Knet(nodeid, protection, network.random.randbytes, self._changed)
         self.heard = []
-        """What came for the ring: packet, sender."""
+        """Packets received for the ring: (packet, sender)."""
         self.changes = []
-        """Link number, other node, whether the link was up, how much it carried."""
+        """Link state changes: (link number, peer, up, MTU)."""
         self.configure(settings)
 
     def configure(self, settings, nodeids=None):
@@ -59,7 +59,7 @@ class KnetNode:
         return self.knet.peers[nodeid].links[number]
 
     def say(self, data, nodeid=None):
-        """A packet to a node, or to all others."""
+        """Send a packet to one node, or to all others."""
         datagrams = self.knet.wrap(data, nodeid, self.network.now)
         peers = self.knet.others() if nodeid is None else [self.knet.peers[nodeid]]
         for peer in peers:
@@ -86,7 +86,7 @@ class KnetNode:
 
 
 class Network:
-    """All of them, and the paths between."""
+    """All nodes and the paths between them."""
 
     def __init__(self, count=2, *, links=1, seed=0, protection=OPEN, start=True, link=None, ipv6=False, **settings):
         """`link`: settings of all links; other settings are those of KnetSettings."""
@@ -98,11 +98,11 @@ class Network:
         self.copies = 0.0
         self.delays_s = (0.0001, 0.0003)
         self.mtu = {}
-        """Of links, where it is not 1500."""
+        """The MTU by link, if not 1500."""
         self.cuts = set()
-        """Paths that carry nothing: sender, receiver, link."""
+        """Blocked paths: (sender, receiver, link)."""
         self.sent = []
-        """Sender, receiver, link, size of the datagrams on the wire with headers; the last of them."""
+        """The most recent datagrams: (sender, receiver, link, size including headers)."""
         self._flying = []
         self._count = 0
         self.settings = KnetSettings(
@@ -121,12 +121,12 @@ class Network:
         return self._prefix.format(number, nodeid)
 
     def boot(self, nodeid) -> KnetNode:
-        """Start a node, perhaps again."""
+        """Start or restart a node."""
         self.nodes[nodeid] = node = KnetNode(self, nodeid, self.settings, self.protection)
         return node
 
     def cut(self, first, second, number=0):
-        """Both ways."""
+        """Cut a link in both directions."""
         self.cuts |= {(first, second, number), (second, first, number)}
 
     def heal(self):
@@ -146,7 +146,7 @@ class Network:
             heapq.heappush(self._flying, (at, self._count, link.nodeid, datagram, source, link.number))
 
     def wait(self, seconds):
-        """Time passes: what flies arrives, what is due is done."""
+        """Advance the time, delivering datagrams and firing timers."""
         until = self.now + seconds
         while True:
             due = min((node.knet.next_deadline for node in self.nodes.values()), default=until)

@@ -1,4 +1,4 @@
-"""The simulator's world, steered by a test: nothing happens and nothing fails but what the test does."""
+"""A simulated cluster controlled by a test, with no actions or faults other than the test's."""
 
 from random import Random
 
@@ -13,7 +13,7 @@ LOCAL = NetworkPath(delay_s=0.0005, jitter=0.6)
 
 
 class World(simulated.World):
-    """`totem` and `quorum` are lines of those sections. What the simulator notes as a violation is an error here."""
+    """A simulated cluster in which violations are errors. `totem` and `quorum` are lines for those sections."""
 
     def __init__(self, count, seed=0, *, totem=(), quorum=(), path=LOCAL, one_socket=False, history=False, links=0):
         totem = (("token", "300"), *totem)
@@ -36,7 +36,7 @@ class World(simulated.World):
         raise AssertionError(f"{promise} [{anchor}]: {text}")
 
     def start(self, nodeid):
-        """A new life of a node."""
+        """Start a new incarnation of a node."""
         self.start_daemon(self.hosts[nodeid])
 
     def crash(self, nodeid):
@@ -46,28 +46,28 @@ class World(simulated.World):
         leave(self, self.lives[nodeid])
 
     def run(self, duration_s, until=None):
-        """Let time pass, at most `duration_s`; True as soon as `until` holds."""
+        """Run for at most `duration_s`. Return True as soon as `until` holds."""
         return self.run_until(self.now + duration_s, until)
 
     def send(self, nodeid, size=30, *, count=1, safe=False):
-        """Have the node's program multicast until it is refused; how many messages were taken."""
+        """Multicast `count` messages from the node's client, stopping if refused. Return the number accepted."""
         process = self.lives[nodeid].process
         before = process.accepted
         process.send(count, size, safe)
         return process.accepted - before
 
     def heard(self, nodeid):
-        """The messages that the node's present life has delivered."""
+        """Return the messages that the node's current incarnation has delivered."""
         number = self.lives[nodeid].number
         return [event.message for event in self.history if isinstance(event, Delivered) and event.life == number]
 
     def check(self):
-        """All promises over everything that has happened so far."""
+        """Check all properties on the history so far."""
         assert check_all(self.history, Limits(settle_s=NEVER_S)) == []
 
 
 def lose(world, nodeid, share):
-    """From here on this share of what a node sends, and of what is sent to it, gets lost."""
+    """Start dropping this fraction of the node's inbound and outbound packets."""
     usual, random = world.network.arrivals, Random(f"lost at {nodeid}").random
 
     def arrivals(source, target, now):

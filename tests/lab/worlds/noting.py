@@ -1,4 +1,4 @@
-"""Nodes of the virtual world that note what happens to them, and what a client makes of it."""
+"""Simulated nodes that record an event history, and a client's interpretation of it."""
 
 import msgpack
 
@@ -33,12 +33,12 @@ class Cluster(World):
         return self.events(nodeid, kind)[-1]
 
     def seen(self, nodeid):
-        """The node's status and nodes, as a client has them."""
+        """Return the node's status and node list as a client sees them."""
         node = self.lives[nodeid].node
         return decode_status(_sent(node.status())), decode_nodes(_sent({"nodes": node.nodes()}))
 
     def explained(self, nodeid):
-        """What `totemctl why` says there."""
+        """Return the explanation that `totemctl why` gives on this node."""
         events = [history_map(event) for event in self.events(nodeid)]
         return explain(*self.seen(nodeid), decode_events(_sent({"events": events})), self.lives[nodeid].node.now)
 

@@ -1,8 +1,8 @@
-"""Services of several nodes over an order made in memory, one step at a time.
+"""The services of several nodes on an in-memory total order, run step by step.
 
-Every component of the cluster is a ring: a node's turn takes a message from its queue and delivers it to all nodes of
-the component at once. As in the real thing a node has two queues, one for the time of synchronization; what is left in
-that one when a round is aborted comes out first in the next round.
+Each component of the cluster is a ring. A node's turn takes a message from its queue and delivers it to all nodes of
+the component at once. As in the daemon, a node has a second queue for synchronization. Messages left there by an
+aborted round are sent first in the next round.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -17,7 +17,7 @@ from totemd.wire.service import decode_service_header
 
 
 class Recorder:
-    """A listener that keeps everything."""
+    """A listener that records all events."""
 
     def __init__(self) -> None:
         self.events: list[object] = []
@@ -26,7 +26,7 @@ class Recorder:
         self.events.append(event)
 
     def take(self) -> list[object]:
-        """What came since the last time."""
+        """Return the events since the last call."""
         taken, self.events = self.events, []
         return taken
 
@@ -39,7 +39,7 @@ class FakeHost:
         self.now = 0.0
         self.syncing = True
         self.room = 1_000_000
-        """How many messages a queue takes."""
+        """The capacity of a queue, in messages."""
         self.queue: list[bytes] = []
         self.sync_queue: list[bytes] = []
         self.safe: list[bool] = []
@@ -94,7 +94,7 @@ class FakeHost:
         self.timers.pop(name, None)
 
     def fire(self, name: str) -> None:
-        """The timer's time has come."""
+        """Fire the named timer."""
         self.timers.pop(name)[1]()
 
     def log(self, level: str, text: str) -> None:
@@ -130,7 +130,7 @@ S = TypeVar("S", bound=Retrying)
 
 
 class ClusterNode(Generic[S]):
-    """One node: its host, its service, and where it stands in the current round."""
+    """One node: its host, its service, and its progress in the current round."""
 
     def __init__(self, nodeid: NodeId, service: Callable[[FakeHost], S]) -> None:
         self.nodeid = nodeid
@@ -140,7 +140,7 @@ class ClusterNode(Generic[S]):
         self.members: frozenset[NodeId] = frozenset()
         self.processed = False
         self.path: tuple[RingId, ...] = ()
-        """Rings since the last completed round, that one first."""
+        """The ring of the last completed round, followed by all later rings."""
 
 
 class ServiceCluster(Generic[S]):
@@ -151,16 +151,16 @@ class ServiceCluster(Generic[S]):
         self.nodes = {nodeid: ClusterNode(nodeid, service) for nodeid in range(1, size + 1)}
         self._rings = 0
         self.paths: dict[tuple[NodeId, RingId], tuple[RingId, ...]] = {}
-        """For each node and ring that completed: the rings from the one that completed before it up to this one."""
+        """By node and completed ring: the sequence of rings from the previous completed one to this one."""
 
     def restart(self, nodeid: NodeId) -> None:
-        """The node crashes and starts again with nothing; its ring goes on without noticing until the next form()."""
+        """Crash and restart the node with empty state. Its ring does not notice until the next form()."""
         self.nodes[nodeid] = ClusterNode(nodeid, self._make)
 
     def form(self, *components: set[NodeId], last_words: int = 0) -> None:
-        """Each component becomes a ring; nodes that are in none stay as they are. Synchronization begins.
+        """Form a ring from each component and start synchronization. Other nodes are unchanged.
 
-        Before that each node gets so many messages of its old ring through to those that stay with it, and no others.
+        First, each node delivers up to `last_words` messages of its old ring, only to the nodes that stay with it.
         """
         for component in components:
             for nodeid in sorted(component):
@@ -194,7 +194,7 @@ class ServiceCluster(Generic[S]):
             node.service.sync_init(stay, tuple(sorted(members)), ring)
 
     def turn(self, nodeid: NodeId) -> bool:
-        """The token is at the node: it sends one message, or takes a step of synchronization. False: nothing to do."""
+        """Give the node the token for one message or synchronization step. Return False if it is idle."""
         node = self.nodes[nodeid]
         if node.ring == NO_RING:
             return False
@@ -239,7 +239,7 @@ class ServiceCluster(Generic[S]):
         return True
 
     def settle(self) -> None:
-        """Take turns until nobody has anything to do."""
+        """Take turns until all nodes are idle."""
         busy = True
         while busy:
             busy = False

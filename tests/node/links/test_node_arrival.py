@@ -1,4 +1,4 @@
-"""Datagrams that arrived together: messages, ordering tokens, asks for them, joins, commit tokens, in this order."""
+"""Processing order within a batch of datagrams: messages, tokens, token requests, joins, commit tokens."""
 
 from collections import Counter
 

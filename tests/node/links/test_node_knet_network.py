@@ -1,4 +1,4 @@
-"""What clients are told of links: two nodes on knet with two of them, of which the test cuts one."""
+"""Link status as reported to clients: two knet nodes with two links, one of which is cut."""
 
 from dataclasses import replace
 
@@ -28,7 +28,7 @@ def configuration(nodeid, links, others=(1, 2), totem=""):
 
 
 class Pair:
-    """Both nodes, their links, and nothing else between them."""
+    """Two nodes connected directly by their links."""
 
     def __init__(self, links, protection):
         self.now = 100.0
@@ -103,7 +103,7 @@ def test_a_link_that_is_cut_is_down_for_everybody(pair):
 
 
 def test_the_reason_is_that_of_the_last_ping(pair):
-    """This machine had no way to the other one for a while, and has one again; now the other one is silent."""
+    """The route to the peer was missing for a while and is back, but now the peer does not answer."""
     links = pair.nodes[1].links
     pair.cut.add(3)
     pair.run(5)
@@ -121,7 +121,7 @@ def test_the_reason_is_that_of_the_last_ping(pair):
 
 
 def test_an_address_returning_at_startup_does_not_start_the_ring():
-    """The ring begins when others can be heard; until then nothing of them reaches it."""
+    """The ring starts once peers can be heard. Until then it receives none of their packets."""
     pair = Pair((0,), OPEN)
     node = pair.nodes[1]
     for up in (False, True):
@@ -141,7 +141,7 @@ class OtherKeys(Pair):
         return super()._make(nodeid, settings, replace(protection, key=bytes((nodeid,)) * 128))
 
     def look_for_keys(self):
-        """As the shell does when it is asked to: there is no other key in the files."""
+        """Simulate the daemon's key lookup, which finds no other key in the files."""
         for node in self.nodes.values():
             protection = node.knet.knet.protection
             settings = replace(node.configuration.transport.knet, cipher="aes256", hash="sha256", key=protection.key)
@@ -164,7 +164,7 @@ def test_nodes_with_different_keys_are_reported():
     )
     (link,) = node.links.report(2)
     assert link["reason"] == "its packets are not protected as this node's packets are"
-    # The other one gets this node's key; later a change of keys begins there.
+    # The peer gets this node's key, and later starts a key change.
     settings = pair.nodes[2].configuration.transport.knet
     pair.nodes[2].key_found(replace(settings, cipher="aes256", hash="sha256", key=bytes((1,)) * 128), pair.now)
     pair.run(70)
@@ -263,7 +263,7 @@ def test_compression_is_counted():
 
 
 def test_a_reload_may_remove_a_link_that_a_member_still_has(pair):
-    """Nodes of the ring stay in force until it has another one, with the links that they had."""
+    """Ring members stay configured, with their old links, until the next ring forms."""
     before, after = configuration(1, (0, 3)), configuration(1, (0,), others=(1,))
     pair.nodes[1].links.configure(replace(after, nodes=before.nodes))
     assert [way["number"] for way in pair.nodes[1].links.report(2)] == [0]

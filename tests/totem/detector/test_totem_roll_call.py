@@ -1,4 +1,4 @@
-"""Members find links that their ring can live with before these keep a node out of the next one."""
+"""Roll call: members detect broken links that the ring tolerates, before they keep a node out of the next ring."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CUTS = st.sets(st.sampled_from([(one, other) for one in MEMBERS for other in MEM
 
 
 def after_turns(turns: int, cuts: set[tuple[int, int]], calls: dict[int, RollCall]) -> float:
-    """Each member speaks when it is its turn, and is heard where no link is cut."""
+    """Let the members broadcast in turn over all links except `cuts`. Return the time of the last turn."""
     now = 0.0
     for _ in range(turns):
         now, speaker = min((call.deadline, nodeid) for nodeid, call in calls.items())

@@ -1,4 +1,4 @@
-"""What is done to a node's network: nftables rules inside its own namespace."""
+"""Network fault injection with nftables rules in a node's own namespace."""
 
 from collections.abc import Iterable
 
@@ -18,22 +18,22 @@ table inet lab {{
 
 
 def drop_multicasts(node: Node, percent: int) -> None:
-    """Let a random share of the UDP multicasts that reach the node vanish."""
+    """Drop a random percentage of the node's inbound UDP multicasts."""
     _install(node, f"ip daddr 224.0.0.0/4 meta l4proto udp {_chance(percent)}counter drop")
 
 
 def drop_messages(node: Node) -> None:
-    """Let no message of an open ring get to the node, nor one that is sent again to it alone; tokens do."""
+    """Drop all inbound messages of an unencrypted ring, including unicast retransmissions. Tokens still pass."""
     _install(node, "meta l4proto udp @th,88,8 1 counter drop")
 
 
 def lose_multicasts_on(node: Node, interface: str) -> None:
-    """Let no UDP multicast get to the node by that interface."""
+    """Drop all inbound UDP multicasts on this interface."""
     _install(node, f'iifname "{interface}" ip daddr 224.0.0.0/4 meta l4proto udp counter drop')
 
 
 def lose(node: Node, percent: int) -> None:
-    """Let a random share of all UDP datagrams that reach the node vanish."""
+    """Drop a random percentage of the node's inbound UDP datagrams."""
     _install(node, f"meta l4proto udp {_chance(percent)}counter drop")
 
 
@@ -51,8 +51,10 @@ def partition(one: Iterable[Node], other: Iterable[Node]) -> None:
 
 
 def silence(node: Node) -> None:
-    """Let nothing get to the node or from it, while its interface keeps its carrier: as when a bond changes over, or a
-    guest stands still. (Without carrier the kernel forgets its neighbours, and asks for them once a second only.)"""
+    """Drop all of the node's traffic but keep the carrier up, as in a bond failover or a paused guest.
+
+    Without carrier, the kernel would flush its neighbour cache and retry resolution only once a second.
+    """
     _install(node, "drop\n    }\n    chain output {\n        type filter hook output priority 0\n        drop")
 
 

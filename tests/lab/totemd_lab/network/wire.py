@@ -1,11 +1,11 @@
-"""Somebody on the wire of a ring: hears all frames of a place, and floods it with what he makes of them.
+"""Capture the frames in a lab network namespace, and flood a ring with forgeries derived from them.
 
-python -m totemd_lab.network.wire tap FILE SECONDS
-python -m totemd_lab.network.wire flood FILE COUNT RATE_PER_S SEED LOCAL_ADDRESS PORT ADDRESS...
+    python -m totemd_lab.network.wire tap FILE SECONDS
+    python -m totemd_lab.network.wire flood FILE COUNT RATE_PER_S SEED LOCAL_ADDRESS PORT ADDRESS...
 
-`tap` writes each frame that passes the place's interface behind its length. `flood` sends COUNT datagrams made of the
-UDP payloads in FILE, in turn to the addresses (multicast ones, too), at RATE_PER_S or (0) as fast as it goes: replays,
-bits flipped, ends cut off, known headers before noise, sessions and keys that nobody has.
+`tap` writes each frame on the namespace's interface with a length prefix. `flood` sends COUNT datagrams derived from
+the UDP payloads in FILE to the addresses in turn (unicast or multicast), at RATE_PER_S (0: unlimited). They include
+replays, bit flips, truncations, valid headers followed by noise, and unknown sessions and keys.
 """
 
 import random
@@ -21,13 +21,13 @@ from totemd_lab.configuration import RingSettings
 ETHERNET = 14
 UDP = 17
 HEADER_SIZE = 37
-"""Of a sealed datagram."""
+"""The header size of an encrypted datagram."""
 POOL_SIZE = 8192
 BURST = 20
 
 
 def tap(file: Path, seconds: float) -> None:
-    """Write what passes."""
+    """Capture frames to a file."""
     end = time.monotonic() + seconds
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as sock, file.open("wb") as out:
         sock.setsockopt(socket.SOL_SOCKET, getattr(socket, "SO_RCVBUFFORCE", 33), 16 << 20)
@@ -43,7 +43,7 @@ def tap(file: Path, seconds: float) -> None:
 
 
 def frames(file: Path) -> Iterator[bytes]:
-    """What `tap` has written."""
+    """Read the frames that `tap` has written."""
     data = file.read_bytes()
     at = 0
     while at < len(data):
@@ -53,7 +53,7 @@ def frames(file: Path) -> Iterator[bytes]:
 
 
 def payloads(file: Path) -> list[bytes]:
-    """Of all UDP datagrams (IPv4, unfragmented ones) among them, but for the empty ones by which machines are asked."""
+    """Extract the payloads of unfragmented IPv4 UDP datagrams, except empty host probes."""
     found = []
     for frame in frames(file):
         packet = frame[ETHERNET:]
@@ -66,7 +66,7 @@ def payloads(file: Path) -> list[bytes]:
 
 
 def forged(heard: list[bytes], choose: random.Random) -> bytes:
-    """One of the things that change nothing."""
+    """Return a random replay or forgery, which the receiver must ignore."""
     data = bytearray(choose.choice(heard))
     match choose.randrange(6):
         case 0:
@@ -88,7 +88,7 @@ def forged(heard: list[bytes], choose: random.Random) -> bytes:
 
 
 def flood(file: Path, count: int, rate: float, seed: int, local: str, port: int, addresses: list[str]) -> None:
-    """Send."""
+    """Send `count` forged datagrams."""
     choose = random.Random(seed)
     heard = [data for data in payloads(file) if len(data) > HEADER_SIZE]
     pool = [forged(heard, choose) for _ in range(POOL_SIZE)]
@@ -107,7 +107,6 @@ def flood(file: Path, count: int, rate: float, seed: int, local: str, port: int,
 
 
 def main() -> None:
-    """The command."""
     verb, file, *words = sys.argv[1:]
     if verb == "tap":
         tap(Path(file), float(words[0]))
