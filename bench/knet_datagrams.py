@@ -45,7 +45,7 @@ def connect(first: Knet, second: Knet) -> None:
 
 
 def measure(protection: Protection, size: int, rounds: int) -> tuple[float, float]:
-    """Microseconds to wrap a packet, and to open its datagram."""
+    """Return the microseconds needed to encode a packet and to decode its datagram."""
     first, second = make_node(1, protection), make_node(2, protection)
     connect(first, second)
     packet = HEADER + os.urandom(size - len(HEADER))

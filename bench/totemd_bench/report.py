@@ -193,7 +193,7 @@ def ratios(results: Results, key: Key) -> dict[str, float]:
 
 
 def contestants(results: Results) -> list[tuple[str, str]]:
-    """Pairs of engine and client as they appear, without the one that the others are compared with."""
+    """Return the (engine, client) pairs in order of appearance, excluding the baseline."""
     pairs = list(dict.fromkeys((key.engine, key.client) for key in results.rounds if key.engine != ETCD.label))
     return [pair for pair in pairs if pair != (baseline_of(results), LIBCPG)] or pairs
 
@@ -269,7 +269,7 @@ def number(value: float | None) -> str:
 
 
 def entry_text(row: Row, entry: Entry) -> str:
-    """A table's field: ours : theirs = ratio."""
+    """Format a table cell as "ours : theirs = ratio"."""
     show: Callable[[float | None], str] = number
     if row.figure == FORMED:
 
@@ -365,7 +365,7 @@ END: Final = "<!-- benchmark: end -->"
 
 
 def put_between_marks(document: str, content: str, begin: str = BEGIN, end: str = END) -> str:
-    """The document with the content between its marks; the content alone if it has none."""
+    """Return the document with `content` between its markers, or only `content` if it has no markers."""
     if begin not in document or end not in document:
         return content
     before, rest = document.split(begin, 1)

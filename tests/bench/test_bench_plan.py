@@ -1,4 +1,4 @@
-"""What the benchmark sets out to measure."""
+"""The benchmark's measurement plan."""
 
 import pytest
 

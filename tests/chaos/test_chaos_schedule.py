@@ -1,4 +1,4 @@
-"""Schedules of faults: a function of the seed, bounded, and what they do to the network."""
+"""Fault schedules: determinism for a seed, bounds, and effects on the network."""
 
 import pytest
 from hypothesis import given

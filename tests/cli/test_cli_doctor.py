@@ -1,4 +1,4 @@
-"""`totemctl cluster doctor`: what two doctors find out about the network between them, and each about its machine."""
+"""`totemctl cluster doctor`: network checks between two doctors, and each doctor's host checks."""
 
 import ast
 import errno
@@ -50,7 +50,7 @@ def configuration(local: int = 1, *, nodes: int = 3, totem: str = "", resolve: s
 
 
 class Wire:
-    """Two doctors, and a network that loses what it is told to: (sender, to all, full size)."""
+    """Two doctors on a fake network. `lost` selects the packets to drop by (sender, multicast, full size)."""
 
     def __init__(self, *lost: tuple[int, bool, bool], ahead_s: float = 0.0, way_s: float = 0.001) -> None:
         self.lost = set(lost)
@@ -75,7 +75,7 @@ class Wire:
             self.now += 0.2
 
     def peer(self, nodeid: int = 1) -> Peer:
-        """What this doctor knows of the other."""
+        """Return this doctor's record of its peer."""
         (peer,) = self.doctors[nodeid].peers.values()
         return peer
 
@@ -172,7 +172,7 @@ def test_durations_are_human_readable(seconds: float, text: str) -> None:
 
 @given(st.floats(0.01, 1e9))
 def test_formatted_durations_are_accurate(seconds: float) -> None:
-    """To one part in 23, which is the least that two neighbouring units tell."""
+    """The tolerance of 1/23 is the worst-case precision of two adjacent units."""
     units = {"ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
     words = duration(seconds).split()
     assert len(words) <= 4
@@ -218,11 +218,11 @@ def test_probes_of_many_nodes_stay_small() -> None:
     assert told == {1}
 
 
-# --- the machine
+# --- host checks
 
 
 def verdicts(findings: list[Finding]) -> dict[str, str]:
-    """By check; a problem outweighs what else was found of it."""
+    """Map each check to its verdict. PROBLEM overrides the check's other findings."""
     ordered = sorted(findings, key=lambda finding: finding.verdict == "PROBLEM")
     return {finding.check: finding.verdict for finding in ordered}
 
@@ -370,7 +370,7 @@ def test_key_files(tmp_path: Path) -> None:
 
 
 def test_key_file_checks_with_knet(tmp_path: Path) -> None:
-    """It is encrypted, though nothing is sealed."""
+    """The traffic is encrypted by knet, not by totemd's native encryption."""
     encrypted = "transport: knet\n crypto_cipher: aes256\n crypto_hash: sha256\n"
     told = []
     (tmp_path / "key").write_bytes(bytes(range(256)) * 4)
@@ -401,7 +401,7 @@ def test_ports_of_a_daemon_that_denies_this_user_access(tmp_path: Path, monkeypa
 
 
 def test_ports_of_a_daemon_that_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its ring shows that its packets pass; a daemon that does not use the ports runs with something else."""
+    """A formed ring proves that packets pass. Unused ports mean that the daemon runs with other settings."""
     monkeypatch.setattr(doctor_checks, "input_filters", lambda: None)
     monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: False)
     found = verdicts(list(doctor_checks.check_ports(configuration(nodes=1), ring_of(1.0))))
@@ -413,7 +413,7 @@ def test_ports_of_a_daemon_that_runs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def rules_in_a_namespace(*commands: str) -> list[str] | None:
-    """What is seen of these rules, in a network namespace of their own."""
+    """Install nftables rules in a new network namespace, and return what `input_filters` reports there."""
     script = "import sys; from totemd.diagnosis.doctor.host import input_filters; print(input_filters())"
     inner = " && ".join([*(f"nft '{command}'" for command in commands), f'"{sys.executable}" -c "{script}"'])
     done = subprocess.run(["unshare", "--net", "sh", "-c", inner], capture_output=True, text=True, check=True)
@@ -504,7 +504,7 @@ def test_a_configuration_that_cannot_be_read(tmp_path: Path, capsys: pytest.Capt
 
 
 def test_two_doctors_on_loopback(tmp_path: Path) -> None:
-    """Real sockets, as on two machines; they end when both know all there is to know."""
+    """Uses real sockets, as on two hosts. The doctors exit as soon as both have complete results."""
     listed = "".join(f"node {{\n nodeid: {i}\n name: n{i}\n ring0_addr: 127.0.0.{i}\n}}\n" for i in (1, 2))
     (tmp_path / "c").write_text(
         "totem {\n version: 2\n cluster_name: doctors\n transport: udp\n"
@@ -583,7 +583,7 @@ def test_a_broken_file_falls_back_to_the_active_configuration(
 
 
 def way(number: int, nodeid: int, **figures: float) -> dict[str, object]:
-    """A link that works, if it has figures."""
+    """Return a link's status. The link is up if any statistics are given."""
     reason = None if figures else "the other end does not answer"
     return {"number": number, "address": f"10.78.{number}.{nodeid}", "up": bool(figures), "reason": reason, **figures}
 
@@ -591,7 +591,7 @@ def way(number: int, nodeid: int, **figures: float) -> dict[str, object]:
 def shown_of_links(
     links: dict[int, list[dict[str, object]]], directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> tuple[list[str], dict[str, Any]]:
-    """Lines about links, and the JSON, beside a daemon that tells this of its links to each node."""
+    """Run the doctor against a fake daemon that reports `links`. Return its lines about links and its JSON."""
     with FakeDaemon(directory / "socket") as daemon:
         daemon.on("status", STATUS)
         daemon.on("nodes", {"nodes": [{**node, "links": links.get(node["nodeid"], [])} for node in LISTED["nodes"]]})
@@ -619,7 +619,7 @@ def test_latency_and_loss_of_each_link(tmp_path: Path, capsys: pytest.CaptureFix
 
 
 def test_daemons_that_report_fewer_link_statistics(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Older ones, and those that have one network and do not look after it."""
+    """Covers older daemons, and daemons with a single, unmonitored network."""
     lines, found = shown_of_links({2: [way(0, 2, latency_ms=0.26)]}, tmp_path, capsys)
     assert lines == ["ok       link            link 0 to n2 (2) is up: 0.3 ms"]
     lines, found = shown_of_links({}, tmp_path, capsys)

@@ -1,4 +1,4 @@
-"""Man pages and completion say what the parsers say, and the programs that read them have nothing to complain of."""
+"""Man pages and shell completions match the argument parsers, and load without warnings."""
 
 import shutil
 import subprocess
@@ -110,7 +110,7 @@ def test_subcommand_options_appear_in_the_man_page() -> None:
 
 def test_man_pages_need_no_third_party_library(tmp_path):
     root = Path(__file__).parents[2]
-    # pip builds the package where there is nothing but Python.
+    # pip builds the package in an environment without its dependencies.
     argv = [sys.executable, "-S", root / "packaging/manuals.py", tmp_path, "man"]
     environment = {"PYTHONPATH": f"{root}/src:{root}/protocol"}
     done = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)

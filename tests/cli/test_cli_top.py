@@ -1,4 +1,4 @@
-"""`totemctl top`: what is on its page, and how it ends."""
+"""`totemctl top`: its screen contents and how it exits."""
 
 import json
 import os
@@ -60,7 +60,7 @@ def test_problems_are_displayed():
 
 
 def test_link_quality_per_node():
-    """By what members say, in the worse direction; else by the best link."""
+    """Uses the worse direction of the members' reports if available, and otherwise the best link."""
     links = (NodeLink(0, "a", True, "", 5.0, None, 40.0, 0.1), NodeLink(1, "b", True, "", 7.0, None, 0.0, 0.2))
     told = Hearing(0.25, lost_from_percent=3.0, lost_to_percent=31.4, heard_ago_s=1.23, asked_again=42)
     _, second, third, _ = decode_nodes(NODES)
@@ -120,7 +120,7 @@ def test_q_quits_in_a_terminal(daemon):
             try:
                 shown += os.read(ours, 4096)
             except OSError:
-                # Nobody is at the other end any more.
+                # The other end of the terminal is closed.
                 break
     os.close(ours)
     assert process.returncode == 0

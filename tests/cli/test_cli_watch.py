@@ -1,4 +1,4 @@
-"""`totemctl watch` tells what happens in names, and goes on when the daemon is restarted."""
+"""`totemctl watch` reports events with node names, and continues after a daemon restart."""
 
 import io
 import json
@@ -18,7 +18,7 @@ MEMBERS = {"kind": "regular", "ring": RING, "members": [1, 2], "joined": [], "le
 
 @pytest.fixture
 def run(tmp_path, monkeypatch):
-    """Watch two lives of a daemon; then somebody presses Ctrl-C."""
+    """Watch two incarnations of a daemon, then simulate Ctrl-C."""
 
     def track(connection, ident, arguments):
         connection.send({"id": ident, "ok": {"membership": MEMBERS, "quorum": QUORUM}})
@@ -29,7 +29,7 @@ def run(tmp_path, monkeypatch):
         return SILENCE
 
     def nodes(connection, ident, arguments):
-        # Asked after the subscription: when this is answered, the events are on their way.
+        # This request follows the subscription, so the events have already been sent.
         node = {"address": "a", "votes": 1, "local": False, "state": "member"}
         connection.send({"id": ident, "ok": {"nodes": [node | {"nodeid": n, "name": f"n{n}"} for n in (1, 2, 3)]}})
         daemon.incarnation += "1"

@@ -174,7 +174,7 @@ def test_posts_to_an_older_daemon_are_multicasts(client: BlockingClient, daemon:
 
 
 def test_events_are_read_while_a_post_waits(daemon: FakeDaemon) -> None:
-    """A daemon that takes nothing before its events are read."""
+    """The daemon accepts no more requests until the client has read its events."""
     offer_quiet(daemon)
     go_on = threading.Event()
 
@@ -239,7 +239,7 @@ def test_connection_lost_without_a_reason(client: BlockingClient, daemon: FakeDa
 def test_unresponsive_daemon(daemon: FakeDaemon) -> None:
     daemon.on("status", SILENCE)
     with blocking.connect(daemon.path) as client:
-        # Only now: it has answered the hello.
+        # Shorten the timeout only after the daemon has answered the hello.
         client._timeout_s = 0.05
         with pytest.raises(ConnectionLost, match="did not answer"):
             client.status()

@@ -1,5 +1,4 @@
-"""Programs as people write them for asyncio, and as they wrote them for trio: with their loop's own timeouts, tasks and
-exceptions."""
+"""Typical asyncio and trio applications, which use their event loop's own timeouts, tasks and exceptions."""
 
 import asyncio
 from collections.abc import Iterator
@@ -28,7 +27,7 @@ def test_asyncio(daemon: FakeDaemon) -> None:
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.02):
                     await group.next_event()
-            # From tasks of the program's own.
+            # Call the client from the application's own tasks.
             await asyncio.gather(*(group.multicast(b"%d" % number) for number in range(3)))
             async with asyncio.TaskGroup() as tasks:
                 found = [tasks.create_task(group.next_event()) for _ in range(3)]

@@ -1,4 +1,4 @@
-"""Whole files: what a configuration comes to, and which errors name which line and key."""
+"""Loading complete files: the resulting configuration, and the line and key that each error reports."""
 
 import subprocess
 from collections.abc import Callable
@@ -161,7 +161,7 @@ def test_values_that_corosync_accepts(load_conf: Load, conf: Conf) -> None:
 @pytest.mark.parametrize(
     ("nodes", "token_ms"),
     [
-        # As corosync 3.1.7 has them.
+        # The values that corosync 3.1.7 computes.
         (("", "", "", ""), 6900),
         (("", "", ""), 5600),
         (("", "nodeid: 2", "nodeid: 3"), 4300),
@@ -345,7 +345,7 @@ def test_errors_in_uidgid_files_name_that_file(load_conf: Load, conf: Conf) -> N
 
 
 def test_read_only_users_and_groups(load_conf: Load, conf: Conf) -> None:
-    """One that this machine does not have lets nobody in, and keeps no daemon from starting."""
+    """A user or group unknown on this host grants no access and does not prevent the daemon from starting."""
     section = "readers {\nuid: hacluster 1001 prometheus\ngid: haclient 4294967295\n}\nuidgid {\nuid: 5\n}"
     loaded = load_conf(conf(rest=section))
     assert loaded.access == AccessSettings((5,), (), (189, 1001), (190,))
@@ -358,7 +358,7 @@ def test_read_only_users_and_groups(load_conf: Load, conf: Conf) -> None:
 
 @pytest.mark.corosync
 def test_corosync_accepts_a_file_with_readers(conf: Conf, tmp_path: Path) -> None:
-    """Unlike an unknown key in uidgid: a node can go back."""
+    """A node can therefore switch back to corosync, which would reject an unknown key in uidgid."""
     node = "node {\nring0_addr: 127.0.0.1\nnodeid: 1\n}\n"
     for rest, status in (("readers {\nuid: a 7\ngid: b\n}", 0), ("uidgid {\nreader: 7\n}", 8)):
         file = tmp_path / "corosync.conf"

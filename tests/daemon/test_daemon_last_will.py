@@ -1,4 +1,4 @@
-"""The process that keeps the last will: when it speaks, from where, and when it does not."""
+"""The crash notifier: when it sends the last will, from which address, and when it sends nothing."""
 
 import os
 import signal
@@ -29,13 +29,13 @@ def bound() -> socket.socket:
 
 @pytest.fixture
 def ring() -> Iterator[tuple[socket.socket, socket.socket]]:
-    """What the daemon sends from, and where another node listens."""
+    """Yield the daemon's sending socket and a peer's receiving socket."""
     with bound() as own, bound() as other:
         yield own, other
 
 
 def wait_end(keeper: CrashNotifier) -> int:
-    """The exit status of the process."""
+    """Wait for the crash notifier to exit and return its status."""
     until = time.monotonic() + SOON_S
     while not (found := os.waitpid(keeper._pid, os.WNOHANG))[0]:
         assert time.monotonic() < until
@@ -110,7 +110,7 @@ def test_will_is_not_sent_if_another_daemon_has_the_port(ring: tuple[socket.sock
 
 
 def test_crash_notifier_ignores_signals(ring: tuple[socket.socket, socket.socket]) -> None:
-    """Neither a terminal's, nor those that a service manager sends to all processes of a unit."""
+    """Covers terminal signals and those that a service manager sends to all processes of a unit."""
     own, other = ring
     keeper = CrashNotifier()
     assert os.getpgid(keeper._pid) == keeper._pid
@@ -174,7 +174,7 @@ def children(process: Path) -> list[str]:
 def test_as_pid_1_forwards_signals_and_the_exit_status(
     tmp_path: Path, number: signal.Signals, said: list[str], status: int
 ) -> None:
-    """Of a container, say. What is killed there is the daemon."""
+    """As in a container. SIGTERM is sent to PID 1, other signals to the daemon itself."""
     command = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", sys.executable, "-c", DAEMON]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as outer:
         assert outer.stdout is not None
@@ -182,7 +182,7 @@ def test_as_pid_1_forwards_signals_and_the_exit_status(
         (first,) = children(Path(f"/proc/{outer.pid}"))
         process = Path(f"/proc/{first}")
         until = time.monotonic() + SOON_S
-        # Orphans are taken leave of.
+        # Orphaned processes are reaped.
         while PROGRAM.encode() not in (process / "cmdline").read_bytes() or len(children(process)) != 1:
             assert time.monotonic() < until
             time.sleep(0.01)

@@ -1,4 +1,4 @@
-"""The loop itself, in this process: disks that fail or hang, reloads, signals, the service manager."""
+"""The daemon's main loop, run in-process: failing or hanging disks, reloads, signals, the service manager."""
 
 import errno
 import gc
@@ -62,7 +62,7 @@ class World:
         )
 
     def log(self) -> str:
-        """All that was logged; nothing can be logged after."""
+        """Close the logger and return the complete log."""
         self._logger.close()
         return self._log.read_text()
 
@@ -77,7 +77,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
 
 
 def open_sockets() -> int:
-    """Sockets and epolls of this process, without what earlier tests have dropped."""
+    """Count this process's sockets and epoll descriptors, after collecting earlier tests' garbage."""
     gc.collect()
     names = [os.readlink(entry.path) for entry in os.scandir("/proc/self/fd") if os.path.lexists(entry.path)]
     return sum(name.startswith(("socket:", "anon_inode:")) for name in names)
@@ -90,7 +90,7 @@ async def operational(daemon: Daemon) -> None:
 
 
 class Running:
-    """A daemon that runs beside the test; `status` is its exit status once it has ended."""
+    """A daemon that runs concurrently with the test. `status` is set when it exits."""
 
     def __init__(self, daemon: Daemon) -> None:
         self.daemon = daemon
@@ -116,7 +116,7 @@ async def start(world: World, nursery: trio.Nursery, keeper: CrashNotifier | Non
 
 
 async def told_once(world: World, running: Running, text: str, enough: Callable[[], bool]) -> None:
-    """Once it was tried often `enough`, the daemon ends in order, and its log has the line once."""
+    """Wait until `enough` returns true, stop the daemon cleanly, and assert that `text` was logged once."""
     with trio.fail_after(WAIT_S):
         while not enough():
             await trio.sleep(0.01)
@@ -181,7 +181,7 @@ def fail(state: StateDirectory, seq: int) -> None:
 async def test_disk_fails_after_a_stop_was_asked_for(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node has said its last word by then; it stands in the queue behind the disk."""
+    """The node's final output is by then already queued behind the disk write."""
     answer = threading.Event()
     asked = trio.Event()
     token = trio.lowlevel.current_trio_token()
@@ -219,7 +219,7 @@ async def test_ring_formation_does_not_wait_for_the_disk(
 
 @pytest.fixture
 def nothing_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every ring has to wait for the disk, as one that exceeds the margin does."""
+    """Make every new ring wait for the disk, as if its sequence number exceeded the reserved margin."""
     monkeypatch.setattr(daemon_module, "Node", partial(Node, ring_seq_margin=0))
 
 
@@ -358,7 +358,7 @@ async def test_service_manager_is_notified(
 
 
 class Changes:
-    """In the place of the kernel's word that addresses have changed."""
+    """A fake for the kernel's address change notifications."""
 
     def __init__(self) -> None:
         self._heard, self.tell = socket.socketpair()
@@ -378,7 +378,7 @@ class Changes:
 async def test_reopening_the_first_link_is_retried_indefinitely(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also while another network works, and nothing else happens to the machine's addresses."""
+    """This holds even if another network works and the host's addresses do not change again."""
     changes, is_up, tried = Changes(), True, 0
     monkeypatch.setattr(daemon_module, "AddressMonitor", lambda: changes)
     monkeypatch.setattr(daemon_module, "address_is_up", lambda settings: is_up)
@@ -408,7 +408,7 @@ async def test_reopening_the_first_link_is_retried_indefinitely(
 async def test_crash_notifier_spawn_failure_is_logged_once(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Though another keeper of the last will is tried for again and again."""
+    """The daemon keeps retrying the spawn."""
     tried = 0
 
     def refuse(*_: object, **__: object) -> int:
@@ -426,7 +426,7 @@ async def test_crash_notifier_spawn_failure_is_logged_once(
 async def test_persistent_send_errors_do_not_flood_the_log(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A firewall may refuse what goes to another node, and that is tried for ever."""
+    """A firewall may reject packets to a peer, and the daemon retries them indefinitely."""
     running = await start(world, nursery)
     for again in range(2):
         for address in ("192.0.2.1", "192.0.2.2"):
@@ -444,7 +444,7 @@ async def test_persistent_send_errors_do_not_flood_the_log(
 async def test_pause_end_time_is_correct_after_a_clock_step(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As it is after each pause of a virtual machine that was saved."""
+    """The clock steps whenever a saved virtual machine resumes."""
     running = await start(world, nursery)
     node, day_s, clock = running.daemon._node, 86400.0, time.time
     monkeypatch.setattr(time, "time", lambda: clock() + day_s)
@@ -460,7 +460,7 @@ async def test_pause_end_time_is_correct_after_a_clock_step(
 async def test_a_link_whose_port_is_taken_is_opened_when_that_is_free(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Though nothing happens to the machine's addresses."""
+    """No address change occurs that would trigger the retry."""
     monkeypatch.setattr(daemon_module, "INTERFACE_CHECK_S", 0.05)
     port = world.configuration.transport.port
     more = f"{ADDRESS}\nring1_addr: {ADDRESS}"
@@ -491,7 +491,7 @@ async def test_a_link_whose_port_is_taken_is_opened_when_that_is_free(
 
 
 class NewStart:
-    """Of a managed cluster: the configuration in force is not the committed one."""
+    """Fake managed state in which the active configuration differs from the committed one."""
 
     needs_restart = True
     busy = False
@@ -501,7 +501,7 @@ class NewStart:
 async def test_in_process_restart_does_not_notify_stopping(
     world: World, nursery: trio.Nursery, service_manager: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The manager would wait for the end that was announced, and then bring it about."""
+    """After STOPPING=1 the service manager would wait for the daemon to exit, and then kill it."""
     running = await start(world, nursery)
     await told(service_manager, "READY=1")
     monkeypatch.setattr(running.daemon, "_managed", NewStart())
@@ -516,7 +516,7 @@ async def test_in_process_restart_does_not_notify_stopping(
 
 
 class LogsNowhere(NewStart):
-    """Of a managed cluster: its configuration has a log file where this machine lets it write none."""
+    """Fake managed state whose configured log file is outside this host's path allowlist."""
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
         return replace(settings, to_logfile=False)
@@ -537,7 +537,7 @@ async def test_a_log_level_set_by_hand_opens_no_other_log_file(
 
 
 async def told(manager: socket.socket, beginning: str) -> str:
-    """The next line that the manager is told and that begins so."""
+    """Return the next service manager notification that starts with `beginning`."""
     with trio.fail_after(WAIT_S):
         while True:
             await trio.lowlevel.wait_readable(manager)

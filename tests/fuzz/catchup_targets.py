@@ -1,4 +1,4 @@
-"""What comes to a node that fetches the newer configuration, or hands it over: from a member gone bad, or a forger."""
+"""Fuzz targets for both sides of configuration catch-up, with input from a malicious member or a forger."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ from totemd.managed.identity import Identity, new_identity
 CLUSTER_ID: Final = bytes(range(16))
 HANDED: Final = Handover(b"a record", b"keys")
 RAW, ANSWER, WAIT, BEHIND = range(4)
-"""Kinds of what happens: a body as it stands; one with the nonce of the question that is open; time; a newer version
-is shown."""
+"""Event kinds: a raw body, a body with the pending request's nonce, elapsed time, a newer version announced."""
 
 
 class _Node:
-    """A node without a network. `identity` None: of a cluster without own keys."""
+    """A node without a network. `identity` is None in a cluster without per-node keys."""
 
     def __init__(self, identity: Identity | None) -> None:
         self.version = 5
@@ -52,8 +51,10 @@ class _Node:
 
 
 def catching_up(data: bytes) -> None:
-    """It raises nothing but BadPacket, keeps no more than a parcel may have, sends no more than its rate, and who has a
-    key believes nobody who has not the member's own."""
+    """Catch-up raises only BadPacket and respects its parcel size and send rate limits.
+
+    A node that has a key trusts only senders that hold the member's own key.
+    """
     for identity in (new_identity(Random(7).randbytes), None):
         node = _Node(identity)
         now = start = 100.0
@@ -77,7 +78,7 @@ def catching_up(data: bytes) -> None:
 
 
 def handed_parcel(data: bytes) -> None:
-    """What is unpacked is no larger than it may be, and packs again."""
+    """An unpacked parcel stays within the size limit and can be packed again."""
     with contextlib.suppress(BadPacket):
         handed = unwrap(data[:PARCEL_SIZE_MAX], None, None, b"")
         assert unwrap(wrap(handed, None, None, b"", Random(1).randbytes), None, None, b"").record == handed.record
@@ -89,7 +90,7 @@ def handed_parcel(data: bytes) -> None:
 
 
 def catching_up_seeds() -> dict[str, bytes]:
-    """A good exchange in parts."""
+    """Return seed inputs built from the steps of a valid exchange."""
     parcel = wrap(HANDED, None, None, b"", Random(1).randbytes)
     size = len(parcel).to_bytes(4, "little")
     behind, wait = chunk(BEHIND, b"\0" + (8).to_bytes(8, "little")), chunk(WAIT, b"\xe8\x03")
@@ -104,7 +105,7 @@ def catching_up_seeds() -> dict[str, bytes]:
 
 
 def parcel_seeds() -> dict[str, bytes]:
-    """One open, one in a box."""
+    """Return one unencrypted and one encrypted parcel."""
     one, two = new_identity(Random(7).randbytes), new_identity(Random(8).randbytes)
     return {
         "open": wrap(HANDED, None, None, b"", Random(1).randbytes),

@@ -1,4 +1,4 @@
-"""The packer, judged by the receiver's rules of corosync 3.1.7 as the specification gives them."""
+"""The packer, checked against the receiver rules of corosync 3.1.7 as given in the specification."""
 
 from collections.abc import Iterable
 
@@ -14,7 +14,7 @@ DEFAULT_PAYLOAD_SIZE = 1410
 
 
 class CorosyncReceiver:
-    """How corosync puts one sender's messages together, with its odd rules: chapter "Groups", section on receivers."""
+    """A model of corosync's reassembly for one sender, with its quirks (chapter "Groups", section on receivers)."""
 
     def __init__(self) -> None:
         self.partial = b""
@@ -162,7 +162,7 @@ def test_need_is_never_underestimated(
         packer.add(b"", one, one_safe)
     made = len(packer.add(b"", bytes(size), safe)) + (packer.flush() is not None)
     assert made <= packer.packets_needed(size)
-    # the rule by which corosync admits a message, and the ring's users do
+    # The bound that corosync and the ring's users apply when they admit a message.
     assert packer.packets_needed(size) <= size // (payload_size - 24) + 2
 
 

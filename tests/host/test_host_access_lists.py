@@ -1,4 +1,4 @@
-"""Letting a client of another user at its files without the right to give them away."""
+"""ACLs give another user's client access to its files when the daemon is not permitted to chown them."""
 
 import errno
 import os
@@ -21,7 +21,7 @@ OTHER_UID = 64124
 
 @pytest.fixture
 def file() -> Iterator[Path]:
-    """A file of ours in shared memory, where clients' files are."""
+    """A file owned by this process, in the shared memory directory that holds the clients' files."""
     with tempfile.TemporaryDirectory(dir=qb_memory.DIRECTORY) as name:
         Path(name).chmod(0o755)
         path = Path(name) / "file"
@@ -34,7 +34,7 @@ def test_the_kernel_accepts_the_acl(file: Path) -> None:
     allow_user(file, CLIENT_UID, READ | WRITE)
     listed = os.getxattr(file, ATTRIBUTE)
     assert CLIENT_UID.to_bytes(4, "little") in listed
-    # With a list the group's bits are the mask: what anybody but the owner and others may have at most.
+    # With an ACL, the group bits show the mask: the maximum permissions of named users and of groups.
     assert file.stat().st_mode & 0o777 == 0o660
 
 
@@ -95,7 +95,7 @@ def test_a_file_system_without_acls(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_client_group_has_no_access_to_its_shared_memory(
     monkeypatch: pytest.MonkeyPatch, may_give_away: bool
 ) -> None:
-    """Nor at the directory, where a file could be replaced by another."""
+    """The group has no access to the directory either, where it could replace a file."""
     if os.geteuid() != 0:
         pytest.skip("needs root to be somebody else")
     if not may_give_away:

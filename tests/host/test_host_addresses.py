@@ -1,4 +1,4 @@
-"""The machine's addresses as the kernel tells them."""
+"""The host's addresses as reported by the kernel."""
 
 import errno
 import socket
@@ -41,7 +41,7 @@ def test_a_kernel_that_cannot_be_asked_costs_one_line(monkeypatch: pytest.Monkey
 
 
 class Flooded:
-    """A socket that always has something, and now and then lost some."""
+    """A fake socket that is always readable and periodically reports an overflow."""
 
     def __init__(self) -> None:
         self.calls = 0

@@ -53,7 +53,7 @@ def test_optional_names_are_used_only_where_they_have_a_fallback() -> None:
 
 @pytest.fixture(params=["present", "not in Python", errno.ENOSYS, errno.EPERM], ids=str)
 def features(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
-    """Leave the optional features, remove them, or let the kernel refuse them. Return whether they are left."""
+    """Keep the optional features, remove them, or make the kernel reject them. Return whether they were kept."""
 
     def refuse(*_: object) -> None:
         raise OSError(request.param, os.strerror(request.param))

@@ -30,7 +30,7 @@ def libcpg_program(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def programs() -> Iterator[Path]:
-    """The programs that are led call by call, where every user can reach them."""
+    """Compile the clients that tests drive call by call, in a directory that every user can read."""
     missing = [library for library in LIBRARIES if not Path(f"/usr/include/corosync/{library}.h").exists()]
     if missing and os.environ.get("CI") != "true":
         pytest.skip(f"needs {', '.join(f'lib{library}-dev' for library in missing)}")

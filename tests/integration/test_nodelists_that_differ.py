@@ -1,4 +1,4 @@
-"""Rings of real daemons whose files differ: what works goes on, and status names the file that is to be changed."""
+"""Real daemons with different nodelists: the ring keeps working where it can; status names the file to fix."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from totemd_lab.ring import wait_until
 QUICK = RingSettings("udp", token_ms=1000, token_coefficient_ms=0, mcast_address=None)
 
 WATCH_S = 8.0
-"""Longer than a node that is refused needs to look for a ring again."""
+"""Longer than a rejected node waits before it tries to join again."""
 
 
 def status(node):
@@ -47,7 +47,7 @@ def test_a_node_listed_in_only_one_file_does_not_disturb_the_ring(make_loopback_
     assert [ring_of(node) for node in (first, second, third)] == [ring] * 3
     alone = status(fourth)
     assert [member["nodeid"] for member in alone["members"]] == [4]
-    # In a sealed ring it is refused before it hears anything else.
+    # In an encrypted ring the node is rejected before it receives anything else.
     assert "nodelist" in str(alone["refused_by"] if kind == "sealed" else alone["warnings"])
     for node in (second, third):
         lab.configure(node, lab.settings)
@@ -67,7 +67,7 @@ def test_a_member_that_one_file_lacks_stays(make_loopback_lab):
     (warning,) = status(third)["warnings"]
     assert (warning["kind"], warning["nodes"]) == ("nodelist", [3])
     assert "not in the nodelist of node 1" in warning["text"]
-    # The next ring has it, too: also that of a node that comes with such a file.
+    # The node is also in the next ring, even when a member restarts with a file that omits it.
     assert first.terminate() == 0
     lab.start([first])
     assert lab.wait_formed().quorate
@@ -76,7 +76,7 @@ def test_a_member_that_one_file_lacks_stays(make_loopback_lab):
 
 @pytest.mark.parametrize("kind", ["udp", "udpu", "knet"])
 def test_a_member_missing_from_all_other_files_stalls_nobody(make_loopback_lab, kind):
-    """The others do not send it the token any more, and would miss that for 3 seconds."""
+    """The other nodes stop sending it the token, and would otherwise wait 3 seconds for the token timeout."""
     lab = make_loopback_lab("TTT", RingSettings(kind, mcast_address=None))
     others = lab.nodes[:2]
     lab.start()

@@ -1,4 +1,4 @@
-"""One order of all messages in a mixed ring while the network loses packets."""
+"""Total order in a mixed ring under packet loss."""
 
 from pathlib import Path
 
@@ -38,7 +38,7 @@ def test_mixed_ring_keeps_one_order_under_loss(make_lab: LabMaker, libcpg_progra
 
 @again_when_a_real_node_aborts
 def test_safe_and_agreed_share_one_order(make_lab: LabMaker, libcpg_program: Path) -> None:
-    """totemd's SAFE messages and corosync's in one ring: the order is one, and the ring carries on."""
+    """totemd's SAFE messages and corosync's messages are totally ordered, and the ring keeps running."""
     lab = make_lab("TCT", RingSettings())
     lab.start()
     lab.wait_formed()

@@ -1,4 +1,4 @@
-"""A sealed ring of real daemons with somebody on its wire: what he hears is noise, what he sends changes nothing."""
+"""An encrypted ring of real daemons: captured traffic is unreadable, and injected traffic has no effect."""
 
 import os
 import signal
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.root]
 
 FLOOD = int(os.environ.get("TOTEMD_LAB_FORGERIES", "60000"))
 RATE_PER_S = int(os.environ.get("TOTEMD_LAB_FORGERIES_PER_S", "20000"))
-"""0: as fast as it goes; what the kernel then drops of the ring's own may cost it tokens."""
+"""Forged packets per second. 0 is unlimited: the kernel then drops ring packets too, which may lose tokens."""
 
 SECRET = b"the quick brown fox jumps over the lazy dog"
 GROWTH_MAX_BYTES = 32 * 1024 * 1024
@@ -33,7 +33,7 @@ def settings(key: Path, transport: str) -> RingSettings:
     key.chmod(0o600)
     return RingSettings(
         transport,
-        # The floods take all of a small machine's processors.
+        # The floods saturate all CPUs of a small host.
         token_ms=10_000,
         token_coefficient_ms=0,
         totem={"secauth": "on", "keyfile": str(key), "cluster_name": "hake-ling-tope"},
@@ -47,7 +47,7 @@ def tool(lab: Lab, node: Node, name: str, *words: object) -> Process:
 
 
 def tapped(lab: Lab, seconds: float) -> tuple[Path, Process]:
-    """Begin to hear what the first node sends and receives."""
+    """Start capturing node 1's traffic."""
     file = lab.directory / f"tap-{time.monotonic_ns()}"
     output = f"{file.name}.output"
     process = tool(lab, lab.node(1), output, "tap", file, seconds)
@@ -64,7 +64,7 @@ def sealing(node: Node) -> dict[str, int]:
 
 
 def talk(lab: Lab, count: int) -> None:
-    """Messages from the third node to the second, all of which arrive in order."""
+    """Send messages from node 3 to node 2, and assert that all arrive in order."""
     with (
         connect(lab.node(2)) as one,
         one.join("secrets") as here,
@@ -81,7 +81,7 @@ def talk(lab: Lab, count: int) -> None:
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 def test_an_encrypted_ring_leaks_no_plaintext(make_lab: LabMaker, tmp_path: Path, transport: str) -> None:
     lab = make_lab("TTT", settings(tmp_path / "key", transport))
-    # From before the first packet on.
+    # Start the capture before the first packet.
     file, process = tapped(lab, 30)
     lab.start()
     before = lab.wait_formed()
@@ -101,7 +101,7 @@ def test_an_encrypted_ring_leaks_no_plaintext(make_lab: LabMaker, tmp_path: Path
 
 
 def flood(lab: Lab, file: Path) -> None:
-    """A stranger, and a member's machine, send forgeries; nodes count them and go on as before."""
+    """Send forged packets from an outside host and a member's host. Nodes must count them and be unaffected."""
     sizes = {node.nodeid: node.rss_bytes() for node in lab.nodes}
     used = {node.nodeid: node.cpu_s() for node in lab.nodes}
     counted = {node.nodeid: sealing(node) for node in lab.nodes}

@@ -1,4 +1,4 @@
-"""Links come up, are doubted, go down and come back; packets take the ways that are left."""
+"""Link states (up, suspect, down, recovered), and failover to the remaining links."""
 
 import pytest
 from hypothesis import given, settings
@@ -15,7 +15,7 @@ AES256 = Protection("aes256", "sha256", bytes(range(256)))
 
 
 def used(node, nodeid=2):
-    """The links on which a node gets a packet."""
+    """Send a packet to `nodeid` and return the numbers of the links that carried it."""
     node.network.sent.clear()
     node.say(packet(b"x"), nodeid)
     numbers = [number for _, to, number, _ in node.network.sent if to == nodeid]
@@ -24,7 +24,7 @@ def used(node, nodeid=2):
 
 
 def heard(node):
-    """What has come since the last time."""
+    """Return the payloads received since the last call."""
     contents = [data[13:] for data, _ in node.heard]
     node.heard.clear()
     return contents
@@ -42,7 +42,7 @@ def test_a_link_is_up_after_one_pong_more_than_asked_for():
 
 
 def test_pongs_that_are_far_apart_do_not_bring_a_link_up():
-    """One in ten gets through: what is sent there would be lost."""
+    """Only one ping in ten gets through, so data sent on this link would be lost."""
     network = Network(2, start=False)
     for _ in range(8):
         network.cut(1, 2)
@@ -91,7 +91,7 @@ def test_a_link_with_a_long_ping_interval_stays_up():
 
 @given(st.floats(0, 1e9))
 def test_a_pong_with_zero_latency_counts(now):
-    """Clocks go over the wire in whole nanoseconds."""
+    """Timestamps are transmitted in whole nanoseconds."""
     network = Network(2, start=False)
     network.now = now
     network.delays_s = (0, 0)
@@ -153,7 +153,7 @@ def test_a_peer_that_restarts_is_heard_at_once():
 
 
 def test_a_quickly_restarted_node_sees_its_links_up_at_once():
-    """The others have not noticed that it was away; in a large ring their next regular pings are seconds apart."""
+    """The peers have not noticed the restart, and in a large ring their regular pings are seconds apart."""
     network = Network(2, link={"ping_interval_s": 3.0, "ping_timeout_s": 6.0})
     network.wait(10)
     del network.nodes[2]
@@ -165,7 +165,7 @@ def test_a_quickly_restarted_node_sees_its_links_up_at_once():
 
 
 def test_a_restart_during_a_link_outage_is_recovered_from():
-    """Nobody could say that the numbers begin again, and they are just those that were heard last."""
+    """The node cannot announce its sequence number reset, and reuses numbers that the peer saw recently."""
     network = Network(3)
     for _ in range(200):
         network.nodes[1].say(packet(b"before"))
@@ -191,14 +191,14 @@ def test_the_last_will_is_accepted_regardless_of_sequence_numbers():
     network.wait(0.1)
     heard(network.nodes[2])
     for _ in range(3):
-        # Said as often as a keeper does, for one may overtake the other.
+        # Repeat the will as often as the crash notifier does, because datagrams may be reordered.
         for datagram in node.knet.wrap_will(packet(b"goodbye"), 0):
             network.send(node, node.link(2), datagram)
         network.wait(0.01)
     assert set(heard(network.nodes[2])) == {b"goodbye"}
 
 
-# Ways
+# Link selection
 
 
 def test_passive_takes_the_link_with_the_highest_priority_then_the_lowest_number():
@@ -279,11 +279,11 @@ def test_links_and_nodes_come_and_go_by_configuration():
     assert used(node, 3) == [0]
 
 
-# Many
+# Many links
 
 
 def test_hundreds_of_links_add_no_per_datagram_cost():
-    """Counted, not timed: what is due is looked for some times a second, however many links there are."""
+    """Counts timer runs instead of measuring time: their rate is bounded regardless of the number of links."""
     network = Network(8, links=8, start=False)
     node = network.nodes[1]
     network.wait(4)
@@ -322,7 +322,7 @@ def test_path_mtu_is_discovered(path, interface):
 @given(first=st.integers(1000, 1500), then=st.integers(576, 1500))
 @settings(max_examples=30)
 def test_path_mtu_changes_are_detected(first, then):
-    """Pings get through all the while."""
+    """Pings keep getting through during the MTU change."""
     network = Network(2, start=False)
     network.mtu[0] = first
     network.wait(8)

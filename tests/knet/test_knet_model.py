@@ -1,4 +1,4 @@
-"""Whatever a network does, a packet comes out whole and once, or not at all; and all do once it is well again."""
+"""Under any network fault a packet arrives intact and at most once. After recovery all packets arrive."""
 
 from collections import Counter
 
@@ -36,7 +36,7 @@ FIRST_WORDS = packet(b"here I am")
 
 
 class Ledger:
-    """What was said, and who has got it."""
+    """Records the packets sent and the nodes that received them."""
 
     def __init__(self, network):
         self.network = network
@@ -46,19 +46,19 @@ class Ledger:
             self.begin(nodeid)
 
     def begin(self, nodeid):
-        """Have a node speak that has just started."""
+        """Send the first packet of a node that has just started."""
         self.network.nodes[nodeid].say(FIRST_WORDS)
         self.network.wait(0.2)
 
     def say(self, sender, size):
-        """A packet that there is only once."""
+        """Send a packet with unique content."""
         data = packet(len(self.said).to_bytes(4, "big") + self.network.random.randbytes(size))
         self.said[data] = sender
         self.network.nodes[sender].say(data)
         return data
 
     def check(self):
-        """Nothing that came was changed or there before."""
+        """Assert that no received packet was altered or duplicated."""
         for nodeid, node in self.network.nodes.items():
             for data, sender in node.heard:
                 if data == FIRST_WORDS:
@@ -88,11 +88,11 @@ def do(ledger, step):
         case "narrow", number, size:
             network.mtu[number] = size
         case "restart", nodeid:
-            # Datagrams arrive in less than a daemon takes to start.
+            # Datagrams in flight arrive before a daemon can restart.
             network.wait(0.2)
             ledger.check()
             network.boot(nodeid)
-            # A daemon speaks when its links are up.
+            # A daemon starts sending once its links are up.
             network.wait(1)
             ledger.begin(nodeid)
         case ("heal",):
@@ -132,7 +132,7 @@ def test_packets_come_once_and_whole_or_not_at_all(steps, mode, protection, comp
 )
 @settings(max_examples=30)
 def test_a_crypto_change_loses_nothing(order, before, after):
-    """First all open the new one as well, then one after the other sends with it, then the old one goes."""
+    """All nodes first accept the new setting too, then start sending with it in turn, then drop the old one."""
     network = Network(3, protection=before)
     ledger = Ledger(network)
     for change in (

@@ -1,4 +1,4 @@
-"""Each message of a node counts once, whatever was lost, copied or overtaken, and wherever its numbers begin."""
+"""Deduplication accepts each message once despite loss, duplication or reordering, from any initial number."""
 
 from itertools import permutations
 
@@ -14,7 +14,7 @@ numbers = st.integers(1, SEQUENCE_MAX)
 
 
 def after(number, steps):
-    """The number so many messages later."""
+    """Return the sequence number `steps` messages later, with wraparound."""
     return (number + steps - 1) % SEQUENCE_MAX + 1
 
 
@@ -28,7 +28,7 @@ def test_a_new_node_accepts_any_initial_sequence_number(first, told):
 
 @given(first=numbers, steps=st.lists(st.integers(1, 3000), min_size=1, max_size=60), data=st.data())
 def test_sequence_restart_loses_and_repeats_nothing(first, steps, data):
-    """Also with losses, and when each message comes twice, the second time late."""
+    """Includes lost messages and late duplicates."""
     peer = Peer(2)
     sent, late = first, []
     assert peer.take(first)
@@ -102,7 +102,7 @@ def test_a_missing_or_invalid_fragment_yields_no_packet():
 
 
 def test_fragments_of_two_messages_are_never_mixed():
-    """A node was killed while it sent number 7, and later sends another one."""
+    """A node is killed while sending message 7, and reuses that number after its restart."""
     peer = Peer(2)
     assert peer.add_fragment(7, 2, 1, b"old") is None
     peer.note_restart()

@@ -36,7 +36,7 @@ def present() -> Iterator[tuple[ModuleType, str]]:
 
 
 def remove_all() -> None:
-    """Remove them from this process for good."""
+    """Permanently remove all optional names from this process."""
     for module, name in list(present()):
         delattr(module, name)
         if name in getattr(module, "__all__", ()):

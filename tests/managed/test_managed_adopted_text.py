@@ -1,4 +1,4 @@
-"""Files that were written by hand, by pcs and by others, as the configuration of a managed cluster."""
+"""Converting hand-written, pcs-generated and other files into a managed cluster's configuration."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What the commands say to each other when a ring's nodes become those of a managed cluster."""
+"""The messages that the commands exchange when an existing ring is adopted as a managed cluster."""
 
 from collections.abc import Mapping
 from random import Random
@@ -105,7 +105,7 @@ def test_only_acks_of_the_current_offer_count() -> None:
         assert not one.complete
         one.receive(number, Ready(first.ident))
     assert one.complete
-    # Who comes again has nothing any more.
+    # A node that reconnects starts from scratch.
     one.gone(3)
     assert not one.complete
     one.receive(3, card(3))

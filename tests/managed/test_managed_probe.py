@@ -1,5 +1,7 @@
-"""Probes: every way between joiner and members is proven or named; what is forged, replayed elsewhere or flooded costs
-nothing and is answered by nobody."""
+"""Join probes verify every path between the joiner and the members, or report it as broken.
+
+Forged, misdirected or flooded probes cost nothing and get no reply.
+"""
 
 from collections.abc import Iterator
 
@@ -39,7 +41,7 @@ def responders(secret: bytes = SECRET, cluster: bytes = CLUSTER) -> dict[str, Re
 
 
 def deliver(prober: Prober, members: dict[str, Responder], lost: set[tuple[str, str]]) -> None:
-    """One round. `lost` has (from, to) of what does not arrive; "group" is the multicast address."""
+    """Run one probe round. `lost` holds the (from, to) pairs to drop; "group" is the multicast address."""
     for target, data in prober.due():
         reached = list(members) if target is None else [target]
         for address in reached:
@@ -71,7 +73,7 @@ def test_replies_carry_proofs_that_only_members_can_compute() -> None:
     right = {(*way, answer_proof(SECRET, CLUSTER, b"p" * 16, way, OWN)) for way in ways}
     assert set(prober.proofs()) == right
     assert len({proof for _, _, proof in right}) == len(ways)
-    # Neither for another address nor another probe, and nothing that follows from the probes' key.
+    # The proofs are bound to the address and the probe, and cannot be derived from the probe key.
     assert not right & {(*way, answer_proof(SECRET, CLUSTER, b"p" * 16, way, "192.0.2.8")) for way in ways}
     assert not right & {(*way, answer_proof(SECRET, CLUSTER, b"q" * 16, way, OWN)) for way in ways}
     assert not right & {(*way, answer_proof(order().key, CLUSTER, b"p" * 16, way, OWN)) for way in ways}
@@ -135,7 +137,7 @@ def test_unauthenticated_probes_get_no_reply(members: dict[str, Responder]) -> N
 
 
 def test_answers_go_to_the_joiner_alone() -> None:
-    """Not to where a datagram came from: nobody can have answers sent to somebody else's address."""
+    """Replies ignore the datagram's source address, which prevents reflection attacks."""
     key = order().key
     responder = responders()["192.0.2.1"]
     assert responder.answer(Probe(ASK_UNICAST, 0, b"p" * 16, 1, OWN).to_bytes(key, 100), 0.0) is not None
@@ -145,7 +147,7 @@ def test_answers_go_to_the_joiner_alone() -> None:
     answered = responder.answer(Probe(ASK_ECHO, 0, b"p" * 16, 1, OWN).to_bytes(key, 100), 0.0)
     assert answered is not None
     assert answered[0] is None
-    # What is for another member, or is an answer itself, is not answered: no two members can be set on each other.
+    # Replies, and probes for other members, are not answered. This prevents packet loops between two members.
     assert responder.answer(Probe(ASK_UNICAST, 0, b"p" * 16, 2, OWN).to_bytes(key, 100), 0.0) is None
     assert responder.answer(Probe(ANSWER, ASK_UNICAST, b"p" * 16, 1, OWN).to_bytes(key, 100), 0.0) is None
 

@@ -1,4 +1,4 @@
-"""Tickets: what people carry, and what a member remembers of it. The text comes from anybody."""
+"""Join tickets: their text form, which is untrusted input, and a member's record of issued tickets."""
 
 import base64
 import json
@@ -125,7 +125,7 @@ def test_texts_of_any_size_and_depth() -> None:
 
 
 def test_every_character_counts() -> None:
-    """A ticket that was mistyped is damaged, or has another secret; it is never the same."""
+    """A mistyped ticket is either rejected or parses as a different ticket."""
     text = TICKET.to_text()
     for place in range(len(PREFIX), len(text) - 1, 7):
         changed = text[:place] + ("A" if text[place] != "A" else "B") + text[place + 1 :]
@@ -135,7 +135,7 @@ def test_every_character_counts() -> None:
             continue
 
 
-# what the member remembers
+# the member's record of issued tickets
 
 
 def issued(number: int, expires: int = 100) -> IssuedTicket:
@@ -195,7 +195,7 @@ def test_a_revoked_ticket_is_unusable() -> None:
     assert [ticket.ident for ticket in tickets.revoke(first.ident, 10)] == [first.ident]
     again = Tickets.parse(tickets.to_bytes())
     assert {ticket.state(10) for ticket in again.all()} == {"revoked"}
-    # For earlier versions, which know nothing of it, they have expired.
+    # Earlier versions do not support revocation, and see these tickets as expired.
     assert {row["expires"] for row in json.loads(tickets.to_bytes())} == {10}
 
 
@@ -236,7 +236,7 @@ def test_tickets_are_bounded() -> None:
         tickets.add(issued(number), 0)
     with pytest.raises(TooManyTickets):
         tickets.add(issued(TICKETS_MAX), 0)
-    # Used ones make room, and so do expired ones; who used one is remembered for a while.
+    # Used and expired tickets free their slots. A ticket's user is remembered for a while.
     tickets.use(secret_digest(b"0"), b"u" * 16)
     tickets.add(issued(TICKETS_MAX), 0)
     for number in range(1000, 1000 + 3 * TICKETS_MAX):

@@ -1,4 +1,4 @@
-"""Files that a cluster's configuration names: no change makes a node write over, or into, what is not the cluster's."""
+"""Paths in the cluster configuration: no change can make a node overwrite or modify an unrelated file."""
 
 import os
 import shutil
@@ -21,7 +21,7 @@ def pair(tmp_path: Path) -> Iterator[ManagedCluster]:
 
 
 def apply(node: ManagedNode, text: str, file: Path, check: int = 0) -> str:
-    """Propose a text; what was printed."""
+    """Apply a configuration and return the command's output."""
     file.write_text(text)
     ended = node.ctl("cluster", "config", "apply", str(file), check=check)
     return ended.stdout + ended.stderr
@@ -35,7 +35,7 @@ def test_every_node_rejects_a_log_file_outside_var_log(pair: ManagedCluster, tmp
     text = node.text().replace("to_stderr: yes", f"{here}{cron}/job")
     told = apply(node, text, tmp_path / "new", EXIT_ERROR)
     assert f"{cron}/job is not below /var/log" in told
-    # A change is off with the first refusal; a check waits for everybody's word.
+    # A change aborts at the first rejection; validation waits for every node's reply.
     checked = node.ctl("cluster", "config", "validate", str(tmp_path / "new"), check=EXIT_ERROR)
     for name in ("hake", "ling"):
         assert f"{name}: logging.logfile: {cron}/job is not below /var/log" in checked.stdout + checked.stderr
@@ -64,7 +64,7 @@ def test_a_new_key_file_must_be_valid_and_overwrites_nothing(tmp_path: Path) -> 
         before = KeyRing.parse(other.read_bytes()).sending
         node.ctl("cluster", "rotate-key")
         wait(lambda: KeyRing.parse(other.read_bytes()).sending != before, "the new key under the new name")
-        # Whatever takes its place now is somebody's file, and stays.
+        # An unrelated file that replaces the key file must not be overwritten.
         node.stop()
         other.write_bytes(b"precious, and longer than thirty-two bytes\n")
         node.start()

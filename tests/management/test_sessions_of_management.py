@@ -1,4 +1,4 @@
-"""A hook says that a virtual machine was cloned or put back: its node begins a new session, and the cluster goes on."""
+"""When a hook reports that a VM was cloned or restored, its node starts a new session without disruption."""
 
 from pathlib import Path
 

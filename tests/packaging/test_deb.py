@@ -1,4 +1,4 @@
-"""`make deb`: what is in the packages, and their life on booted machines, from installation to purge."""
+"""`make deb`: the packages' contents, and their lifecycle on booted hosts from installation to purge."""
 
 import os
 import re
@@ -22,13 +22,13 @@ NAMES = ("hake", "ling", "tope")
 INSTALL = ("dpkg", "--install")
 PATIENCE_S = 30.0
 BUILD_S = 400
-"""It takes a minute; on a machine where everything is built at once, several."""
+"""Build timeout. A build takes one minute, or several on a busy host."""
 PYTHON_WITHOUT_PIP = """\
 #!/bin/sh
 mkdir -p "$3/bin" && cd "$3/bin" && ln -s /lab/bin/totem* . && ln -s /bin/true pip && ln -s /bin/true python
 touch ../pyvenv.cfg
 """
-"""Answers `-m venv DIRECTORY` with an environment that has the laboratory's totemd. test_new_machines.py runs pip."""
+"""A fake python whose `-m venv DIRECTORY` installs the lab's totemd. test_new_machines.py covers pip."""
 pytestmark = [
     pytest.mark.root,
     pytest.mark.systemd,
@@ -56,7 +56,7 @@ def build(**environment: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture(scope="module")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """By name: both, and totemd once more as "newer"."""
+    """Return both packages by name, plus "newer": totemd with a higher version number."""
     output = tmp_path_factory.mktemp("deb")
     done = build(OUTPUT=str(output), COMPILE="0")
     if done.returncode and re.search("Failed to establish a new connection|python3-venv", done.stderr):
@@ -79,7 +79,7 @@ def room() -> Iterator[MachineRoom]:
 
 
 def boot(room: MachineRoom, number: int, count: int, units: dict[str, str] | None = None) -> BootedMachine:
-    """A Debian without totemd, and with systemd's notice of what packages bring."""
+    """Boot a Debian host without totemd, on which packages can install and start systemd units."""
     machine = room.power_on(number, count, units or {}, ())
     removed = "/lab/bin/totem* /usr/local/sbin/totem* /usr/local/lib/systemd /etc/tmpfiles.d"
     told(machine, "sh", "-c", f"rm -rf {removed}; ! command -v totemd totemctl")
@@ -89,19 +89,19 @@ def boot(room: MachineRoom, number: int, count: int, units: dict[str, str] | Non
 
 def heed_packages(machine: BootedMachine) -> None:
     told(machine, "mount", "--bind", "/lab/units", "/usr/lib/systemd/system")
-    # It keeps packages from starting and stopping anything.
+    # policy-rc.d prevents packages from starting and stopping services.
     told(machine, "rm", "-f", "/usr/sbin/policy-rc.d")
 
 
 def told(machine: BootedMachine, *argv: str) -> str:
-    """What a command that must succeed prints."""
+    """Run a command, assert that it succeeds, and return its output."""
     status, text = machine.run(*argv, timeout_s=60)
     assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
     return text
 
 
 def put(machine: BootedMachine, package: Path) -> str:
-    """The package's path on the machine."""
+    """Copy the package to the host and return its path there."""
     (machine.out / package.name).write_bytes(package.read_bytes())
     return f"/lab/out/{package.name}"
 
@@ -111,7 +111,7 @@ def members(machine: BootedMachine) -> list[str]:
 
 
 def wait_for_all(machine: BootedMachine) -> None:
-    """Until it is a member, as the others are."""
+    """Wait until the host reports all nodes as members."""
     assert wait_until(lambda: set(NAMES) <= set(members(machine)), PATIENCE_S), machine.journal()
 
 
@@ -131,7 +131,7 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
         *("/usr/share/bash-completion/completions/totemctl", "/usr/share/zsh/vendor-completions/_totemctl"),
         *(f"/usr/lib/systemd/system/{unit}" for unit in UNITS),
     } <= set(listed)
-    # Nothing in a place that is the administrator's or another package's.
+    # No files in directories that belong to the administrator or to another package.
     assert {path.split("/")[1] for path in listed} <= {"", "usr"}
     assert fields["Version"].startswith(__version__.replace(".dev", "~dev") + "+")
     # The errors that lintian has found in the past. It takes too long to run here.
@@ -141,7 +141,7 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     ran("dpkg-deb", "--extract", packages["totemd"], tree)
     assert ".symtab" not in ran("readelf", "--sections", *tree.rglob("*.so"))
-    # Nor of the machine that built it.
+    # No paths from the build host.
     found = subprocess.run(["grep", "-rlF", "-e", str(ROOT), "-e", "/tmp/tmp.", tree], capture_output=True, check=False)
     assert (found.returncode, found.stdout) == (1, b"")
     text = (tree / "usr/share/doc/totemd/copyright").read_text()
@@ -149,7 +149,7 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
 
 
 def look_at_the_page(machine: BootedMachine) -> None:
-    """As its own user, in its own sandbox, it may ask the daemon."""
+    """Check that the web UI can query the daemon while it runs sandboxed under its own user."""
     told(machine, "systemctl", "start", "totemd-web.service")
     token = told(machine, "totemctl", "web", "token").strip()
     asked = (
@@ -187,7 +187,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
         told(machine, "totemctl", "cluster", "join", ticket, "--node-name", name)
     for machine in machines:
         wait_for_all(machine)
-        # Which nobody has asked for.
+        # The file store starts without being enabled explicitly.
         machine.wait_active("totemd-files.service")
     look_at_the_page(first)
     for machine in machines:
@@ -196,7 +196,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
         after = [machine.property(unit, "MainPID") for unit in SERVICES]
         assert not {"0", *before}.intersection(after)
         for each in machines:
-            # One by one costs no quorum.
+            # A rolling upgrade keeps quorum.
             wait_for_all(each)
 
     told(third, "sh", "-c", "ls /usr/lib/totemd/lib/*/site-packages/totemd/sim/__pycache__/*.pyc")
@@ -210,10 +210,10 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     told(third, "dpkg", "--purge", "totemd")
     places = ("/etc", "/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/usr/share/man", "/var/lib", "/var/log")
     told(third, "test", "!", "-e", "/usr/lib/totemd")
-    # The machine sees this one's files, and so what `make image` has made here.
+    # The test host shares this host's files, including the images from `make image`.
     images = ("(", "-path", "/var/lib/containers", "-o", "-path", "/var/lib/docker", ")", "-prune", "-o")
     assert told(third, "find", *places, *images, "-name", "totem[dc]*", "-print") == ""
-    # It may be corosync's.
+    # The file is kept because it may belong to corosync.
     assert "nodelist" in told(third, "cat", "/etc/corosync/corosync.conf")
     told(first, "totemctl", "status")
 
@@ -235,7 +235,7 @@ def test_package_replaces_corosync(packages: dict[str, Path], room: MachineRoom)
     assert machine.property("corosync.service", "MainPID") == pid, "pacemaker would have stopped with it"
     told(machine, "dpkg", "--remove", "totemd-corosync")
     told(machine, "sh", "-c", "! ls /etc/systemd/system/corosync.service")
-    # By hand it is the same place, which is given back.
+    # Removing the package also undoes a manual replace-corosync.
     told(machine, "totemctl", "replace-corosync")
     told(machine, "systemctl", "start", "corosync.service")
     told(machine, "dpkg", "--remove", "totemd")
@@ -256,7 +256,7 @@ def test_package_and_make_install_can_replace_each_other(packages: dict[str, Pat
     assert status != 0
     (command,) = re.findall("^  (rm -r .*)$", text, re.MULTILINE)
     told(machine, "sh", "-c", f"{command} /lab/bin")
-    # As people do it.
+    # Install with apt-get, as users do.
     assert "totemd was restarted" in told(machine, "apt-get", "install", "--yes", package)
     pid = machine.property("totemd.service", "MainPID")
     assert told(machine, "cat", f"/proc/{pid}/cmdline").startswith("/usr/lib/totemd/bin/python3\0")

@@ -57,7 +57,7 @@ def cluster_with_files(directory: Path, installed: Installed, *names: str) -> It
 
 
 def edited(machine: Machine) -> Path:
-    """A file with what is in force but for another token time-out, which no version had before."""
+    """Write a copy of the active configuration with a token timeout that no earlier version had."""
     text = machine.config.read_text()
     token_ms = int(re.findall(r"\btoken: (\d+)", text)[0]) + 1
     file = machine.directory / "edited.conf"
@@ -66,7 +66,7 @@ def edited(machine: Machine) -> Path:
 
 
 def restart(machine: Machine, among: list[Machine], installed: Installed) -> None:
-    """As an upgrade does it: on the node's own files, while the others go on."""
+    """Restart a node as in a rolling upgrade: it keeps its files, and the other nodes keep running."""
     others = [other for other in among if other is not machine]
     identity, keys = (machine.state / "identity").read_bytes(), machine.key.read_bytes()
     machine.stop()
@@ -80,7 +80,7 @@ def restart(machine: Machine, among: list[Machine], installed: Installed) -> Non
 
 
 def left(others: list[Machine]) -> None:
-    """These alone are the ring, with quorum."""
+    """Wait until exactly these nodes form a quorate ring."""
 
     def alone() -> bool:
         found = [machine.status() for machine in others]
@@ -90,7 +90,7 @@ def left(others: list[Machine]) -> None:
 
 
 def agreed(among: list[Machine]) -> None:
-    """All are members with one configuration, one history and one key, and have one order of messages."""
+    """Assert that all nodes are members and agree on the configuration, history, key and message order."""
     settled(among)
     with ExitStack() as opened:
         clients = [opened.enter_context(blocking.connect(machine.socket)) for machine in among]
@@ -100,13 +100,13 @@ def agreed(among: list[Machine]) -> None:
 
 
 def is_one_history(found: list[list[HistoryEntry]]) -> bool:
-    """Whether they say the same; each node's begins when it joined."""
+    """Whether the histories agree where they overlap. Each node's history starts when it joined."""
     youngest = min(map(len, found))
     return all(entries[-youngest:] == found[0][-youngest:] for entries in found)
 
 
 def history(client: blocking.BlockingClient) -> list[HistoryEntry]:
-    """The changes that a node knows, and what became of them. Who was away has not got all their texts."""
+    """Return a node's configuration history. Ignores `has_text`, since a node that was offline lacks some texts."""
     return [replace(entry, has_text=False) for entry in client.config_history()]
 
 
@@ -116,7 +116,7 @@ def history_of(machine: Machine) -> list[HistoryEntry]:
 
 
 def apply(machine: Machine, among: list[Machine]) -> None:
-    """A change of the configuration that `machine` makes is in force on all of these."""
+    """Change the configuration on `machine`, and wait until the change is active on all of `among`."""
     file = edited(machine)
     machine.run("config", "apply", str(file), "-m", f"made on {machine.name}")
     (token,) = re.findall(r"\btoken: \d+\n", file.read_text())
@@ -124,7 +124,7 @@ def apply(machine: Machine, among: list[Machine]) -> None:
 
 
 def change(machine: Machine, among: list[Machine]) -> None:
-    """The same of all members; what was changed earlier is still known."""
+    """Like `apply`, for all members; also check that the earlier history is preserved."""
     before = history_of(machine)
     apply(machine, among)
     agreed(among)

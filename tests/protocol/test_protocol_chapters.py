@@ -1,4 +1,4 @@
-"""The specification holds together: anchors are unique, references resolve, vectors come out of the captures."""
+"""Consistency of the specification: anchors are unique, references resolve, and vectors match the captures."""
 
 import re
 import subprocess
@@ -38,7 +38,6 @@ def test_references_resolve(folder: str) -> None:
 
 
 def test_tests_cited_in_the_chapters_exist() -> None:
-    """What is promised with the name of a test has one."""
     named = {name for path in CHAPTERS for name in re.findall(r"`(test_\w+)`", path.read_text())}
     files = (ROOT / "tests").rglob("test_*.py")
     defined = {name for path in files for name in re.findall(r"^def (test_\w+)", path.read_text(), re.MULTILINE)}

@@ -1,6 +1,6 @@
-"""Codec = definition = golden vector, for every kind of packet and message (protocol/vectors/).
+"""Codec, definition and golden vector agree for every kind of packet and message (protocol/vectors/).
 
-The definitions and the daemon's codecs were written apart from each other; the vectors are what real nodes sent.
+The definitions and the daemon's codecs were written independently. The vectors were captured from real nodes.
 """
 
 import json
@@ -60,7 +60,7 @@ Fields = dict[str, Any]
 
 @dataclass(frozen=True)
 class Vector:
-    """One golden vector, read."""
+    """A parsed golden vector."""
 
     kind: str
     name: str
@@ -69,7 +69,7 @@ class Vector:
     ignored: tuple[tuple[int, int], ...]
 
     def masked(self, data: bytes) -> bytes:
-        """`data` with the bytes that carry nothing set to zero."""
+        """Return `data` with the ignored bytes set to zero."""
         result = bytearray(data)
         for offset, size in self.ignored:
             result[offset : offset + size] = bytes(size)
@@ -91,7 +91,7 @@ def _load() -> Iterator[Vector]:
 
 ALL = list(_load())
 APART = {"native_frame"} | {kind for kind, _ in knet.DATAGRAMS.values()}
-"""These have no codec of that form: see below, and test_protocol_knet.py."""
+"""Kinds without an entry in CODECS. They are tested below and in test_protocol_knet.py."""
 CODED = [vector for vector in ALL if vector.kind not in APART]
 
 
@@ -101,7 +101,7 @@ def _name(vector: Vector) -> str:
 
 @dataclass(frozen=True)
 class Codec:
-    """The daemon's codec of one kind, and the record that it must make of a vector's fields."""
+    """The daemon's codec for one kind, and a function that builds the expected record from a vector's fields."""
 
     decode: Callable[[bytes], Any]
     encode: Callable[[Any], bytes]
@@ -211,7 +211,7 @@ def _nodelist(f: Fields) -> nodelists.Nodelist:
 
 
 def _tail(f: Fields, data: bytes, packet_size: int, hearing_size: int) -> tuple[bytes, bytes]:
-    """The bytes of the nodelist behind the packet and its announcement, and of who hears whom between them."""
+    """Return the nodelist and reachability bytes. Wire order: packet, announcement, reachability, nodelist."""
     end = packet_size + 8 + (hearing_size if "hearing" in f else 0)
     return data[end:] if "nodelist" in f else b"", data[packet_size + 8 : end]
 
@@ -532,16 +532,16 @@ def test_codec_matches_vector(vector: Vector) -> None:
 
 
 def _shortest(vector: Vector) -> int:
-    """Bytes below which a reader without a key must notice that something is missing."""
+    """Return the length below which a decoder without a key must detect truncation."""
     if vector.kind in PACKETS and "announcement" in vector.fields:
-        # What follows a packet may be missing, or be something else.
+        # A packet's trailer is optional, and may hold other data.
         return vector.data.index(b"tot:")
     if "leases" in vector.fields:
         return vector.data.index(b"tot;")
     if vector.kind == "token_loan":
         return len(vector.data) - 4 * len(vector.fields["waiting"])
     if vector.kind in ("whisper", "probe"):
-        # Its end is that of the datagram.
+        # The last field extends to the end of the datagram.
         return len(vector.data) - len(vector.fields["data" if vector.kind == "whisper" else "padding"])
     return OVERHEAD_BYTES if vector.kind == "sealed" else len(vector.data)
 

@@ -119,7 +119,7 @@ class Member(ABC):
 
     @property
     def whole_node(self) -> Node | None:
-        """The node, if it is more than a ring."""
+        """Return the full Node, or None for a bare ring."""
         return None
 
     def say(self, text: str) -> None:
@@ -136,7 +136,7 @@ class Member(ABC):
 
 
 class RingMember(Member):
-    """A ring alone; it is synchronized as soon as it is installed."""
+    """A bare ring without services, which counts as synchronized once it is installed."""
 
     def __init__(self, cluster: Cluster, nodeid: NodeId) -> None:
         super().__init__(cluster, nodeid)
@@ -167,7 +167,7 @@ class RingMember(Member):
 
     def settled_down(self) -> None: ...
 
-    # What the ring calls
+    # Ring callbacks
 
     def packet_delivered(self, sender: NodeId, payload: bytes) -> None:
         self.heard(sender, payload)
@@ -231,7 +231,7 @@ class NodeMember(Member):
         self.node.leave(self.cluster.now)
 
     def settled_down(self) -> None:
-        """Join the group as soon as that is possible; a node that stops has had its processes leave."""
+        """Join the group as soon as possible, unless the node is stopping and has removed its processes."""
         if self.node.stopping or self.node.sync_in_progress:
             return
         if self.node.cpg.state(self) is EndpointState.UNJOINED:
@@ -304,7 +304,7 @@ class Cluster:
         heapq.heappush(self._flying, (self.now + HOP_S, next(self._numbers), source, target, data))
 
     def step(self, end: float = inf) -> bool:
-        """The next packet or timer, if it is due before `end`."""
+        """Process the next packet or timer, if it is due before `end`."""
         awake = [member for member in self.living() if member.nodeid not in self.paused]
         deadline, nodeid = min(((each.next_deadline(), each.nodeid) for each in awake), default=(inf, 0))
         packet_at = self._flying[0][0] if self._flying else inf

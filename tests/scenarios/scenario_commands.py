@@ -100,13 +100,13 @@ class Scenario:
     # The cluster
 
     def _make(self, words: list[str], options: Options) -> None:
-        """cluster nodes=3 [rings] [quorum="two_node: 1"] [totem="window_size: 10"]: `rings`: no layers above them."""
+        """cluster nodes=3 [rings] [quorum="two_node: 1"] [totem="window_size: 10"]: `rings` omits the upper layers."""
         quorum, totem = options.get("quorum", "").replace(";", "\n"), options.get("totem", "").replace(";", "\n")
         rings = "rings" in words
         self._cluster = Cluster(int(options["nodes"]), rings=rings, quorum=quorum, totem=totem, say=self._say)
 
     def _start(self, words: list[str], options: Options) -> None:
-        """start 1 2: with what their disks hold."""
+        """start 1 2: start the nodes from their persisted state."""
         for word in words:
             self.cluster.start(int(word))
 
@@ -123,7 +123,7 @@ class Scenario:
             self.cluster.perform(member)
 
     def _pause(self, words: list[str], options: Options) -> None:
-        """pause 2: it does nothing, and what is sent to it meanwhile is lost."""
+        """pause 2: suspend the node; packets sent to it meanwhile are lost."""
         self.cluster.paused.update(map(int, words))
 
     def _resume(self, words: list[str], options: Options) -> None:
@@ -145,7 +145,7 @@ class Scenario:
     # Time
 
     def _step(self, words: list[str], options: Options) -> None:
-        """step [5]: so many packets or timers."""
+        """step [5]: process this many packets or timers."""
         for _ in range(int(words[0]) if words else 1):
             self.cluster.step()
 
@@ -154,7 +154,7 @@ class Scenario:
         self.cluster.run(_seconds(words[0]), lambda: False)
 
     def _await(self, words: list[str], options: Options) -> None:
-        """await formed 1 2 | state 2 commit | delivered 3 [count=5] [within=2s]: and how long it took."""
+        """await formed 1 2 | state 2 commit | delivered 3 [count=5] [within=2s]: wait, and print the elapsed time."""
         cluster = self.cluster
         until = self._condition(words, options)
         begin = cluster.now
@@ -197,7 +197,7 @@ class Scenario:
         """heal: end of the partition."""
         self.cluster.component = {}
 
-    # What is seen
+    # Inspection
 
     def _trace(self, words: list[str], options: Options) -> None:
         """trace on | off: show every packet as it arrives."""
@@ -222,11 +222,14 @@ class Scenario:
             return _quorum_text(member)
         raise ValueError(what)
 
-    # Single events, for the table of states
+    # Single events, for the state transition table
 
     def _at(self, words: list[str], options: Options) -> None:
-        """at commit 2 [load]: three rings formed 1/9, of which node 3 has crashed; node 2 (or 1) just came into that
-        state. `load`: nodes 1 and 2 have three messages of the old ring. `at operational` is before the crash."""
+        """at commit 2 [load]: form ring 1/9 of three bare rings, crash node 3, and run until node 2 enters the state.
+
+        Node 1 can be given instead. With `load`, nodes 1 and 2 hold three messages from the old ring. `at operational`
+        stops before the crash.
+        """
         state, node = State(words[0]), words[1]
         self._make(["rings"], {"nodes": "4"})
         self._start(["1", "2", "3"], {})
@@ -241,15 +244,17 @@ class Scenario:
         self._lines.clear()
 
     def _inject(self, words: list[str], options: Options) -> None:
-        """inject 2 join from=3 proc=1,2,3 failed=- seq=+4: a packet arrives; what the node does thereupon.
-        Numbers with a sign count from the node's ring number (mcast: from its high)."""
+        """inject 2 join from=3 proc=1,2,3 failed=- seq=+4: deliver a packet and print the node's reaction.
+
+        Signed numbers are relative to the node's ring sequence number (for mcast, to its highest message number).
+        """
         member = self._member(words[0])
         before = member.core.membership.state
         member.receive(self._packet(member, words[1], words[2:], options), int(options["from"]))
         self._tell(member, before)
 
     def _expire(self, words: list[str], options: Options) -> None:
-        """expire 2 token: that timer is due; what the node does thereupon."""
+        """expire 2 token: fire the timer and print the node's reaction."""
         member = self._member(words[0])
         core, cluster = member.core, self.cluster
         if words[1] not in TIMERS:
@@ -301,8 +306,10 @@ class Scenario:
         raise ValueError(kind)
 
     def _commit_token(self, member: Member, options: Options, *, misquoted: bool) -> bytes:
-        """The entries up to `index` are filled in, as if all were like this node's own. `misquoted`: or nearly so.
-        `visit` counts its transmissions (0)."""
+        """Build a commit token whose entries before `index` are copies of this node's own.
+
+        With `misquoted`, this node's aru is off by one. `visit` counts the token's transmissions (default 0).
+        """
         core = member.core
         members = _nodes(options["members"])
         seq = _number(options.get("seq", "+4"), core.membership.ring.seq)

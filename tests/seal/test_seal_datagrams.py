@@ -1,4 +1,4 @@
-"""What is on the wire of a sealed ring, and what becomes of everything else that is there."""
+"""The datagrams of an encrypted ring, and the rejection of all other traffic."""
 
 from collections.abc import Callable
 from random import Random
@@ -17,7 +17,7 @@ packets = st.binary(max_size=200)
 
 
 def refuses(node: SealedNode, datagram: bytes, reason: str | None = None, now: float = 0.0) -> None:
-    """It is dropped, counted once, and nothing is answered."""
+    """Assert that the datagram is dropped, counted once, and not answered."""
     before = node.dropped
     counted = node.seal.counters[reason] if reason else 0
     assert not node.receive(datagram, now)
@@ -46,7 +46,7 @@ def test_nothing_of_a_packet_is_readable() -> None:
 
 
 def test_a_key_decrypts_recorded_traffic_only_under_that_key() -> None:
-    """There is no forward secrecy within a key; and no way from it to the next one."""
+    """There is no forward secrecy within a key's lifetime, but a key does not reveal the next one."""
     _, first, second = pair()
     old, new = first.seal.keys, KeyRing(new_key(Random(7).randbytes))
     recorded = first.seal.seal(b"said before")
@@ -66,7 +66,7 @@ def test_a_key_decrypts_recorded_traffic_only_under_that_key() -> None:
 
 @pytest.mark.parametrize("suite", ["aes256", "chacha20"])
 def test_every_flipped_bit_is_noticed(suite: str) -> None:
-    """Of a ring packet and of each message of the handshake."""
+    """Covers a ring packet and every handshake message."""
     air, first, second = pair(suite=suite)
     ring = first.seal.seal(b"a packet of the ring")
     for datagram in [*air.sent, ring]:
@@ -105,7 +105,7 @@ def test_a_corosync_packet_is_dropped_as_unencrypted() -> None:
 
 
 def forged(node: SealedNode, key_of: Callable[[Suite], tuple[int, bytes]], **other: object) -> bytes:
-    """A datagram made with the cluster's key, but with a session's key that `key_of` chooses."""
+    """Encrypt a datagram with the cluster key, for the node and session that `key_of` returns."""
     suite = Suite("aes256", CLUSTER_ID)
     key = node.seal.keys.sending
     nodeid, session = key_of(suite)
@@ -133,7 +133,7 @@ def test_a_sender_exchanged_for_another_member_is_noticed() -> None:
 
 
 def test_a_unicast_cannot_be_decrypted_by_another_node() -> None:
-    """A token that somebody on the wire sends on to a second member would be two tokens."""
+    """Otherwise an attacker could duplicate the token by forwarding it to a second member."""
     air, first, second = pair()
     third = air.node(3)
     token = first.seal.seal(b"token", 2)
@@ -226,7 +226,7 @@ def test_replaying_a_whole_recording_changes_nothing() -> None:
 
 
 def test_replay_of_an_old_session_is_rejected() -> None:
-    """Played to the others, and to the node itself, after it has started again; and again after they have, too."""
+    """Replay to the peers and to the node itself after it restarts, and again after the peers restart."""
     air, first, second = pair()
     for number in range(20):
         air.say(first, b"%d" % number)

@@ -1,4 +1,4 @@
-"""The cpg service: requests and their errors, events, and what synchronization makes of groups."""
+"""The cpg service: requests, errors, events, and the synchronization of groups."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -53,7 +53,7 @@ class CpgCluster(ServiceCluster[Cpg]):
         return self.nodes[nodeid].host
 
     def joined(self, nodeid: int, group: bytes, pid: int) -> Recorder:
-        """A client whose join is through and whose events so far are forgotten."""
+        """Return a client that has joined the group, with its events so far discarded."""
         client = Recorder()
         self.cpg(nodeid).join(client, group, pid)
         self.settle()
@@ -62,7 +62,7 @@ class CpgCluster(ServiceCluster[Cpg]):
 
 
 def changes(client: Recorder) -> list[tuple[list[tuple[int, int]], list[CpgChange], list[CpgChange]]]:
-    """The membership changes among the client's events since the last look: members, joined, left."""
+    """Consume the client's events and return the membership changes as (members, joined, left)."""
     return [
         ([(member.nodeid, member.pid) for member in event.members], list(event.joined), list(event.left))
         for event in client.take()
@@ -486,7 +486,7 @@ def test_a_leave_for_no_known_reason() -> None:
 
 
 class RunRecorder(Recorder):
-    """A listener that takes runs, and keeps their events."""
+    """A listener that accepts batched deliveries (CpgRun) and records their events."""
 
     def push_run(self, run: CpgRun) -> None:
         assert run.heads

@@ -1,4 +1,4 @@
-"""The service by which members try a network: one trial at a time, the same on all, and nothing hostile gets in."""
+"""The link trial service: one trial at a time, identical on all members, and malicious input is rejected."""
 
 import msgpack
 import pytest
@@ -15,7 +15,7 @@ FIRST, SECOND = Trial(b"a" * 16, 1, ADDRESSES), Trial(b"b" * 16, 2, ADDRESSES)
 
 
 class Ring:
-    """Two members, and the order of their messages."""
+    """Two members with totally ordered messages."""
 
     def __init__(self):
         self.sync_in_progress = False

@@ -1,6 +1,6 @@
-"""Cold start in virtual time: nodes started minutes apart, in any order, have quorum once its votes are there.
+"""Simulated cold start: nodes started minutes apart, in any order, gain quorum once enough votes are present.
 
-What waits for quorum (totemd-quorum.target, `totemctl cluster wait-quorum`) looks at nothing but this.
+totemd-quorum.target and `totemctl cluster wait-quorum` depend only on this.
 """
 
 from random import Random
@@ -55,7 +55,7 @@ def test_quorum_comes_with_enough_votes_and_never_before(seed: int) -> None:
             assert sum(schedule.votes[node - 1] for node in present) >= quorum
             first_at.setdefault(event.node, event.time)
     assert first_at.keys() == started_at.keys()
-    # Nobody waits longer than a ring takes, once the votes (and the node itself) are there.
+    # Once a node and enough votes are up, the node waits no longer than ring formation takes.
     enough_at, votes = 0.0, 0
     for node, time in sorted(started_at.items(), key=lambda item: item[1]):
         if votes < quorum:

@@ -1,4 +1,4 @@
-"""Rings on knet in the virtual world: networks that fail one by one, and what must stay true of links."""
+"""Simulated rings on knet: networks that fail one by one, and the link invariants."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from totemd.totem.api import MembershipKind
 
 
 def schedule(*actions: str, nodes: int = 3, links: int = 2, calm_s: float = 25.0, totem: str = "") -> Schedule:
-    """All nodes start at once, with the timeouts of everyday use; messages all the time."""
+    """Return a schedule in which all nodes start together, with typical timeouts and continuous traffic."""
     lines = ["seed 1", f"nodes {nodes}", f"links {links}", "totem token 3000", "link delay_s 0.0005"]
     lines += [f"totem {line}" for line in totem.splitlines()]
     lines += [f"at 0 start {nodeid}" for nodeid in range(1, nodes + 1)]
@@ -42,7 +42,7 @@ def play(*actions: str, nodes: int = 3, links: int = 2, totem: str = "") -> Outc
 
 
 def rings(outcome: Outcome, nodeid: int) -> int:
-    """In how many rings the node was."""
+    """Count the rings that the node installed."""
     return sum(
         isinstance(event, Configured) and event.node == nodeid and event.kind is MembershipKind.REGULAR
         for event in outcome.history
@@ -84,7 +84,7 @@ def test_a_seed_gives_one_trace() -> None:
     assert len(digests) == 1
 
 
-# What links do to a ring
+# Effects of link failures on the ring
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -117,7 +117,7 @@ def test_key_rotation_works_while_links_fail() -> None:
 
 
 def test_a_wrong_key_on_one_node_can_be_corrected() -> None:
-    """It was offered to the others, who do not have it, before all get yet another one."""
+    """One node first offers a key that the others lack; then all nodes get a third key."""
     world = World(schedule())
     for at_s, nodes, which in ((12, (1,), 1), (14, (1, 2, 3), 2)):
         world.run_until(at_s)
@@ -135,7 +135,7 @@ def test_a_wrong_key_on_one_node_can_be_corrected() -> None:
 
 
 def test_a_node_cut_off_on_all_links_is_excluded() -> None:
-    """And whoever is cut off on one after the other, too, once the last is cut."""
+    """The links are cut one at a time, and the node is excluded after the last cut."""
     outcome = play("12 cut 0 1>2,2>1,1>3,3>1", "14 cut 1 1>2,2>1,1>3,3>1")
     ring = next(event for event in outcome.history if isinstance(event, Configured) and event.members == (2, 3))
     assert 14 < ring.time < 18
@@ -188,13 +188,13 @@ def test_a_needless_ring_change_is_detected() -> None:
     assert found(history(ring_at=30.0, members=everybody)) == {"links carry the ring"}
     # Nodes have just started.
     assert found(history(ring_at=5.0, members=everybody)) == set()
-    # One link of each is enough.
+    # One working link per pair of nodes is enough.
     assert found(history(cut(29.0, (1, 2, 0), (2, 3, 1)), ring_at=30.0, members=everybody)) == {"links carry the ring"}
     assert found(history(cut(29.0, (1, 2, 0), (2, 1, 1)), ring_at=30.0, members=everybody)) == set()
 
 
 def test_a_link_counts_when_both_ends_know_that_it_works() -> None:
-    """The other one is cut soon after it works again, or late."""
+    """Link 1 is cut either soon or long after link 0 recovers."""
     soon = cut(20.0, (1, 2, 0)), cut(30.0), cut(31.0, (1, 2, 1))
     late = cut(20.0, (1, 2, 0)), cut(30.0), cut(36.0, (1, 2, 1))
     assert found(history(*soon, ring_at=39.0, members=(1, 2, 3, 4))) == set()
@@ -202,7 +202,7 @@ def test_a_link_counts_when_both_ends_know_that_it_works() -> None:
 
 
 def test_excluding_a_node_with_working_links_is_detected() -> None:
-    """Nodes 3 and 4 do not hear each other: one of them has to go."""
+    """Nodes 3 and 4 cannot reach each other, so one of them must be excluded."""
     gone = cut(29.0, (3, 4, 0), (3, 4, 1))
     assert found(history(gone, ring_at=31.0, members=(1, 2, 3))) == set()
     assert found(history(gone, ring_at=31.0, members=(1, 3))) == {"all links cut"}

@@ -1,5 +1,4 @@
-"""Managed clusters in the virtual world: the configuration is changed while everything fails (chapter "Replicated
-configuration")."""
+"""Simulated managed clusters: configuration changes under faults (chapter "Replicated configuration")."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ MANAGED = PRESETS["managed"]
 
 
 def play(*actions: str, nodes: int = 3, calm_s: float = 3.0) -> Outcome:
-    """A managed cluster on a perfect network; nothing may be broken."""
+    """Run the actions on a managed cluster with a lossless network, and assert that no property is violated."""
     starts = [f"at 0 start {nodeid}" for nodeid in range(1, nodes + 1)]
     options = ["totem token 300", "totem token_coefficient 0", f"totem cluster_id {'c1' * 16}"]
     lines = ["seed 1", f"nodes {nodes}", *options, "totem crypto_cipher none", *starts]
@@ -73,7 +72,7 @@ def test_quorum_is_not_lost_by_changes_that_are_refused() -> None:
 
 
 def test_one_full_disk_does_not_block_a_change() -> None:
-    """Node 3 has it in force with the others, forgets it in a crash, and gets it again."""
+    """Node 3 activates the new version with the others, loses it in a crash, and fetches it again."""
     outcome = play("0.9 fulldisk 3 1.5", "1 edit 1 600 30", "1.8 crash 3 0", "1.9 start 3")
     assert words(outcome) == ["accepted"]
     assert versions(outcome, 3) == [1, 2, 1, 2]
@@ -94,7 +93,7 @@ def test_a_removed_node_exits_and_stops_counting() -> None:
 
 
 def test_a_node_removed_while_offline_disturbs_nobody() -> None:
-    """R08, on an open ring: expected votes and ring ids are the others' business alone."""
+    """R08, on an unencrypted ring: the removed node affects neither expected votes nor ring ids."""
     outcome = play("1 crash 4 1", "3 unlist 1 4", "4 start 4", nodes=4, calm_s=6.0)
     assert words(outcome) == ["accepted"]
     changes = [event for event in outcome.history if isinstance(event, QuorumChanged) and event.node == 1]
@@ -110,11 +109,11 @@ def test_vote_changes_with_a_tie_breaker_are_marked_as_unsafe() -> None:
 
 
 def poll_device(world: World) -> None:
-    """An honest quorum device: it votes for who lives, in one ring at a time, and remembers nothing."""
+    """Act as a correct, stateless quorum device that votes for the running nodes, in one ring at a time."""
     for life in world.living:
         assert life.node.votequorum is not None
         device = life.node.votequorum.device
-        # It comes too early now and then: to be registered, or to know the ring.
+        # The call sometimes comes before the device can register or knows the ring.
         with suppress(ServiceError):
             if device.registered:
                 life.call(partial(device.poll, b"Q", True, device.ring))

@@ -1,4 +1,4 @@
-"""A token packet that is lost costs hundredths of a second, whatever the token timeout is."""
+"""A lost token packet delays the ring by tens of milliseconds, regardless of the token timeout."""
 
 import pytest
 
@@ -12,7 +12,7 @@ SLOW_TIMEOUT = (("token", "20000"), ("token_coefficient", "0"))
 
 
 class LossyWorld(World):
-    """Loses the next token that `loser` sends, in another ring than `spared`."""
+    """Drops the next token that `loser` sends in any ring other than `spared`."""
 
     loser = 0
     spared = None
@@ -25,7 +25,7 @@ class LossyWorld(World):
 
 
 class CommitLossWorld(World):
-    """Loses one of the packets that propose a ring."""
+    """Drops one commit token, after letting `passing` of them through."""
 
     passing = -1
 
@@ -48,7 +48,7 @@ def formed(**path):
 
 
 def waits(world):
-    """How long each message took until the last node had it."""
+    """Return each message's latency until its delivery on the last node."""
     accepted = {event.message: event.time for event in world.history if isinstance(event, Accepted)}
     delivered = {event.message: event.time for event in world.history if isinstance(event, Delivered)}
     assert accepted.keys() == delivered.keys()
@@ -61,7 +61,7 @@ def test_a_lost_token_is_recovered(loser, sender):
     world = formed()
     for _ in range(10):
         world.loser = loser
-        # Two that send at once keep it rotating.
+        # Two concurrent senders keep the token rotating.
         world.send(sender, count=3)
         world.send(sender + 1, count=3)
         world.run(0.2)
@@ -79,14 +79,14 @@ def test_a_lost_commit_token_is_sent_again_soon(lost):
     world.run(2)
     world.passing = lost
     world.start(NODES)
-    # Members say their joins every 50 ms.
+    # Members resend their joins every 50 ms.
     assert world.run(0.3, lambda: world.passing < 0 and world.whole())
 
 
 def test_a_lost_token_is_recovered_as_fast_after_a_stall():
     world = formed()
     world.hosts[3].busy_until = world.now + 3
-    # It finds many copies of the token when it goes on: nothing is slow for that.
+    # The node finds many duplicate tokens when it resumes. They must not slow the ring down.
     world.run(4)
     begin = world.now
     for _ in range(5):
@@ -103,7 +103,7 @@ def test_a_lost_first_token_is_recovered_after_a_representative_stall():
     world = formed()
     ring = world.lives[1].node.ring
     world.run_until(ring.core.lending.hold_deadline + 0.0001)
-    # The token waits for it, after a rotation of seconds.
+    # The token waits at the stalled node, so this rotation takes seconds.
     world.hosts[1].busy_until = world.now + 2
     world.run(2.1)
     world.loser, world.spared = 1, ring.ring
@@ -150,7 +150,7 @@ def test_a_slow_token_does_not_trigger_repeated_searches():
 
 
 def test_lost_packets_are_not_taken_for_a_slow_ring():
-    """Members whose next token is late send their last one again."""
+    """Members retransmit their last token when the next one is late."""
     world = World(NODES)
     for nodeid in world.hosts:
         world.start(nodeid)

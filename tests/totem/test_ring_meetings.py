@@ -1,4 +1,4 @@
-"""Where rings meet while one of them is being made: what a ring does there that real nodes do not."""
+"""Rings that meet while one of them is still forming: the cases in which totemd differs from corosync."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -19,7 +19,7 @@ EMPTY = CommitEntry(NO_RING, 0, 0, 0)
 
 
 class Driver:
-    """Node 1 alone with its ring; the test plays all others."""
+    """Runs node 1's ring; the test simulates all other nodes."""
 
     def __init__(self, nodeid: NodeId = 1) -> None:
         self.effects: list[RingEffect] = []
@@ -28,14 +28,14 @@ class Driver:
         self.due()
 
     def due(self) -> None:
-        """Let the ring hear itself, and do what is due now."""
+        """Process the ring's loopback packets and the timers that are due."""
         for _ in range(50):
             if self.ring.next_deadline() > NOW:
                 return
             self.ring.handle_timer(NOW)
 
     def hear(self, *packets: Packet) -> list[Packet]:
-        """Let packets arrive. Gives what the ring sent in answer."""
+        """Deliver packets to the ring and return the packets that it sends in response."""
         self.effects.clear()
         for packet in packets:
             self.ring.receive(packet, NOW)
@@ -43,7 +43,7 @@ class Driver:
         return list(self.sent())
 
     def sent(self) -> Iterator[Packet]:
-        """What the ring sent since the last packets."""
+        """Yield the packets sent since the start of the last `hear` call."""
         for effect in self.effects:
             if isinstance(effect, Broadcast | Unicast):
                 yield decode_packet(effect.data)
@@ -90,12 +90,12 @@ def test_too_small_proposal_is_rejected_with_a_join_the_proposer_accepts() -> No
     assert driver.ring.state is State.GATHER
     assert answer
     assert all(sent.ring_seq >= ring.seq and {2, 3, 4, 5} == set(sent.proc_list) for sent in answer)
-    # Once is enough: the copies of that token change nothing.
+    # The ring reacts once; retransmissions of that token are ignored.
     assert not driver.hear(CommitToken(4, 1, ring, 1, (4, 5), (EMPTY, EMPTY)))
 
 
 def form_with_node_2(driver: Driver) -> OrfToken:
-    """A ring of nodes 1 and 2, installed here but for all we know not yet at node 2. Gives the token as sent last."""
+    """Form a ring of nodes 1 and 2, which node 2 may not have installed yet. Return the last token sent."""
     commit = proposed(driver.hear(join(2, 2, 1), join(1, 1, 2)))
     assert commit is not None
     back = CommitToken(2, 2, commit.ring, 2, (1, 2), (commit.entries[0], CommitEntry(RingId(2, 5), 0, 0, 1)))
@@ -110,7 +110,7 @@ def form_with_node_2(driver: Driver) -> OrfToken:
 
 
 def returned(token: OrfToken) -> OrfToken:
-    """The token as node 2 passes it on when it has nothing to say."""
+    """Return the token as node 2 forwards it when it has no messages to send."""
     return OrfToken(
         2, 0, token.seq, token.token_seq + 1, token.aru, 0, token.ring, token.backlog, token.fcc, token.retrans_flg, ()
     )

@@ -1,4 +1,4 @@
-"""Agreement in GATHER against sets, as [MEM-7], [MEM-8], [MEM-20] and [MEM-21] of the specification have it."""
+"""Consensus in GATHER, checked against a set-based model of [MEM-7], [MEM-8], [MEM-20] and [MEM-21]."""
 
 from math import inf
 
@@ -24,7 +24,7 @@ some_nodes = st.sets(nodes)
 
 
 class ConsensusMachine(RuleBasedStateMachine):
-    """One node that hears joins and leaves of all kinds, and never of its own but those that it sent."""
+    """One node that receives arbitrary join and leave messages, except forged ones in its own name."""
 
     @initialize(me=nodes, members=some_nodes)
     def begin(self, me: NodeId, members: set[NodeId]) -> None:
@@ -45,11 +45,11 @@ class ConsensusMachine(RuleBasedStateMachine):
         if isinstance(effect, Broadcast | Unicast):
             self.effects.append(effect)
 
-    # What must have been sent
+    # Expected output
 
     def expect_join(self) -> None:
         if self.core.membership.state is State.GATHER and self.core.membership.join_deadline <= self.core.now:
-            # As the ring does when it has handled what it has read.
+            # The ring sends the join after it has processed all received packets.
             gather.send_join(self.core)
         sent = [effect for effect in self.effects if isinstance(effect, Broadcast)]
         assert len(sent) == 1
@@ -65,7 +65,7 @@ class ConsensusMachine(RuleBasedStateMachine):
         assert self.effects == []
 
     def hear(self, sender: NodeId, proc: set[NodeId], failed: set[NodeId], *, leave: bool, seq: int) -> None:
-        """The model's cases, then the real thing."""
+        """Apply a join or leave message to the model, then to the implementation."""
         join = Join(LEAVE_SENDER if leave else sender, sender, seq, tuple(sorted(proc)), tuple(sorted(failed)))
         if not leave and proc == {sender}:
             self.farewells.pop(sender, None)
@@ -118,7 +118,7 @@ class ConsensusMachine(RuleBasedStateMachine):
         self.core.loopback.extend(rest)
 
     def expect_proposal(self) -> None:
-        """The representative has proposed; then the attempt fails."""
+        """Assert that the representative sent a commit token, then make that attempt fail."""
         assert self.core.membership.state is State.COMMIT
         data = [effect.data for effect in self.effects if isinstance(effect, Unicast)] + list(self.core.loopback)
         said = [decode_packet(each) for each in data]
@@ -140,7 +140,7 @@ class ConsensusMachine(RuleBasedStateMachine):
     def candidates(self) -> set[NodeId]:
         return self.proc - self.failed
 
-    # What happens
+    # Rules
 
     @rule(sender=nodes, proc=some_nodes, failed=some_nodes, seq=st.integers(0, 40))
     def any_join(self, sender: NodeId, proc: set[NodeId], failed: set[NodeId], seq: int) -> None:

@@ -1,4 +1,4 @@
-"""Programs that change files and take locks on all nodes at once, and note what they are told."""
+"""Clients that write files and take locks concurrently on all nodes, and record the results."""
 
 import threading
 import time
@@ -17,35 +17,35 @@ from totemd_chaos.file_histories import Clash, Freed, Histories, Kept, Lost, Put
 from totemd_chaos.linearizable import Call
 
 FILES = LOCKS = 3
-"""That all programs have to share."""
+"""Number of files, and of locks, that all clients contend for."""
 
 PAUSE_S = 0.05
-"""Between two things that a program does, at most."""
+"""Maximum pause between a client's operations."""
 
 PATIENCE_S = 3.0
-"""How long a change may take."""
+"""Timeout for a change."""
 
 ANSWER_S = 10.0
-"""How much longer a store may take that stands still."""
+"""Extra time allowed for a reply from a stalled store."""
 
 LEASE_S = 1.5
 SIZES = (*(0,) * 80, *(3_000,) * 19, 300_000)
-"""Of contents, besides what tells them from others."""
+"""Sizes of the padding that follows each write's unique prefix."""
 
 LOOKS_MAX = 5
-"""So often others may change what one wants to read."""
+"""Maximum attempts to read a file that other clients keep changing."""
 
 SOON = frozenset({"no_quorum", "busy", "locked"})
-"""Why something was not done, and will not be."""
+"""Error codes which guarantee that the request was not applied and never will be."""
 
 
 class Program(threading.Thread):
-    """Does one thing after the other until it is told to end."""
+    """A client thread that runs operations in a loop until it is stopped."""
 
     def __init__(self, socket: Path, histories: Histories, tag: str, ends: threading.Event) -> None:
         super().__init__(name=tag, daemon=True)
         self.fault = ""
-        """Why it has ended before."""
+        """The traceback, if the thread ended early."""
         self._socket = socket
         self._histories = histories
         self._random = Random(tag)
@@ -64,7 +64,7 @@ class Program(threading.Thread):
                     return
 
     def work(self, store: Files) -> None:
-        """One thing; what fails with the connection may raise it."""
+        """Run one operation. Connection errors may propagate."""
         raise NotImplementedError
 
 
@@ -75,7 +75,7 @@ class Writer(Program):
         super().__init__(socket, histories, tag, ends)
         self._number = 0
         self._undecided: list[tuple[str, str, float, Put]] = []
-        """Changes by name, of which file, since when, and what they were to do."""
+        """Writes with an unknown outcome: change id, path, start time and operation."""
 
     def work(self, store: Files) -> None:
         while self._undecided:
@@ -110,7 +110,7 @@ class Writer(Program):
             note(Call(began, time.monotonic(), Put(put.data, version, put.over)))
 
     def _ask(self, store: Files) -> None:
-        """What has become of a change."""
+        """Query the outcome of the oldest undecided write."""
         change, path, began, put = self._undecided[0]
         try:
             found = store.outcome(change, timeout_s=PATIENCE_S)
@@ -128,19 +128,19 @@ class Writer(Program):
             note(Call(began, inf, put))
 
     def give_up(self) -> None:
-        """Ask for nothing any more."""
+        """Stop querying, and record the remaining writes as having an unknown outcome."""
         for _, path, began, put in self._undecided:
             self._histories.files[path].append(Call(began, inf, put))
         self._undecided.clear()
 
 
 def _identity(data: bytes) -> str:
-    """What tells a content from all others, and from a part of it."""
+    """Return a short hash that distinguishes the content from other or truncated content."""
     return blake2b(data, digest_size=6).hexdigest()
 
 
 def look(store: Files, path: str) -> Read:
-    """What the node has there now."""
+    """Read the file from the local replica, without a barrier."""
     try:
         found = store.get(path)
     except Refused as error:
@@ -151,8 +151,10 @@ def look(store: Files, path: str) -> Read:
 
 
 def read(store: Files, histories: Histories, path: str) -> Read | None:
-    """What is there for all; None: that cannot be told now. A node may have a change a moment before it is there to
-    stay: so it is looked what is there on both sides of a barrier."""
+    """Do a linearizable read. Return None if that is currently impossible.
+
+    A node may expose a change shortly before it is committed, so the reads before and after a barrier must agree.
+    """
     began = time.monotonic()
     before = look(store, path)
     for _ in range(LOOKS_MAX):
@@ -169,7 +171,7 @@ def read(store: Files, histories: Histories, path: str) -> Read | None:
 
 
 class Locker(Program):
-    """Takes locks, keeps them for a while, and gives them back or vanishes."""
+    """Acquires locks, holds them for a while, then releases or abandons them."""
 
     def work(self, store: Files) -> None:
         name = self._random.choice(list(self._histories.locks))
@@ -196,11 +198,11 @@ class Locker(Program):
             if self._random.random() < 0.7:
                 self._tell(store, note, files.lock_release(name, token, timeout_s=PATIENCE_S), Freed(token))
         finally:
-            # From then on it may be another's; whether it becomes so only others learn.
+            # Once the lease expires another client may take the lock; this client never learns whether one did.
             note(Call(sure_since + LEASE_S, inf, Freed(token)))
 
     def _tell(self, store: Files, note: Callable[[Call], None], request: Request[Any], action: Kept | Freed) -> str:
-        """Why it was refused; empty: it was not."""
+        """Send a lock request and record the result. Return the error code, or "" on success."""
         began = time.monotonic()
         try:
             store.call(request, timeout_s=ANSWER_S)
@@ -220,10 +222,10 @@ class Locker(Program):
 
 
 class FilePrograms:
-    """Two on each node, from the beginning to `end`."""
+    """Runs a Writer and a Locker on each node until `end` is called."""
 
     def __init__(self, sockets: Iterable[Path], tag: str) -> None:
-        """Files and locks get names with `tag`, for nobody knows what others hold."""
+        """Prefix file and lock names with `tag`, because the state of existing ones is unknown."""
         self.histories = Histories()
         self.histories.files |= {f"/{tag}-{number}": [] for number in range(FILES)}
         self.histories.locks |= {f"{tag}-{number}": [] for number in range(LOCKS)}
@@ -238,7 +240,7 @@ class FilePrograms:
             program.start()
 
     def end(self) -> list[str]:
-        """When all is well again: what is wrong with what they were told."""
+        """Stop the clients and return the violations in their histories. Call after the cluster has recovered."""
         self._ends.set()
         faults = []
         for program in self._programs:

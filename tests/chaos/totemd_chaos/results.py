@@ -1,4 +1,4 @@
-"""What a run was like, for people and as JSON."""
+"""The results of a chaos run, as text and as JSON."""
 
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
@@ -12,7 +12,7 @@ from totemd_chaos.checks import MEBIBYTE, Usage
 
 @dataclass
 class Round:
-    """One round: faults, calm, judgement."""
+    """The results of one round of fault injection, recovery and checking."""
 
     seed: str
     faults: int
@@ -22,15 +22,15 @@ class Round:
     view_changes: int = 0
     lives: int = 0
     longest_silence_s: float = 0.0
-    """Between two deliveries, anywhere."""
+    """Longest interval without a delivery on any node."""
     settled_s: float = 0.0
-    """From the end of the faults to one ring."""
+    """Time from the end of the faults until all nodes were in one ring."""
     asked: int = 0
-    """What programs have asked of the cluster's files and locks, and were told."""
+    """Number of file and lock requests that were answered."""
     unanswered: int = 0
-    """Of which nobody knows whether it was done."""
+    """Number of requests with an unknown outcome."""
     torn: int = 0
-    """Messages of real nodes that new members of a ring could not deliver."""
+    """Number of messages from corosync nodes that new members of a ring could not deliver."""
     violations: list[str] = field(default_factory=list)
 
 
@@ -46,7 +46,7 @@ class Result:
     usage: list[Usage] = field(default_factory=list)
     daemons_started: int = 0
     ended_on_their_own: int = 0
-    """Real daemons that aborted or gave up."""
+    """Number of corosync daemons that aborted or exited unasked."""
     violations: list[str] = field(default_factory=list)
     kept: str = ""
     """Where the recordings are."""
@@ -60,7 +60,7 @@ class Result:
 
 
 def measure(events: Iterable[Event], into: Round) -> None:
-    """Take a round's figures from its history."""
+    """Compute a round's statistics from its history."""
     rings: set[RingId] = set()
     lives: set[int] = set()
     last: float | None = None
@@ -82,7 +82,7 @@ def measure(events: Iterable[Event], into: Round) -> None:
 
 
 def summary(result: Result) -> str:
-    """The figures, for people."""
+    """Format the results as human-readable text."""
     rounds = result.rounds
     accepted, deliveries = sum(one.accepted for one in rounds), sum(one.deliveries for one in rounds)
     rings, changes = sum(one.rings for one in rounds), sum(one.view_changes for one in rounds)

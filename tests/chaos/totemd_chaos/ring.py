@@ -1,4 +1,4 @@
-"""The ring that suffers: daemons of both kinds, a recorder beside each, and the faults that are done to them."""
+"""The ring under test: totemd and corosync daemons, a recording client on each node, and fault injection."""
 
 import os
 import signal
@@ -27,14 +27,14 @@ TICK_S = 0.02
 LIVES_PER_NODE = 100_000
 SAMPLE_PERIOD_S = 2.0
 LEAVE_PATIENCE_S = 20.0
-"""Within this a daemon that was asked to stop has ended (not counting pauses)."""
+"""Time within which a daemon must exit after a stop request, excluding pauses."""
 
 SOURCE = Path(__file__).parent / "recorder_cpg.c"
 
 
 @dataclass
 class Sample:
-    """What one daemon occupied at one moment."""
+    """One sample of a daemon's resource usage."""
 
     time: float
     rss_bytes: int
@@ -44,7 +44,7 @@ class Sample:
 
 @dataclass
 class DaemonRun:
-    """One daemon from its start to its end, by CLOCK_MONOTONIC."""
+    """One run of a daemon, from start to exit. Times are CLOCK_MONOTONIC."""
 
     node: int
     kind: str
@@ -54,9 +54,9 @@ class DaemonRun:
     status: int | None = None
     """Its exit status; negative: killed by that signal."""
     asked: set[int] = field(default_factory=set)
-    """Signals that we have sent it to end it."""
+    """The termination signals that the test sent to the daemon."""
     began: bool = True
-    """Whether it came as far as to say who it is. Before that a signal ends it as any program that is being loaded."""
+    """Whether the daemon logged its node id. Before that, signals still have their default effect."""
     samples: list[Sample] = field(default_factory=list)
     terminated: float | None = None
     """When it was first sent SIGTERM."""
@@ -103,7 +103,7 @@ class ChaosRing:
             raise LabError(f"nodes {sorted(self._start_at)} did not end within {timeout_s} s")
 
     def tick(self) -> None:
-        """What is to be done all the time: note ends, start what is due, take samples."""
+        """Do the periodic work: record exits, start the nodes that are due, and sample resource usage."""
         now = time.monotonic()
         for store in self.stores.values():
             store.tick()
@@ -111,7 +111,7 @@ class ChaosRing:
             self._note_end(node, now)
         for nodeid, due in sorted(self._start_at.items()):
             node = self.lab.node(nodeid)
-            # Real nodes abort when newcomers come within the same instant.
+            # corosync nodes abort when several nodes join at the same instant.
             spaced = "C" not in self.kinds or now - self._last_start >= STAGGER_S
             if now >= due and spaced and not node.running() and not self._without_interface(nodeid):
                 del self._start_at[nodeid]
@@ -136,7 +136,7 @@ class ChaosRing:
             daemon.status = node.wait_end(1.0)
             daemon.began = node.kind != "T" or " is node " in node.log_text()
             del self._current[node.nodeid]
-            # Whoever ended on its own is judged later, and goes on like the others.
+            # Restart a daemon that exited unasked like any other; its exit is checked later.
             self._start_at.setdefault(node.nodeid, now + 0.5)
 
     def _sample(self, node: Node, now: float) -> Sample | None:
@@ -153,7 +153,7 @@ class ChaosRing:
     # the recorders
 
     def start_recorders(self, tag: str, first_life: int) -> list[Path]:
-        """One recorder beside each node. Returns their files, by node."""
+        """Start a recorder on each node. Return their output files in node order."""
         paths = []
         for node in self.lab.nodes:
             path = node.directory / f"recording{tag}"
@@ -171,7 +171,7 @@ class ChaosRing:
         return paths
 
     def stop_sending(self) -> None:
-        """Let the recorders only listen."""
+        """Tell the recorders to stop sending but keep recording."""
         for process in self._recorders:
             process.signal(signal.SIGUSR1)
 
@@ -192,7 +192,7 @@ class ChaosRing:
     # the faults
 
     def play(self, schedule: list[Action], seconds: float, progress: Callable[[str], None]) -> None:
-        """Commit the faults of one round. Returns after `seconds`, with some of their effects still in force."""
+        """Inject one round's faults. Returns after `seconds`, when some faults may still be active."""
         begin = time.monotonic()
         ends: list[tuple[float, Action]] = []
         waiting = list(schedule)
@@ -210,7 +210,7 @@ class ChaosRing:
             time.sleep(TICK_S)
 
     def calm(self) -> None:
-        """End all that is in force; returns when every daemon has been started."""
+        """End all active faults, and wait until every daemon has been started."""
         for action in list(self._in_force):
             self._end(action)
         for node in self.lab.nodes:
@@ -269,7 +269,7 @@ class ChaosRing:
                 self._guests.pop(action, None)
 
     def _stop_and_go(self, node: Node) -> None:
-        """Have the node's daemon and its store stand still, or go on, as the faults in force want it."""
+        """Suspend or resume the node's daemon and store according to the active faults."""
         faults = {action.fault for action in self._in_force if node.nodeid in action.nodes}
         self._signal(node, signal.SIGSTOP if faults & {Fault.PAUSE, Fault.FROZEN} else signal.SIGCONT)
         if node.nodeid in self.stores:
@@ -277,7 +277,7 @@ class ChaosRing:
             self.stores[node.nodeid].signal(signal.SIGSTOP if stands else signal.SIGCONT)
 
     def _storm(self, begin: float) -> None:
-        """The storm's node is killed as soon as it has run for a period, and started again at once."""
+        """Kill and immediately restart the target of a restart storm once it has run for STORM_PERIOD_S."""
         for action in self._in_force:
             daemon = self._current.get(action.nodes[0])
             if action.fault is Fault.STORM and daemon and time.monotonic() - daemon.started >= STORM_PERIOD_S:
@@ -305,16 +305,16 @@ class ChaosRing:
         if node.running():
             os.kill(node.pid, number)
 
-    # what is asked of it
+    # queries
 
     def whole(self) -> View | None:
-        """The ring of all nodes, if all say that they are in it."""
+        """Return the common view if every node reports the same ring with full membership, otherwise None."""
         views = set(self.views())
         view = views.pop()
         return view if not views and view is not None and len(view.members) == len(self.lab.nodes) else None
 
     def views(self) -> list[View | None]:
-        """What each node says of the cluster."""
+        """Return each node's view of the cluster."""
         return [_view(node) for node in self.lab.nodes]
 
     def close(self) -> None:
@@ -328,12 +328,12 @@ class ChaosRing:
 
 def _view(node: Node) -> View | None:
     if isinstance(node, TotemdNode) and (native.status(node.socket) or {}).get("ring_state") != "operational":
-        # Who gathers still names the ring that it has left, and may end up alone.
+        # A node in gather still reports its previous ring, and may end up alone.
         return None
     try:
         return node.view()
     except subprocess.TimeoutExpired:
-        # A real node's own tool gets no answer.
+        # corosync did not answer its own tool.
         return None
 
 
@@ -343,7 +343,7 @@ def compile_client_with_math(directory: Path) -> Path:
 
 
 def join_blindly(node: Node) -> object:
-    """A process that joins the group and reads nothing; it is gone when this is dropped."""
+    """Join the group with a client that never reads. Dropping the returned object disconnects it."""
     if not isinstance(node, TotemdNode):
         return None
     connection = recorder.connect(str(node.socket))

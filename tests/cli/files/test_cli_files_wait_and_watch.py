@@ -111,7 +111,7 @@ def test_a_burst_is_one_run_and_paths_are_never_code(store, capfd):
 
 
 HELD = "touch running; timeout 60 sh -c 'until rm go 2>/dev/null; do sleep 0.01; done'; rm running; exit 1"
-"""A run that lasts until the test creates `go`, and fails."""
+"""A command that blocks until the test creates the file `go`, then fails."""
 
 
 @pytest.mark.timeout(120)

@@ -1,4 +1,4 @@
-"""What files a managed cluster's configuration may have a machine write."""
+"""The path allowlist: which files a managed cluster's configuration may make a host write."""
 
 from pathlib import Path
 
@@ -32,7 +32,7 @@ def logging_to(path: object, more: str = "", *, used: str = "yes") -> Configurat
 
 @pytest.fixture
 def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The state directory; logs are below "log" beside it."""
+    """Return the state directory. The log directory is its sibling "log"."""
     for name in ("state", "log", "elsewhere"):
         (tmp_path / name).mkdir()
     monkeypatch.setattr(places, "LOG_DIRECTORY", tmp_path / "log")
@@ -59,7 +59,7 @@ def test_a_new_log_file_elsewhere_is_refused_and_not_written(state: Path) -> Non
         assert "logging.logfile: /etc/cron.d/x is not below" in objection, begins
         assert found.permitted(here.logging) == here.logging
         assert not found.permitted(elsewhere.logging).to_logfile
-    # What was in force in the last life is no better at the next start.
+    # A restart does not allow a path just because it was in the active configuration.
     assert not PathAllowlist(state).permitted(elsewhere.logging).to_logfile
 
 
@@ -72,7 +72,7 @@ def test_a_subsystem_log_file_elsewhere_is_rejected_too(state: Path) -> None:
 
 
 def test_an_existing_log_path_stays_allowed(state: Path) -> None:
-    """A cluster that was made of a file, or by an earlier totemd, goes on to log where it did."""
+    """A cluster created from an existing file, or by an earlier totemd, keeps its log path."""
     chosen = logging_to("/srv/logs/totemd.log")
     assert PathAllowlist(state).permitted(chosen.logging) == chosen.logging
     PathAllowlist(state).open(chosen)

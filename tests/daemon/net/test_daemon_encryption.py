@@ -1,4 +1,4 @@
-"""The key file as the shell reads it, and that open rings do without everything that seals."""
+"""How the daemon reads the key file, and that unencrypted rings need none of the encryption code."""
 
 import errno
 import subprocess
@@ -32,7 +32,7 @@ def test_keys_are_read(tmp_path: Path) -> None:
     path.write_bytes(secret)
     path.chmod(0o600)
     assert read_keys(path) == (KeyRing(Key.of(secret)), None)
-    # A key that is on its way out may be whatever it was.
+    # Keys that are being retired are exempt from the checks.
     ring = KeyRing(Key.of(secret[:32]), (Key.of(bytes(32)),), (Key.of(bytes(33)),))
     path.write_bytes(ring.to_bytes())
     path.chmod(0o640)

@@ -1,4 +1,4 @@
-"""What goes into one system call, and that the same datagrams come out of it."""
+"""UDP segmentation offload: how datagrams are batched into one system call, and that they arrive unchanged."""
 
 import socket
 from contextlib import closing
@@ -53,13 +53,13 @@ def test_split_loses_no_data_for_any_control_message(data: bytes, control: list[
 
 
 def packets(count: int) -> list[bytes]:
-    """Of a visit of the token: full ones, and one that is not."""
+    """Return the packets of one token visit: `count` full-size packets and a short one."""
     head = bytes((0, 0, 0, PacketType.MCAST))
     return [head + number.to_bytes(4, "big") + bytes(1464) for number in range(count)] + [head + b"last"]
 
 
 def test_receiver_without_gro_gets_single_datagrams() -> None:
-    """As corosync's are."""
+    """corosync's sockets do not use GRO."""
     with (
         closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as sender,
         closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as receiver,

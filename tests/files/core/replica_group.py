@@ -1,4 +1,4 @@
-"""Replicas in one order of messages, step by step: each has a disk, and can stand still, be cut off, or end."""
+"""Step-by-step simulation of replicas with totally ordered messages, disks, stalls, partitions and crashes."""
 
 from collections import deque
 from math import inf
@@ -18,7 +18,7 @@ TICK_S = 0.02
 
 
 class Member:
-    """A store's life."""
+    """One incarnation of a store."""
 
     def __init__(self, group, nodeid, life, disk):
         self.group = group
@@ -29,7 +29,7 @@ class Member:
         self.outbox = deque()
         self.unwritten = deque()
         self.stands = False
-        """It hears nothing, and its clock calls nobody."""
+        """Whether the store is stalled: it processes no messages and no timers."""
         self.disk_stands = False
         self.answers = {}
         self.aside = []
@@ -62,11 +62,11 @@ class Member:
             self.heard.append(("witness_replied", self.group.answer_report(self.nodeid, effect)))
 
     def put(self, path, data=b"x", timeout_s=10.0):
-        """A program wants it; the number of the operation."""
+        """Submit a client write and return the operation's number."""
         return self.replica.submit(Change((Put(path, data),)), self.group.now, timeout_s)
 
     def step(self):
-        """Do one thing, if there is one."""
+        """Process one pending item, if any."""
         now, replica = self.group.now, self.replica
         if self.unwritten and not self.disk_stands:
             effect = self.unwritten.popleft()
@@ -102,7 +102,7 @@ class Group:
         self.listed = range(1, count + 1)
         self.members = {}
         self.order = []
-        """All that was multicast: the sender, and the message if it came as one part."""
+        """The sender and content of each unfragmented multicast, in order."""
         self.saved_marks = {}
         """By disk: the high-water marks of stores that have ended."""
         self.refused = 0
@@ -116,7 +116,7 @@ class Group:
         return self.members[nodeid]
 
     def start(self, *nodeids, new_disks=False, disk=None):
-        """Stores begin there, on what their disks have, or this one."""
+        """Start stores on these nodes, using their existing disks, new disks, or `disk`."""
         for nodeid in nodeids:
             self._lives += 1
             if new_disks:
@@ -126,14 +126,14 @@ class Group:
         self._tell_views()
 
     def end(self, *nodeids):
-        """Stores end without a word; what was not written is lost."""
+        """Crash the stores on these nodes. Unwritten data is lost."""
         for nodeid in nodeids:
             member = self.members.pop(nodeid)
             self.saved_marks[member.disk] = member.replica.marks.items()
         self._tell_views()
 
     def part(self, *parts):
-        """The ring falls apart, or comes together: these nodes hear each other, and who has most of them has quorum."""
+        """Split or merge the ring into these partitions. A partition with a majority has quorum."""
         before, self._parts = self._parts, [set(part) for part in parts]
         for nodeid, member in self.members.items():
             left = next(part for part in before if nodeid in part) - self._part_of(nodeid)
@@ -142,7 +142,7 @@ class Group:
         self._tell_views()
 
     def cut(self, *parts):
-        """The same, but nobody has noticed it yet."""
+        """Partition the network like `part`, without notifying the members."""
         self._parts = [set(part) for part in parts]
 
     def _part_of(self, nodeid):
@@ -159,21 +159,21 @@ class Group:
         return 2 * len(part) > len(self.listed)
 
     def multicast(self, sender, data):
-        """To all that hear the sender."""
+        """Deliver to all members in the sender's partition."""
         if data.startswith(b"\0\0\0\0\0\0\0\1"):
             self.order.append((sender.me, decode_message(data[8:])))
         for nodeid in self._part_of(sender.nodeid) & self.members.keys():
             self.members[nodeid].heard.append(("received", sender.me, data))
 
     def whisper(self, sender, whisper):
-        """To one of them; every fifth gets lost."""
+        """Send an unordered unicast within the sender's partition. Every fifth one is dropped."""
         self.whispers += 1
         other = self.members.get(whisper.member[0])
         if self.whispers % 5 and other is not None and other.nodeid in self._part_of(sender.nodeid):
             other.heard.append(("whispered", sender.me, whisper.data))
 
     def say(self, nodeid, message):
-        """Have the store there multicast this."""
+        """Multicast a message from this node's store."""
         for part in split(encode_message(message)):
             self.multicast(self[nodeid], part)
 
@@ -182,12 +182,12 @@ class Group:
         return [message for _, message in self.order if isinstance(message, kind)]
 
     def step(self):
-        """Everybody does one thing; whether anybody did."""
+        """Step every member once, and return whether any made progress."""
         did = [member.step() for member in list(self.members.values())]
         return any(did)
 
     def settle(self, seconds=0.0):
-        """Until nobody has anything to do, and that for so long."""
+        """Advance the clock by `seconds`, running all members until they are idle."""
         until = self.now + seconds
         while True:
             while self.step():
@@ -199,10 +199,10 @@ class Group:
 
     @property
     def writable(self):
-        """The nodes on which something can be changed."""
+        """The nodes that accept writes."""
         return {nodeid for nodeid, one in self.members.items() if not (one.replica.reason or one.replica.behind)}
 
     def check_alike(self, *nodeids):
-        """They have the same files, and can be written."""
+        """Assert that these nodes have identical files and accept writes."""
         assert self.writable >= set(nodeids)
         assert len({self[nodeid].replica.state.digest() for nodeid in nodeids}) == 1

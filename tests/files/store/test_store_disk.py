@@ -1,4 +1,4 @@
-"""Journal and database together: whatever was written is there again, whenever the process or the machine ends."""
+"""Journal and database together: completed writes survive a process or host crash at any point."""
 
 import errno
 import os
@@ -34,7 +34,7 @@ LIFE = b"12345678"
 
 
 class Writer:
-    """What a replica does with its disk."""
+    """Uses a Disk the way a replica does."""
 
     def __init__(self, disk):
         self.disk = disk
@@ -47,7 +47,7 @@ class Writer:
             self._written.set()
 
     async def wait(self):
-        """Until all is on the disk."""
+        """Wait until all changes are on disk."""
         self._written = trio.Event()
         with trio.fail_after(10):
             await self._written.wait()
@@ -86,7 +86,7 @@ async def writing(directory):
 
 
 async def images(writer, directory, number):
-    """What a machine finds that ends now."""
+    """Copy the directory as it would be after a host crash at this moment."""
     async with writer.disk._database_lock:
         return shutil.copytree(directory, directory.parent / f"{directory.name}-{number}")
 
@@ -100,7 +100,7 @@ def loaded(directory):
 
 @pytest.fixture
 def small(monkeypatch):
-    """Files that are full after a few changes."""
+    """Shrink the journal files so that a few changes fill them."""
     monkeypatch.setattr(journal, "PART_BYTES", 5 * journal.BLOCK_BYTES)
     monkeypatch.setattr(journal, "GROWS_BYTES", journal.BLOCK_BYTES)
 
@@ -180,7 +180,7 @@ def test_old_versions_include_every_change(tmp_path):
 
 
 def test_a_disk_error_is_reported_and_retried(tmp_path, monkeypatch):
-    """The journal has no room, and then the database neither."""
+    """First the journal runs out of space, then the database."""
     full = OSError(errno.ENOSPC, "No space left on device")
     refusing = []
 
@@ -216,7 +216,7 @@ def test_a_disk_error_is_reported_and_retried(tmp_path, monkeypatch):
 
 
 def test_a_store_starts_while_its_database_is_unwritable(tmp_path, small, monkeypatch):
-    """And whenever it ends then, what the journal has is enough."""
+    """If the store then crashes at any point, the journal is sufficient for recovery."""
 
     def refuse(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -257,7 +257,7 @@ def test_a_new_database_ignores_the_journal_of_another(tmp_path):
 
 
 def test_a_journal_of_earlier_versions_is_read(tmp_path):
-    """Its batches were written when all was done, and say what that led to."""
+    """Earlier versions wrote each batch after applying it, and included the resulting version and digest."""
 
     async def write():
         async with writing(tmp_path / "a") as writer:
@@ -294,7 +294,7 @@ def test_a_replica_with_format_2_digests_is_migrated(tmp_path, monkeypatch):
     assert set(loaded(image).state.tree.entries()) == wanted
     image, wanted = trio.run(write, image)
     assert set(loaded(image).state.tree.entries()) == wanted
-    # From then on they are checked again.
+    # After the format upgrade, checksums are verified again.
     monkeypatch.setattr(Entry, "digest", lambda entry: entry.version)
     with pytest.raises(MachineError, match="does not match its checksum"):
         loaded(image)
@@ -308,7 +308,7 @@ def test_a_gap_in_the_journal_is_reported(tmp_path):
             await writer.put("a", b"1")
             await writer.disk.ask(Database.tidy, 0)
             await writer.put("a", b"2")
-            # Somebody has brought back an older database.
+            # Simulate restoring an older database.
             late = await images(writer, tmp_path / "a", 1)
             data = (late / "files.sqlite-operations1").read_bytes()
             (early / "files.sqlite-operations1").write_bytes(data[data.rfind(COPY) :])
@@ -321,7 +321,7 @@ def test_a_gap_in_the_journal_is_reported(tmp_path):
 
 @pytest.fixture(scope="module")
 def crashed(tmp_path_factory):
-    """A disk after a crash: eight batches of several sizes, three of them in the database; the state after each."""
+    """Return a crash image with eight batches of varying size, three in the database, and the state after each."""
     directory = tmp_path_factory.mktemp("crashed") / "a"
 
     async def write():
@@ -348,7 +348,7 @@ def test_a_damaged_byte_loses_nothing_silently_but_the_last_batch(tmp_path_facto
     place = [at for at in range(0, len(data), journal.BLOCK_BYTES) if data[at : at + 16] == COPY][number]
     data[place + offset % (journal._HEADER.size + journal._HEADER.unpack_from(data, place)[1])] ^= 1 << bit
     file.write_bytes(data)
-    # A second start finds the same.
+    # A second start gives the same result.
     for _ in range(2):
         disk = Disk(image / "files.sqlite", COPY)
         disk.close()
@@ -390,7 +390,7 @@ def test_startup_runs_at_a_lower_cpu_priority(tmp_path, monkeypatch):
     before = os.getpriority(os.PRIO_PROCESS, 0)
     disk = Disk(tmp_path / "files.sqlite", COPY)
     assert priorities == [min(19, before + disk_module.STARTUP_NICE)]
-    # Nobody else is slower for it, nor the thread that writes from then on.
+    # All other threads keep their priority, including the one that does the later writes.
     threads = {os.getpriority(os.PRIO_PROCESS, thread.native_id) for thread in threading.enumerate()}
     disk.close()
     assert threads == {before}

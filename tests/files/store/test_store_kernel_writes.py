@@ -1,4 +1,4 @@
-"""The numbers of system calls, also those of machines that the tests do not run on."""
+"""System call numbers, including those of architectures that the tests do not run on."""
 
 import re
 from pathlib import Path

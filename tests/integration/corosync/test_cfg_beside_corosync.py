@@ -1,5 +1,7 @@
-"""corosync-cfgtool on other networks than the usual one, and corosync-quorumtool where nobody counts votes: what they
-print, and what becomes of the node, as with corosync."""
+"""corosync-cfgtool on unusual networks, and corosync-quorumtool without a quorum provider.
+
+The output and the effect on the node must be the same as with corosync.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -27,7 +29,7 @@ def tool(lab: Lab, nodeid: int, command: str) -> str:
 
 
 def cfgtool(lab: Lab) -> str:
-    """Everything that cfgtool does, until both nodes have ended."""
+    """Run every cfgtool operation, ending with the shutdown of both nodes. Return the transcript."""
     lab.start()
     lab.wait_formed()
     words = ["-s", "-sb", "-n", "-a 1", "-a 2", "-a 9", "-a 0", "-R", "-L", "-k 9", "-H"]
@@ -40,7 +42,7 @@ def cfgtool(lab: Lab) -> str:
 
 
 def compare(make_lab: LabMaker, settings: RingSettings, script: Callable[[Lab], str], nodes: int = 2) -> str:
-    """Play the script on both kinds. Returns what both print."""
+    """Run the script on corosync and on totemd, assert that the output is equal, and return it."""
     real, ours = (script(make_lab(kind * nodes, settings)) for kind in "CT")
     assert ours == real
     return ours

@@ -1,4 +1,4 @@
-"""libcmap and corosync-cmapctl, unmodified, get from totemd what they get from the real daemon."""
+"""Unmodified libcmap and corosync-cmapctl get the same responses from totemd as from corosync."""
 
 import re
 import sys
@@ -16,20 +16,20 @@ from totemd_lab.ring import Lab, LabMaker, wait_until
 pytestmark = [pytest.mark.root, pytest.mark.corosync]
 
 BETTER = (
-    # A type that does not exist, without a value: the real daemon stores it, and cannot say what it has.
+    # An invalid type without a value: corosync stores the key but cannot read it back.
     (r"(set 'probe.value' type (?:-1|0|13|14) ''): 1$", r"\1: 7"),
-    # The same for what clears statistics.
+    # The same for the keys that clear statistics.
     (r"(set 'stats.clear.[a-z]+' type 99 '\\x01'): 1$", r"\1: 7"),
-    # Bits that mean nothing, which the real daemon refuses in its other map alone.
+    # Undefined tracking flags, which corosync rejects only in its other map.
     (r"(track (?:-|'stats\.[a-z._]*'|'totem\.'|'ab') 16): 1\nuntrack: 1$", r"\1: 7\nuntrack: 9"),
 )
-"""What totemd answers on purpose otherwise, as patterns of the real answers."""
+"""Intentional differences: a pattern for corosync's response, and totemd's response as its replacement."""
 
 NOT_OURS = re.compile(
     r"(resources|internal_configuration\.service\.[467]|runtime\.services\.(mon|wd|pload))\.|"
     r"(logging\.logfile|system\.state_dir) "
 )
-"""Keys of services that totemd has not got, and those that differ between any two nodes."""
+"""Keys of services that totemd lacks, and keys that differ between any two nodes."""
 
 COUNTED = re.compile(r"^(runtime\.services\.\w+\.\d\.[rt]x \(u64\)) = \d+$|^(stats\.\S+ \(\S+\)) = .*$", re.MULTILINE)
 CONNECTION = re.compile(r"service(\d)\.\d+\.0x[0-9a-f]+\.")
@@ -98,7 +98,7 @@ def test_cmapctl_prints_the_same(make_lab: LabMaker, tmp_path: Path) -> None:
         for step in "|".join(STEPS).format(file=file).split("|"):
             said.append(f"$ {step}\n{tool(node, *step.split())}")
             if " t." not in step:
-                time.sleep(0.1)  # what acts by itself has acted
+                time.sleep(0.1)  # let the key's side effects finish
         return said
 
     assert transcript(started(make_lab, "T").nodes[0]) == transcript(started(make_lab, "C").nodes[0])

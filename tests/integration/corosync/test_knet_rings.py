@@ -20,7 +20,7 @@ LOST = "the token was lost"
 
 
 def settings(links: int, keyfile: Path | None = None, cipher: str = "aes256", hash_name: str = "sha256"):
-    """A ring on so many links; encrypted if there is a key."""
+    """Return the settings for a ring with `links` links, encrypted if a key file is given."""
     totem = {"crypto_cipher": cipher, "crypto_hash": hash_name, "keyfile": str(keyfile)} if keyfile else {}
     others = tuple(f"10.78.{link}.{{}}" for link in range(1, links))
     return RingSettings("knet", totem=totem, further_networks=others)
@@ -37,7 +37,7 @@ def new_key(file: Path) -> Path:
 
 
 def one_order(lab: Lab, libcpg_program: Path, per_node: int = 50, big: int = 0, during=lambda: None) -> None:
-    """All nodes send at once and record the same sequence, whatever happens `during` that."""
+    """Send from all nodes while `during` runs, and assert that they record the same sequence."""
     nodes = lab.running()
     expected = len(nodes) * (per_node + big)
     plans = [
@@ -81,7 +81,7 @@ def test_keys_and_links_change_while_the_ring_works(make_lab: LabMaker, tmp_path
     other = new_key(tmp_path / "other")
     steps = [
         (members, settings(2, other, "aes128", "sha1")),
-        # Not a hash alone: libknet 1.25 then reckons sizes with memory that it has not set, and may fall silent.
+        # No hash-only step: libknet 1.25 then computes sizes from uninitialized memory and may stop sending.
         (members, settings(2, other, "aes192", "sha512")),
         (members, settings(2)),
         ([replace(member, further=()) for member in members], settings(1)),
@@ -90,21 +90,21 @@ def test_keys_and_links_change_while_the_ring_works(make_lab: LabMaker, tmp_path
     for step, (lab.members, wanted) in enumerate(steps):
         for node in lab.nodes:
             lab.configure(node, wanted)
-        # Each kind asks once in a while.
+        # totemd and corosync take turns requesting the reload.
         asked = (
             lab.of_kind("T")[0].control("reload") if step % 2 else lab.of_kind("C")[0].tool("corosync-cfgtool", "-R")
         )
         assert asked[0] == 0, asked
         loaded = wait_until(lambda count=step + 1: all(reloads(node) >= count for node in lab.of_kind("T")), 10)
         assert loaded, lab.describe()
-        # Longer than a link is given to answer.
+        # Longer than the link's ping timeout.
         time.sleep(2.5)
         assert lab.wait_formed() == before, lab.describe()
 
     def links() -> str:
         return lab.of_kind("C")[0].tool("corosync-cfgtool", "-n")[1]
 
-    # A busy libknet needs seconds for a link that came back, to its own kind, too.
+    # A busy libknet takes seconds to notice a recovered link, even between corosync nodes.
     assert wait_until(lambda: links().count("enabled connected") == 2 * (len(members) - 1), 20), links()
 
 
@@ -117,12 +117,12 @@ def reloads(node: TotemdNode) -> int:
 def test_messages_keep_their_order_while_a_link_is_cut_and_packets_are_lost(
     make_lab: LabMaker, libcpg_program: Path, key: Path, kinds: str
 ) -> None:
-    # By its defaults libknet gives up a link for one lost ping, also to its own kind; that may be the one that is left.
+    # By default libknet drops a link after one lost ping, even between corosync nodes. It may be the last link.
     pings = {"knet_ping_interval": "200", "knet_ping_timeout": "1200"} if "C" in kinds else {}
     lab = make_lab(kinds, replace(settings(2, key), knet_link=pings))
     lab.start()
     before = lab.wait_formed()
-    # Links that are new are given up late by real nodes.
+    # corosync is slow to declare a new link down.
     time.sleep(10 if "C" in kinds else 1)
 
     def cut() -> None:
@@ -137,7 +137,7 @@ def test_messages_keep_their_order_while_a_link_is_cut_and_packets_are_lost(
         faults.lose(node, 1)
     one_order(lab, libcpg_program, per_node=660, big=7, during=cut)
     if "C" in kinds:
-        # A busy libknet may stand still for a token timeout when a link comes back among losses.
+        # A busy libknet may stall for a token timeout when a link recovers under packet loss.
         return
     assert lab.wait_formed() == before, lab.describe()
     assert not any(LOST in node.log_text() for node in lab.of_kind("T"))

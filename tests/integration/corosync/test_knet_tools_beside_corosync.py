@@ -1,6 +1,6 @@
-"""corosync's tools show of a ring of totemd nodes on knet what they show of real ones, byte for byte.
+"""On knet, corosync's tools print byte-identical output for totemd and corosync nodes.
 
-Two clusters of three nodes with two links are kept for the whole module, as in test_tools_beside_corosync.
+All tests share two clusters of three nodes with two links, as in test_tools_beside_corosync.
 """
 
 import platform
@@ -45,7 +45,7 @@ def beside(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Beside]:
 
 
 def links_up(nodeid: int, count: int = 4) -> Run:
-    """Wait until a node sees so many links up, and has found out what they carry."""
+    """Wait until a node reports `count` links up and has discovered their MTU."""
     return Run("corosync-cfgtool -n", nodeid, until=rf"\A(?s:.*?enabled connected mtu: 1446){{{count}}}")
 
 
@@ -153,7 +153,7 @@ nodelist {"""
 
 
 def test_same_keys_of_settings(make_lab: LabMaker) -> None:
-    """Two links, of which none is link 0, and whatever else there is to set."""
+    """Uses two links, neither of them link 0, and sets all other options."""
     totem = {
         "knet_compression_model": "zlib",
         "knet_compression_threshold": "200",
@@ -167,7 +167,7 @@ def test_same_keys_of_settings(make_lab: LabMaker) -> None:
         (node,) = lab.nodes
         text = node.conf.read_text().replace("}\nnodelist {", OPTIONS)
         text = text.replace("ring0_addr", "ring2_addr").replace("ring1_addr", "ring4_addr")
-        # Without link 0 corosync finds its node by the machine's name alone.
+        # Without link 0, corosync identifies the local node only by hostname.
         node.conf.write_text(text.replace("name: n1", f"name: {platform.node()}"))
         lab.start()
         lab.wait_formed()

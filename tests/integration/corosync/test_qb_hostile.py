@@ -1,4 +1,4 @@
-"""Clients of corosync's libraries that come in crowds, crash, or spoil what they share with the daemon."""
+"""Clients of corosync's libraries that connect in large numbers, crash, or corrupt their shared memory."""
 
 import errno
 import subprocess
@@ -19,7 +19,7 @@ PATIENCE_S = 15.0
 
 
 def client(node: Node, *arguments: object, check: bool = True) -> str:
-    """Run a client beside the node to its end."""
+    """Run a client on the node to completion and return its output."""
     argv = [sys.executable, str(PROGRAM), *map(str, arguments)]
     return run(node.place, argv, timeout_s=120.0, check=check).stdout
 
@@ -29,7 +29,7 @@ def descriptors(node: Node) -> int:
 
 
 def shared_memory(node: Node) -> list[str]:
-    """What there is in the node's /dev/shm."""
+    """List the node's /dev/shm."""
     return run(node.place, ["ls", "-A", "/dev/shm"]).stdout.split()
 
 
@@ -115,7 +115,7 @@ def test_other_users_are_let_in_by_file_or_key(make_lab: LabMaker) -> None:
 
 
 def test_clients_connect_before_the_first_synchronization(make_lab: LabMaker) -> None:
-    """Until the first synchronization there is nothing to be told."""
+    """The daemon has no state to report before the first synchronization."""
     lab = make_lab("T", RingSettings(token_ms=800, token_coefficient_ms=0))
     node = lab.node(1)
     lab.start()
@@ -132,7 +132,7 @@ def test_clients_connect_before_the_first_synchronization(make_lab: LabMaker) ->
 
 @pytest.mark.parametrize("kind", ["shm", "socket"])
 def test_nothing_is_lost_by_a_sender_that_does_not_stop(make_lab: LabMaker, kind: str) -> None:
-    """Not even where the ring's queue, and all of the client's own, are full."""
+    """This holds even when the ring's queue and all of the client's queues are full."""
     lab = make_lab("T", RingSettings(token_ms=800, token_coefficient_ms=0))
     node = lab.node(1)
     node.conf.write_text(node.conf.read_text() + f"system {{\n  qb_ipc_type: {kind}\n}}\n")
@@ -148,7 +148,7 @@ def test_nothing_is_lost_by_a_sender_that_does_not_stop(make_lab: LabMaker, kind
 
 
 def test_nothing_is_lost_while_the_ring_changes(make_lab: LabMaker) -> None:
-    """Multicasts that come while the nodes synchronize wait; their sender has been told that they were sent."""
+    """Multicasts are queued during synchronization, because their sender has already been told they succeeded."""
     lab = make_lab("TT", RingSettings(token_ms=800, token_coefficient_ms=0))
     lab.start()
     lab.wait_formed()

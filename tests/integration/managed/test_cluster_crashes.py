@@ -1,4 +1,4 @@
-"""R06 with real daemons on loopback: kill -9 of either side of a join at each piece of the conversation, and again."""
+"""R06 with real daemons on loopback: kill -9 either side of a join at each protocol step, then retry."""
 
 import select
 import signal
@@ -15,7 +15,7 @@ from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_unti
 
 @pytest.fixture
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    # Short, because the path of a Unix socket may have 107 bytes.
+    # Short, because a Unix socket path is limited to 107 bytes.
     made = Machines(tmp_path_factory.mktemp("m"))
     try:
         yield made
@@ -24,7 +24,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 
 
 class Relay:
-    """Between joiner and member: passes on what both say, and acts before the piece number `at`."""
+    """A TCP proxy between joiner and member that runs an action before it forwards chunk number `at`."""
 
     def __init__(self, to: tuple[str, int], at: int) -> None:
         self._to = to
@@ -34,7 +34,7 @@ class Relay:
         self.contact = ("127.0.0.1", self._listening.getsockname()[1])
 
     def start(self, action: Callable[[], None]) -> None:
-        """Begin; `action` is what is to be done."""
+        """Start relaying, with `action` to be run before chunk number `at`."""
         self._action = action
         threading.Thread(target=self._serve, daemon=True).start()
 
@@ -54,7 +54,7 @@ class Relay:
         while True:
             for source in select.select([one, other], [], [])[0]:
                 data = source.recv(65536)
-                # Counted first: who waits for what the action does looks at the number.
+                # Count first: the test reads the counter as soon as it sees the action's effect.
                 self.pieces += 1
                 if self.pieces == self._at + 1:
                     self._action()
@@ -67,18 +67,17 @@ class Relay:
 
 
 def through(relay: Relay, text: str) -> str:
-    """The same ticket with another contact."""
+    """Return the ticket with the relay as its contact address."""
     known = parse_ticket(text)
     return Ticket((relay.contact,), known.fingerprint, known.secret, known.cluster, known.expires).to_text()
 
 
 PIECES = 13
-"""What is said in a join, in pieces as the relay sees them: the TLS handshake, and each message."""
+"""Number of chunks that the relay sees during a join: the TLS handshake and each message."""
 
 
 def test_r06_the_joiner_dies_at_every_step(machines: Machines) -> None:
-    """kill -9 of the joiner at each piece of the conversation: the member keeps its quorum and its votes, and in the
-    end a retry with the very same ticket succeeds."""
+    """The member keeps its quorum and votes after each kill -9, and a retry with the same ticket succeeds."""
     [hake] = cluster_of(machines, "hake")
     ling = machines.add("ling", 2)
     text = ticket(hake)
@@ -99,14 +98,13 @@ def test_r06_the_joiner_dies_at_every_step(machines: Machines) -> None:
         status = hake.status()
         assert (status["quorate"], status["votes"]["expected"]) == (True, 1)
     if joins.returncode:
-        # Also one that died when its daemon ran already goes on from there.
+        # The join also resumes if the command was killed after its daemon had started.
         ling.join(text)
     settled([hake, ling])
 
 
 def test_r06_the_member_dies_at_every_step(machines: Machines) -> None:
-    """kill -9 of the only member at pieces of the conversation: it comes back quorate, knows its ticket, and in the end
-    a retry with it succeeds."""
+    """After each kill -9 the only member restarts quorate and remembers the ticket, so a retry succeeds."""
     [hake] = cluster_of(machines, "hake")
     ling = machines.add("ling", 2)
     text = ticket(hake)
@@ -115,11 +113,11 @@ def test_r06_the_member_dies_at_every_step(machines: Machines) -> None:
         relay = Relay(contact, step)
         relay.start(lambda: hake.signal(signal.SIGKILL))
         words = ling.join_words(through(relay, text), "--timeout", "0")
-        # The last of --start and --no-start would count, so that no daemon runs yet.
+        # Replace --start with --no-start (the last one would win), so that no daemon runs yet.
         ling.run(*[word for word in words if word not in ("--start", ling.start_command)], "--no-start", status=None)
         relay.close()
         if relay.pieces <= step:
-            # It was told at once what it had lost, which takes fewer words.
+            # The resumed join got the lost reply immediately, which takes fewer messages.
             break
         wait_until(lambda: not hake.running, 5, "it was killed")
         hake.start()

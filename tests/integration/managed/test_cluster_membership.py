@@ -28,7 +28,7 @@ from totemd_lab.machines import Machine, Machines, cluster_of, settled, ticket, 
 
 @pytest.fixture
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    # Short, because the path of a Unix socket may have 107 bytes.
+    # Short, because a Unix socket path is limited to 107 bytes.
     made = Machines(tmp_path_factory.mktemp("m"))
     try:
         yield made
@@ -38,7 +38,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 
 @pytest.fixture(scope="module")
 def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    """A cluster of one node, hake, which stays one: what is tried with it is refused. The last test is an exception."""
+    """A shared single-node cluster (hake). Its tests attempt only rejected operations, except for the last test."""
     made = Machines(tmp_path_factory.mktemp("o"))
     try:
         made.create(made.add("hake", 1), token_ms=2000)
@@ -48,14 +48,14 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 
 
 def unmoved(machines: list[Machine]) -> list[Any]:
-    """What must not change for the others because of somebody who does not belong: votes, members, configuration."""
+    """Snapshot the state that a non-member must not affect: votes, members and configuration."""
     return [(machine.status()["votes"], machine.members()) for machine in machines] + [
         machine.config.read_bytes() for machine in machines
     ]
 
 
 def no_ring_formed(machines: list[Machine], logged_before: list[int]) -> None:
-    """Since then; but for rings that a machine formed which was too busy to pass the token on."""
+    """Assert that no ring formed after the given log offsets, unless an overloaded host lost the token."""
     for machine, before in zip(machines, logged_before, strict=True):
         news = machine.log.read_text()[before:]
         assert " formed: " not in news or "the token was lost" in news, news
@@ -88,7 +88,7 @@ def test_cluster_lifecycle(machines: Machines) -> None:
     for machine in (hake, ling, tope):
         assert [file.stat().st_mode & 0o777 for file in (machine.key, machine.state / "identity")] == [0o600, 0o600]
 
-    # What is refused, and changes nothing.
+    # Rejected requests change nothing.
     before = unmoved([hake, ling, tope])
     pike = machines.add("pike", 4)
     assert "has been used" in pike.join(first, status=1)
@@ -100,7 +100,7 @@ def test_cluster_lifecycle(machines: Machines) -> None:
     assert not pike.config.exists()
     assert not (pike.state / "identity").exists()
 
-    # R09, R08: removed while it is off, it comes back with its old disk and moves nobody.
+    # R09, R08: a node removed while offline restarts with its old state and does not affect the others.
     tope.stop()
     wait_until(lambda: len(hake.status()["members"]) == 2, 20, hake.log_tail())
     before_key = hake.key.read_bytes()
@@ -120,11 +120,11 @@ def test_cluster_lifecycle(machines: Machines) -> None:
     no_ring_formed([hake, ling], logged_before)
     tope.stop()
 
-    # Its own name is free; as a new node it is welcome.
+    # Its name is free again, so it can join as a new node.
     assert "node 4 (tope)" in tope.join(ticket(ling), "--replace")
     settled([hake, ling, tope])
 
-    # Leaving: nobody loses quorum, and the others get another key.
+    # A leave costs no node its quorum, and rotates the key.
     before_key = hake.key.read_bytes()
     said = json.loads(tope.run("leave", "--json").splitlines()[-1])
     assert (said["nodeid"], said["ended"]) == (4, True)
@@ -132,14 +132,14 @@ def test_cluster_lifecycle(machines: Machines) -> None:
     wait_until(lambda: hake.key.read_bytes() != before_key, 10, hake.log_tail())
     assert not hake.logged("non-primary")
 
-    # Whoever makes another cluster at their multicast address is warned: the key keeps the two apart.
+    # Creating another cluster on the same multicast address only warns: the keys keep the clusters separate.
     group = hake.config.read_text().partition("mcastaddr: ")[2].split()[0]
     options = ["--address", pike.address, "--mcast-addr", group, "--mcast-port", str(machines.port), *pike.files]
     assert f"sending to {group}" in pike.run("create", "lake", *options)
 
 
 def tope_joins_again(tope: Machine, hake: Machine) -> str:
-    """A join on a machine that is a node, whose daemon is not running as far as the command can see."""
+    """Attempt a join on an existing node whose daemon appears to be stopped. Return the error output."""
     words = [word for word in tope.join_words(ticket(hake)) if word]
     done = subprocess.run(
         [*tope.command(*words), "--socket", str(tope.directory / "no.sock")],
@@ -165,9 +165,9 @@ def test_remove_by_force_and_without_quorum(machines: Machines) -> None:
     assert "Removed node" in hake.run("remove", "ling", "--force")
     settled([hake])
     wait_until(lambda: not ling.running, 10, ling.log_tail())
-    # Its votes went before it did: of two nodes one could not have removed the other else.
+    # The node gave up its votes before leaving; otherwise one of two nodes could not have removed the other.
     assert hake.log.read_text().count("non-primary") == lost
-    # Whatever starts it again at once, it is not a member any more.
+    # Even if it is restarted immediately, it is no longer a member.
     ling.start()
     # It knows of its removal if that version reached it in time; otherwise the cluster tells it now.
     refusals = ("this host was taken out of the cluster", "was removed from the cluster")
@@ -176,13 +176,13 @@ def test_remove_by_force_and_without_quorum(machines: Machines) -> None:
 
 
 def two_node(machine: Machine) -> None:
-    """Have one of two nodes be enough."""
+    """Enable two_node, so that one of two nodes has quorum."""
     text = machine.run("config", "show").replace("quorum {\n", "quorum {\n    two_node: 1\n", 1)
     machine.run("config", "apply", "-", text=text)
 
 
 def test_a_third_node_replaces_a_dead_one_of_two(machines: Machines) -> None:
-    """Neither the survivor's quorum nor the next full start depends on the dead node, at no step."""
+    """At no step does the survivor's quorum, or the next cold start, depend on the dead node."""
     hake, ling = cluster_of(machines, "hake", "ling")
     two_node(hake)
     ling.stop(signal.SIGKILL)
@@ -266,7 +266,7 @@ def test_r07_duplicates(one: Machines) -> None:
 
 
 def test_a_blocked_network_path_is_reported(one: Machines) -> None:
-    """The joiner's port is taken, as by a daemon that runs there: nothing can be proven, and nothing is changed."""
+    """The joiner's port is in use, as if by a daemon. Connectivity cannot be verified, so nothing changes."""
     hake, ling = one.all["hake"], one.add("cod", 2)
     before = unmoved([hake])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
@@ -292,7 +292,7 @@ def test_create_rejects_bad_input_and_supports_a_dry_run(tmp_path: Path) -> None
 
 
 def test_bad_clients_on_the_join_port_do_not_block_a_join(one: Machines) -> None:
-    """Slow, silent, huge and senseless clients, plain and in TLS: they are cut off, and a node joins meanwhile."""
+    """Slow, idle, oversized and malformed requests, with and without TLS, are cut off while a node joins."""
     hake, ling = one.all["hake"], one.add("ling", 2)
     text = ticket(hake)
     known = parse_ticket(text)
@@ -324,12 +324,12 @@ def test_bad_clients_on_the_join_port_do_not_block_a_join(one: Machines) -> None
 
 
 def keys_of(machine: Machine) -> set[bytes]:
-    """All that are on its disk."""
+    """Return all secrets in the node's key file."""
     return {key.secret for key in KeyRing.parse(machine.key.read_bytes()).all()}
 
 
 def test_a_node_never_gets_a_key_from_before_it_joined(machines: Machines) -> None:
-    """Neither right after a change of keys, nor with the next one, nor by catching up with one that it missed."""
+    """Checked right after a key rotation, after the next one, and after catching up with a missed one."""
     hake, ling, tope = (machines.add(name, number) for number, name in enumerate(("hake", "ling", "tope"), 1))
     machines.create(hake, token_ms=2000)
     tope.join(ticket(hake))
@@ -348,7 +348,7 @@ def test_a_node_never_gets_a_key_from_before_it_joined(machines: Machines) -> No
     settled([hake, ling, tope])
     assert KeyRing.parse(ling.key.read_bytes()).sending == KeyRing.parse(hake.key.read_bytes()).sending
     assert not keys_of(ling) & before
-    # Who was there keeps them, to tell a node that was away for longer.
+    # Existing members keep the old keys, to update a node that was offline for longer.
     assert before < keys_of(hake)
     assert before < keys_of(tope)
 
@@ -373,7 +373,7 @@ def test_an_aborted_join_leaves_the_joiner_without_a_valid_key(machines: Machine
     wait_until(lambda: hake.key.read_bytes() != before_key, 15, hake.log_tail())
     wait_until(lambda: "eve" not in hake.config.read_text(), 5, hake.log_tail())
     assert [(node["nodeid"], node["state"]) for node in hake.ask("nodes", "--all")["nodes"]] == [(1, "member")]
-    # With its ticket it is as before.
+    # The ticket still works.
     ling = machines.add("ling", 2)
     ling.run(*ling.join_words(text))
     ling.adopt()
@@ -393,8 +393,10 @@ def test_a_joiner_must_prove_that_it_reached_the_members(one: Machines) -> None:
 
 
 def test_a_join_cannot_be_hijacked(machines: Machines) -> None:
-    """With a good ticket, and all that the world-readable configuration has of a node that is still joining, somebody
-    gets no key and does not undo its join: its daemon starts, and counts."""
+    """A valid ticket and a joining node's world-readable configuration are not enough to impersonate it.
+
+    The impostor gets no key and cannot undo the join: the real node's daemon starts, and its vote counts.
+    """
     hake, ling = machines.add("hake", 1), machines.add("ling", 2)
     machines.create(hake, token_ms=2000)
     used = ticket(hake)
@@ -421,7 +423,7 @@ def test_a_join_cannot_be_hijacked(machines: Machines) -> None:
 
 
 def test_a_voting_member_is_no_longer_marked_as_joining(machines: Machines) -> None:
-    """Also when nobody waited for it: what a later join may write anew is not its files."""
+    """This holds even if no command waited for the join, so that a later join cannot overwrite the node's files."""
     hake, ling = machines.add("hake", 1), machines.add("ling", 2)
     machines.create(hake, token_ms=2000)
     words = ling.join_words(ticket(hake))
@@ -434,7 +436,7 @@ def test_a_voting_member_is_no_longer_marked_as_joining(machines: Machines) -> N
 
 
 def configuration_of(machine: Machine) -> Configuration:
-    """What anybody on that machine may read."""
+    """Load the host's world-readable configuration."""
     text = machine.config.read_text()
     return load(
         text, file="corosync.conf", resolve=lambda name, version: [], local_addresses=[], local_override=machine.name

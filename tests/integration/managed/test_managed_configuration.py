@@ -1,6 +1,6 @@
-"""The replicated configuration of real daemons on loopback: one cluster, and what happens to its configuration in turn.
+"""The replicated configuration of real daemons on loopback. The tests run in sequence on one cluster.
 
-Each test begins with three nodes that have one version in force, and leaves them so.
+Each test starts and ends with three nodes that have the same active version.
 """
 
 import signal
@@ -24,7 +24,7 @@ from totemd.seal.keys import KeyRing
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[ManagedCluster]:
-    # Short, because the path of a Unix socket may have 107 bytes.
+    # Short, because a Unix socket path is limited to 107 bytes.
     with (
         tempfile.TemporaryDirectory(prefix="totemd-m-") as directory,
         ManagedCluster(Path(directory), token_ms=500) as made,
@@ -50,7 +50,7 @@ def version(node: ManagedNode) -> int:
 
 
 def new_version(cluster: ManagedCluster, node: ManagedNode, before: int) -> int:
-    """The version in force by now, on all. Numbers of refused changes are not used again."""
+    """Wait until all nodes have the new version, and return it. Rejected changes leave gaps in the numbering."""
     found = version(node)
     assert found > before
     cluster.wait_version(found)
@@ -58,7 +58,7 @@ def new_version(cluster: ManagedCluster, node: ManagedNode, before: int) -> int:
 
 
 def token_changed(text: str) -> str:
-    """Another text that is as good."""
+    """Return the configuration with a different, equally valid token timeout."""
     return text.replace("token: 500\n", "token: 5xx\n").replace("token: 510\n", "token: 500\n").replace("5xx", "510")
 
 
@@ -88,7 +88,7 @@ def test_a_change_on_one_node_applies_to_all(cluster: ManagedCluster, nodes: lis
 
 @pytest.fixture
 def full_disk(nodes: list[ManagedNode]) -> Iterator[ManagedNode]:
-    """The third node has a small state disk, which is full."""
+    """Put the third node's state directory on a small tmpfs, which the test can fill."""
     node = nodes[2]
     node.stop()
     kept = {path: path.read_bytes() for path in node.state.rglob("*") if path.is_file()}
@@ -108,7 +108,7 @@ def full_disk(nodes: list[ManagedNode]) -> Iterator[ManagedNode]:
 
 
 def fill(node: ManagedNode) -> Path:
-    """Take all the room that is left."""
+    """Use up the free space on the node's state disk."""
     waste = node.state / "waste"
     with suppress(OSError), waste.open("wb", buffering=0) as file:
         while file.write(bytes(4096)) == 4096:
@@ -118,8 +118,10 @@ def fill(node: ManagedNode) -> Path:
 
 @pytest.mark.root
 def test_one_full_disk_does_not_block_a_change(cluster: ManagedCluster, full_disk: ManagedNode, tmp_path: Path) -> None:
-    """The others change the configuration without it, and are told why. It stays a member, and when it comes back with
-    the old version it gets the new one."""
+    """The change succeeds, with a warning about the node that cannot store it.
+
+    That node remains a member, and fetches the new version when it restarts with the old one.
+    """
     cluster.wait_quorate()
     waste = fill(full_disk)
     first, before = cluster.nodes[0], version(cluster.nodes[0])
@@ -132,7 +134,7 @@ def test_one_full_disk_does_not_block_a_change(cluster: ManagedCluster, full_dis
     assert "No space left" in first.ctl("cluster", "rotate-key").stdout
     assert {version(node) for node in cluster.nodes} == {version(first)}
 
-    # A ring without one of the others: the full disk has room for its number.
+    # Force a new ring: its sequence number can be stored even on the full disk.
     cluster.nodes[1].stop()
     cluster.wait_quorate([first, full_disk])
     refused = first.ctl("cluster", "config", "apply", write(tmp_path / "n.conf", token_changed(first.text())), check=1)
@@ -140,7 +142,7 @@ def test_one_full_disk_does_not_block_a_change(cluster: ManagedCluster, full_dis
     cluster.nodes[1].start()
     cluster.wait_quorate()
 
-    # Started again it has the version before, and is given the present one with its key.
+    # The node restarts with the previous version, and fetches the current version and key.
     full_disk.kill()
     full_disk.start()
     cluster.wait_quorate()
@@ -243,7 +245,7 @@ def test_edit_and_rollback(cluster: ManagedCluster, nodes: list[ManagedNode], tm
 
 
 class Chatter(threading.Thread):
-    """A member of a group on one node: says numbers until it is told to stop, and keeps what is delivered."""
+    """A group member on one node that multicasts numbers until stopped, and records the deliveries."""
 
     def __init__(self, node: ManagedNode) -> None:
         super().__init__()
@@ -294,7 +296,7 @@ def test_rotating_the_key_loses_no_message(cluster: ManagedCluster, nodes: list[
     for chatter in chatters:
         for sender in chatters:
             heard = [data for data in chatter.delivered if data.startswith(b"%d:" % sender.node.nodeid)]
-            # Who joined later has not heard the others' first words.
+            # A member that joined later missed the others' first messages.
             numbers = [*range(sender.said)][-len(heard) + 1 :]
             assert heard == [*(b"%d:%d" % (sender.node.nodeid, n) for n in numbers), b"%d:end" % sender.node.nodeid]
     whole = chatters[0].delivered
@@ -336,7 +338,7 @@ def test_a_node_that_was_away_catches_up_with_changes_and_keys(
 def test_a_crash_at_any_step_costs_neither_quorum_nor_the_change(
     cluster: ManagedCluster, nodes: list[ManagedNode], tmp_path: Path, step: str, who: int, proposer: int
 ) -> None:
-    """Every step is tried on files alone in tests/daemon/managed/test_daemon_configuration_files.py."""
+    """tests/daemon/managed/test_daemon_configuration_files.py covers every step at the file level."""
     before, victim = version(nodes[0]), nodes[who]
     others = [node for node in nodes if node is not victim]
     victim.kill()
@@ -373,7 +375,7 @@ def test_a_node_rolls_back_by_itself_until_it_has_quorum(cluster: ManagedCluster
 
 
 def test_a_node_that_was_asked_to_leave_stays_after_ctrl_c(tmp_path: Path) -> None:
-    """The ring stands still, because a member does; when it goes on nobody wants the change any more."""
+    """A paused member stalls the ring. By the time the ring resumes, the request has been cancelled."""
     with (
         tempfile.TemporaryDirectory(prefix="totemd-m-") as directory,
         ManagedCluster(Path(directory), token_ms=8000) as cluster,
@@ -384,14 +386,14 @@ def test_a_node_that_was_asked_to_leave_stays_after_ctrl_c(tmp_path: Path) -> No
         with second.command("cluster", "leave") as leaving:
             assert leaving.stderr is not None
             assert "giving up this node's votes" in leaving.stderr.readline()
-            # The daemon takes requests in turn: it has read the other one when it answers this.
+            # The daemon handles requests in order, so this reply proves that it has read the leave request.
             second.json("status")
             leaving.send_signal(signal.SIGINT)
             assert leaving.wait(20) == 130
             assert "no change is pending" in leaving.stderr.read()
         third.go_on()
         cluster.wait_quorate()
-        # Whatever was proposed before has been decided on when this is.
+        # Once this change is decided, so are all earlier proposals.
         file = write(tmp_path / "new.conf", second.text().replace("token: 8000\n", "token: 8100\n"))
         second.ctl("cluster", "config", "apply", file)
         entries = second.json("cluster", "config", "history")["entries"]

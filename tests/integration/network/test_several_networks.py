@@ -1,4 +1,4 @@
-"""A managed, sealed ring on two networks: whichever fails, the ring and its messages go on."""
+"""A managed, encrypted ring on two networks keeps delivering messages when either network fails."""
 
 import os
 import re
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.root
 
 
 def managed_lab(make_lab: LabMaker, directory: Path, transport: str) -> Lab:
-    """Three nodes of one managed cluster: their files are the same to the letter."""
+    """Create three nodes of one managed cluster, with identical configuration files."""
     key = directory / "authkey"
     key.write_bytes(os.urandom(256))
     totem = {"cluster_id": os.urandom(16).hex(), "keyfile": str(key)}
@@ -31,7 +31,7 @@ def managed_lab(make_lab: LabMaker, directory: Path, transport: str) -> Lab:
 
 
 def links(lab: Lab, up: bool) -> int:
-    """How many links to others are up, or down, as all nodes see it."""
+    """Count the links that are up (or down), summed over all nodes' status."""
     from totemd_lab import native
 
     statuses = [native.status(node.socket) for node in lab.nodes]
@@ -60,7 +60,7 @@ def test_a_failed_network_affects_neither_ring_nor_order(
 
 
 def test_a_network_without_multicast_does_not_count(make_lab: LabMaker, tmp_path: Path) -> None:
-    """A switch that snoops IGMP, and hears nobody ask, lets nothing else fail."""
+    """An IGMP-snooping switch without a querier drops multicast while all other traffic works."""
     lab = managed_lab(make_lab, tmp_path, "udp")
     lab.start()
     ring = lab.wait_formed()
@@ -73,7 +73,7 @@ def test_a_network_without_multicast_does_not_count(make_lab: LabMaker, tmp_path
 
 def test_a_node_is_alone_only_without_any_network(make_lab: LabMaker, tmp_path: Path) -> None:
     lab = managed_lab(make_lab, tmp_path, "udp")
-    # Also one that starts before it has its first address.
+    # Include a node that starts before its first address is configured.
     address = ["dev", "eth0", lab.node(3).member.address + "/24"]
     run(lab.node(3).place, ["ip", "address", "del", *address])
     lab.start()
@@ -90,7 +90,7 @@ def test_a_node_is_alone_only_without_any_network(make_lab: LabMaker, tmp_path: 
 
 
 def link_command(lab: Lab, *words: str) -> tuple[int, str]:
-    """The exit status of `totemctl cluster link` on node 1, and what it says."""
+    """Run `totemctl cluster link` on node 1, and return its exit status and output."""
     command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(lab.node(1).socket), "cluster", "link", *words]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     return done.returncode, done.stdout + done.stderr
@@ -114,7 +114,7 @@ def test_a_network_is_added_only_if_it_works(make_lab: LabMaker, tmp_path: Path)
     status, said = link_command(lab, "add", *words)
     assert status == 0, said
     assert wait_until(lambda: links(lab, up=True) == 18, 10), lab.describe()
-    # With one plug out of the first network everything goes on over the new one.
+    # With one node unplugged from the first network, traffic continues over the new one.
     lab.plug(lab.node(2), up=False, link=0)
     assert wait_until(lambda: links(lab, up=False) == 4, 10), lab.describe()
     status, said = link_command(lab, "remove", "1")

@@ -50,18 +50,18 @@ sed -i '/^def is_unicast/,/return/s/== "udpu"/in ("udpu", "knet")/' corosync.py
 # The key's name in corosync 2; without the address a removed node stays in the nodelist.
 sed -i 's/runtime.totem.pg.mrp.srp.members/runtime.members/' utils.py
 """
-"""What keeps crmsh 4.4.1 from this on Debian 12, with corosync, too."""
+"""Workarounds that crmsh 4.4.1 needs on Debian 12, with corosync as well."""
 
 
 def crm(machine: BootedMachine, *words: str) -> str:
-    """What `crm cluster` prints; it must succeed."""
+    """Run `crm cluster`, assert that it succeeds, and return its output."""
     status, text = machine.run("crm", "cluster", *words, timeout_s=300)
     assert status == 0, f"{words}: {status}: {text}\n{machine.journal()}"
     return text
 
 
 def wait_seen(machine: BootedMachine, *lines: str) -> None:
-    """Until pacemaker shows them."""
+    """Wait until crm_mon shows all of `lines`."""
 
     def shown() -> str:
         return machine.run("crm_mon", "-1")[1]

@@ -1,5 +1,8 @@
-"""Machines that have never seen the project: make install, `totemctl replace-corosync`, `apt install pacemaker pcs`, a
-cluster's life by pcs, and corosync in its old place."""
+"""Installation on fresh hosts.
+
+Runs make install, `totemctl replace-corosync` and `apt install pacemaker pcs`, takes a cluster through its lifecycle
+with pcs, and then restores corosync.
+"""
 
 import re
 import shutil
@@ -27,7 +30,7 @@ pytestmark = [
 
 NAMES = ["n1", "n2", "n3"]
 PYTHON = "/usr/bin/python3"
-"""Debian's, with which the machines install totemd."""
+"""Debian's Python, which the hosts use to install totemd."""
 
 OF_CLUSTERS = ["corosync", "pacemaker", "pacemaker-cli-utils", "pacemaker-common", "pacemaker-resource-agents"]
 
@@ -58,12 +61,14 @@ echo hacluster:secret | chpasswd
 systemctl start pcsd.service
 pcs cluster destroy
 """
-"""Without an index there is no mypy to compile with. The last step is for the file that Debian's package brings:
-docs/corosync.md."""
+"""The installation script. Without a package index, mypy is not available for compiling.
+
+The last step handles the file that Debian's package ships; see docs/corosync.md.
+"""
 
 
 def fetched(*argv: str | Path) -> None:
-    """Run what needs the network."""
+    """Run a command that needs network access."""
     done = subprocess.run(list(map(str, argv)), capture_output=True, text=True, check=False, timeout=400)
     if re.search("Failed to establish a new connection|Could not (resolve|connect)|Unable to locate", done.stderr):
         refuse(f"needs pip's index and Debian's archive: {done.stderr[-300:]}")
@@ -72,7 +77,7 @@ def fetched(*argv: str | Path) -> None:
 
 @pytest.fixture(scope="module")
 def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What the machines, which have no way out, get from elsewhere."""
+    """Download the wheels and packages for the hosts, which have no external network."""
     directory = tmp_path_factory.mktemp("brought")
     fetched(PYTHON, "-m", "venv", directory / "python")
     wheels = directory / "wheels"
@@ -81,7 +86,7 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     shutil.rmtree(directory / "python")
     for name in ("packages", "lists"):
         (directory / name / "partial").mkdir(parents=True)
-    # This machine's own lists may be old, or missing. Those of the machines must name the versions that they get.
+    # This host's apt lists may be stale or missing, and the test hosts' lists must match the downloaded versions.
     places = [
         f"Dir::Cache::archives={directory}/packages",
         f"Dir::State::lists={directory}/lists",
@@ -110,7 +115,7 @@ def on_each(machines: list[BootedMachine], work: Callable[[BootedMachine], objec
 
 
 def told(machine: BootedMachine, script: str) -> str:
-    """What root's commands print, which must succeed."""
+    """Run a script as root, assert that it succeeds, and return its output."""
     settings = "export PATH=/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive"
     status, text = machine.run("sh", "-exc", f"{settings}\n{script}", timeout_s=300)
     assert status == 0, f"{text}\n{machine.journal()}"
@@ -118,7 +123,7 @@ def told(machine: BootedMachine, script: str) -> str:
 
 
 def wait_online(machine: BootedMachine, *names: str) -> None:
-    """Until these nodes alone are, in pacemaker's eyes."""
+    """Wait until pacemaker reports exactly these nodes as online."""
 
     def seen() -> str:
         return machine.run("crm_mon", "-1")[1]
@@ -127,7 +132,7 @@ def wait_online(machine: BootedMachine, *names: str) -> None:
 
 
 def daemons(machines: list[BootedMachine]) -> set[str]:
-    """What runs as corosync.service on them, "" for nothing."""
+    """Return the names of the daemons that run as corosync.service on these hosts ("" for none)."""
     commands = [running(machine, "corosync.service")[0] for machine in machines]
     return {"".join(re.findall(r"sbin/(totemd|corosync) ", command)) for command in commands}
 

@@ -1,4 +1,4 @@
-"""What is handled many at a time comes out as if it had been handled one by one, whatever it is."""
+"""Batch processing gives the same result as processing items one by one, for any input."""
 
 from collections.abc import Sequence
 from struct import Struct
@@ -19,12 +19,12 @@ from totemd.ipc.native.ports import Credentials
 from worlds.ring_memory import Count, Memory
 
 SIZE = 8192
-"""Bytes of a small ring's data."""
+"""Data size of a small ring buffer, in bytes."""
 MESSAGE_MAX = 6000
 
 
 class Reading:
-    """A reader of a ring, and what has come of it."""
+    """A ring buffer reader and its results."""
 
     def __init__(self, data: Memory) -> None:
         self.header = Memory(bytes(ring.HEADER_SIZE), ring.HEADER_SIZE)
@@ -42,7 +42,7 @@ class Reading:
             self.broken = True
 
     def many(self, count: int, back: int) -> None:
-        """Up to `count` at a time, of which up to `back` are put back each time."""
+        """Read batches of up to `count` messages, putting back up to `back` from each."""
         try:
             while messages := self.reader.take_many(count):
                 keep = max(1, len(messages) - back)
@@ -121,7 +121,7 @@ MULTICAST, LOCAL_GET = 2, 4
 
 
 class Link:
-    """A client that has room for so many events, and counts them."""
+    """A fake client connection that records events and has space for `room` of them."""
 
     message_max = 1 << 20
 
@@ -151,7 +151,7 @@ class Link:
 
 
 class Client:
-    """A process of one node that is in a group."""
+    """A process group client on a single node."""
 
     def __init__(self, room: int, *, joins: bool) -> None:
         self.host, self.now = lone_node()
@@ -168,7 +168,7 @@ class Client:
 
     @property
     def state(self) -> object:
-        """All that must be the same."""
+        """The state that must be equal with and without batching."""
         session, node = self.session, self.host.node
         counters = {name: getattr(session.counters, name) for name in session.counters.__slots__}
         groups = node.groups.stats, node.groups.dropped, node.groups.reassembly.unfinished_bytes

@@ -1,4 +1,4 @@
-"""libcfg's requests and its event: layouts against definitions of their own, every code, the vote on a shutdown."""
+"""libcfg requests and events: layouts against independent definitions, result codes, and shutdown voting."""
 
 from struct import pack
 from typing import Any
@@ -92,13 +92,13 @@ class FakeRing:
 
 
 class CfgClient(LibraryClient):
-    """A client of libcfg at a world."""
+    """A libcfg client connected to a test World."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world.services, SERVICE)
 
     def answer(self, function: int, fields: bytes = b"", layout: Any = HEADER) -> Any:
-        """A response that comes at once."""
+        """Send a request and parse its immediate response."""
         message = self.ask(function, fields)
         assert message is not None
         header = HEADER.parse(message)
@@ -115,11 +115,11 @@ class CfgClient(LibraryClient):
         return self.code(function, pack("=Ixxxx", flags))
 
     def asks_shutdown(self, kind: int = REQUEST) -> bool:
-        """Ask for a shutdown; whether the answer is still open."""
+        """Request a shutdown, and return whether the response was deferred."""
         return self.ask(TRYSHUTDOWN, pack("=Ixxxx", kind)) is None
 
     def late(self) -> tuple[int, Code]:
-        """The one response that came late."""
+        """Consume the single deferred response and return its id and code."""
         (message,) = self.later
         self.later = []
         header = HEADER.parse(message)
@@ -127,7 +127,7 @@ class CfgClient(LibraryClient):
         return header.id, Code(header.error)
 
     def questions(self) -> list[tuple[int, Code]]:
-        """TESTSHUTDOWN events: flags, and whether asked or cancelled."""
+        """Consume the TESTSHUTDOWN events. Return each one's flags and its code (requested or cancelled)."""
         events = [SHUTDOWN_EVENT.parse(message) for message in self.take()]
         assert all((event.header.id, event.header.size) == (TESTSHUTDOWN, 32) for event in events)
         return [(event.flags, Code(event.header.error)) for event in events]
@@ -281,7 +281,7 @@ def test_kills_that_are_refused(world: World) -> None:
 
 
 def test_shutdown_proceeds_without_voters(world: World) -> None:
-    client = voter(world)  # who asks has no vote
+    client = voter(world)  # the requester has no vote
     assert client.flags(TRYSHUTDOWN, REQUEST) is Code.OK
     assert client.questions() == []
     assert goes_down(world)
@@ -398,7 +398,7 @@ def test_the_result_of_a_reload_reaches_the_caller(world: World, error: str | No
     gone.front.close()
     assert client.later == []
     world.host.reloads.pop(0)(error)
-    world.host.reloads.pop(0)(error)  # one more for who asked after the first had read the file
+    world.host.reloads.pop(0)(error)  # a second reload, for the request that arrived after the file was read
     assert client.late() == (RESPONSES[RELOAD_CONFIG], code)
     assert world.cmap.get("config.reload_in_progress").value == 0
     assert world.cmap.get("config.totemconfig_reload_in_progress").value == 0

@@ -1,4 +1,4 @@
-"""The first bytes of a connection."""
+"""The libqb connection handshake."""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""stats.ipcs: a block of keys for each connection, and who is told of it."""
+"""stats.ipcs: the keys of each connection, and their change notifications."""
 
 from collections.abc import Sequence
 
@@ -23,7 +23,7 @@ BLOCK = (
 
 
 class Served:
-    """A node that serves."""
+    """A fake node that is ready to serve clients."""
 
     synchronizing = False
     served = True
@@ -33,7 +33,7 @@ class Served:
 
 
 class Deaf:
-    """A client that takes everything, or nothing."""
+    """A fake client connection that accepts either all messages or none."""
 
     message_max = 1 << 20
 
@@ -50,7 +50,7 @@ class Deaf:
         return len(messages) if self.takes else 0
 
     def set_flow(self, word: int) -> None:
-        """Nothing."""
+        """Ignore flow control."""
 
 
 class Desk:

@@ -1,4 +1,4 @@
-"""What a user of a `uidgid` section may do on the native socket, and what only root and the daemon's own user may."""
+"""Permissions on the native socket: `uidgid` users compared with root and the daemon's own user."""
 
 import pytest
 
@@ -120,7 +120,7 @@ def test_internal_groups_are_for_administrators_only(world: World, group: bytes)
     world.settle()
     assert [[frame["data"]["data"] for frame in member.take()] for member in members] == [[b"secret"], [b"secret"]]
     assert listed.take() == []
-    # Who is there may be known.
+    # Listing the group's members is allowed.
     assert len(listed.ok("cpg_members", group=group)["members"]) == 2
 
 

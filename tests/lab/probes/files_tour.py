@@ -82,7 +82,7 @@ def use_daemon(path: str) -> dict[str, Any]:
 
 
 def main() -> None:
-    """The program."""
+    """Run all probes and print the results."""
     daemon, store = sys.argv[1:]
     told = {"daemon": use_daemon(daemon), "store": use_store(store), "async": trio.run(use_store_async, store)}
     print(json.dumps(plain(told)))

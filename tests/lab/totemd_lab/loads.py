@@ -1,6 +1,7 @@
-"""Process group members that send and record: libcpg on corosync, either on totemd, one line format.
+"""Load clients: process group members that send messages and record deliveries.
 
-The format is explained in tests/lab/cpg_load.c.
+They use libcpg on corosync, and libcpg or the native client on totemd. All write the line format that
+tests/lab/cpg_load.c describes.
 """
 
 import hashlib
@@ -20,7 +21,7 @@ SOURCE = Path(__file__).parent.parent / "cpg_load.c"
 
 
 def compile_client(source: Path, directory: Path, *libraries: str) -> Path:
-    """Compile a libcpg program, with further libraries ("-lm"). Returns it."""
+    """Compile a libcpg client, linking extra libraries such as "-lm". Return the executable's path."""
     program = directory / source.stem
     command = ["gcc", "-O2", "-Wall", "-Wextra", "-Werror", "-o", str(program), str(source), "-lcpg", *libraries]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -31,7 +32,7 @@ def compile_client(source: Path, directory: Path, *libraries: str) -> Path:
 
 @dataclass(frozen=True)
 class LoadPlan:
-    """What every member does: wait until the group has `complete` members, send, record `expected` deliveries."""
+    """A member's workload: wait until the group has `complete` members, send, and record `expected` deliveries."""
 
     complete: int
     sizes: Sequence[int] = ()
@@ -40,7 +41,7 @@ class LoadPlan:
     timeout_s: float = 60.0
     group: str = "load"
     guarantee: str = "agreed"
-    """Only totemd's own clients can ask for "safe": corosync's library has no such guarantee in effect."""
+    """Only native clients can request "safe": corosync's library does not implement that guarantee."""
 
 
 class Load:
@@ -68,15 +69,15 @@ class Load:
         self._timeout_s = plan.timeout_s
 
     def joined(self) -> bool:
-        """Whether it has joined the group."""
+        """Whether the client has joined the group."""
         return self._output.read_text().startswith("J")
 
     def running(self) -> bool:
-        """Whether it has not ended."""
+        """Whether the client is still running."""
         return self._process.running()
 
     def finish(self) -> None:
-        """Wait until it has recorded what it was to record. Raises LabError when it has not."""
+        """Wait until the client has recorded the expected deliveries. Raises LabError if it fails."""
         wait_until(lambda: not self._process.running(), self._timeout_s + 30)
         status = self._process.wait(0)
         if status != 0:
@@ -84,12 +85,12 @@ class Load:
             raise LabError(f"load on {self.node!r}: status {status}, {count} delivered: {self._output.read_text()}")
 
     def stop(self) -> None:
-        """Tell it to leave and wait for its end."""
+        """Tell the client to leave the group, and wait for it to exit."""
         self._process.signal(signal.SIGTERM)
         self.finish()
 
     def kill(self) -> None:
-        """Kill it."""
+        """Kill the client."""
         self._process.close()
 
     def lines(self) -> list[str]:
@@ -101,7 +102,7 @@ class Load:
         return [line for line in self.lines() if line.startswith("M")]
 
     def sent(self) -> list[str]:
-        """What it sent, as "<length> <crc32>"."""
+        """Return the sent messages, each as "<length> <crc32>"."""
         return [line.removeprefix("S ") for line in self.sent_file.read_text().splitlines()]
 
     def digest(self) -> str:
@@ -134,7 +135,7 @@ def _difference(one: Load, other: Load) -> str:
 
 
 def mixed_sizes(seed: int, count: int, largest: int = 65536, big_count: int = 0, big: int = 1_000_000) -> list[int]:
-    """Lengths from 1 to `largest`, small ones as likely as large ones by magnitude, and big ones between."""
+    """Return `count` log-uniform sizes from 1 to `largest`, shuffled with `big_count` sizes of `big`."""
     source = random.Random(seed)
     sizes = [min(largest, int(2 ** source.uniform(0, largest.bit_length() - 1))) for _ in range(count)]
     sizes[: min(2, count)] = [1, largest][: min(2, count)]

@@ -1,6 +1,6 @@
-"""What tests with namespaces and real daemons need of the machine; for the conftest files that skip them.
+"""Host requirements of the tests that use namespaces and real daemons, checked by the conftest files.
 
-A test that cannot run is skipped with its reason; where CI is set everything has to run, so there it fails.
+A test that cannot run is skipped with the reason. If CI is set, every test must run, so it fails instead.
 """
 
 import os
@@ -14,19 +14,19 @@ from totemd_lab.stack.device import missing_programs
 
 
 def require(item: pytest.Item) -> None:
-    """Skip (in CI: fail) a test whose markers ask for what this machine has not got."""
+    """Skip a test, or fail it in CI, if this host lacks something that its markers require."""
     reason = _missing(item)
     if reason is not None:
         refuse(reason)
 
 
 def refuse(reason: str) -> NoReturn:
-    """Skip the test that asks, or in CI fail it."""
+    """Skip the current test, or fail it in CI."""
     (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(reason)
 
 
 def require_mounts() -> None:
-    """The same for a test that mounts the cluster's files."""
+    """Skip the current test, or fail it in CI, if this host cannot mount the shared files."""
     if os.geteuid() != 0:
         refuse("needs root, who mounts")
     if not Path("/dev/fuse").exists():
@@ -42,7 +42,7 @@ def _missing(item: pytest.Item) -> str | None:
             if shutil.which(tool) is None:
                 return f"needs {tool} (packages iproute2, nftables, util-linux)"
     if item.get_closest_marker("systemd") is not None:
-        # It runs in namespaces; what this machine was booted with does not matter.
+        # systemd runs in namespaces, so this host's init system does not matter.
         if not Path("/lib/systemd/systemd").exists() or shutil.which("systemd-sysusers") is None:
             return "needs the package systemd"
         if " cgroup2 " not in Path("/proc/self/mounts").read_text():

@@ -1,4 +1,4 @@
-"""Scripts of command lines that are run beside the nodes of a cluster, as text that can be compared."""
+"""Run scripts of commands on a cluster's nodes and produce transcripts that can be compared."""
 
 import re
 import shlex
@@ -14,17 +14,17 @@ from totemd_lab.ring import Lab, wait_until
 
 @dataclass(frozen=True)
 class Run:
-    """Run a command line beside a node, and write down what it does."""
+    """A script step that runs a command on a node and records its output."""
 
     command: str
     node: int = 1
     until: str = ""
-    """Repeat it until its output matches: what was done before may take effect later elsewhere."""
+    """Repeat the command until its output matches this pattern: earlier steps may reach other nodes late."""
 
 
 @dataclass(frozen=True)
 class Do:
-    """Do something else to the cluster; nothing is written down."""
+    """A script step that acts on the cluster without adding to the transcript."""
 
     action: Callable[[Lab], None]
 
@@ -34,7 +34,7 @@ Script = Sequence[Step]
 
 
 def runs(*commands: str, node: int = 1) -> Script:
-    """Commands of one node."""
+    """Return a script that runs the commands on one node."""
     return [Run(command, node) for command in commands]
 
 
@@ -79,7 +79,7 @@ def edit(pattern: str, replacement: str) -> Do:
 
 
 def restore() -> Do:
-    """Write every node's corosync.conf as it was."""
+    """Restore every node's original corosync.conf."""
 
     def write(lab: Lab) -> None:
         for node in lab.nodes:
@@ -92,7 +92,7 @@ RELOADED = re.compile(r"Config reload requested by node|the configuration was (?
 
 
 def reload(nodeid: int = 1) -> Script:
-    """Have all nodes read their files again, and wait until each has: what is edited next is not for this time."""
+    """Reload the configuration on all nodes and wait for each, so that the reload cannot pick up a later edit."""
     before: dict[int, int] = {}
 
     def reloads(node: Node) -> int:
@@ -105,14 +105,14 @@ def reload(nodeid: int = 1) -> Script:
         if not wait_until(lambda: all(reloads(node) > before[node.nodeid] for node in lab.nodes), PATIENCE_S):
             raise LabError(f"not everywhere reloaded:\n{lab.describe()}")
         for node in lab.nodes:
-            # corosync reads the file after it has said so, and answers nobody meanwhile.
+            # corosync logs the reload before it reads the file, and answers no request until it is done.
             tool(node, ["corosync-cmapctl", "-g", "totem.version"])
 
     return [Do(count), Run("corosync-cfgtool -R", nodeid), Do(wait)]
 
 
 def leave_and_return(lab: Lab, nodeid: int, left: Callable[[], object], back: Callable[[], object]) -> None:
-    """Stop a node and start it again; `left` and `back` wait until that has been seen."""
+    """Stop a node and restart it. The callbacks `left` and `back` wait until each change has been observed."""
     lab.node(nodeid).terminate()
     lab.wait_formed()
     left()
@@ -122,5 +122,5 @@ def leave_and_return(lab: Lab, nodeid: int, left: Callable[[], object], back: Ca
 
 
 def watching(node: Node, command: str, directory: Path) -> Watch:
-    """A tool that prints what happens."""
+    """Start a tool that prints events continuously."""
     return Watch(node, shlex.split(command), directory / "watch")

@@ -1,4 +1,4 @@
-"""Histories of a cluster's configuration over an order made in memory: what is done, and what must stay true."""
+"""Histories of configuration changes over an in-memory total order: the actions and their invariants."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from totemd.wire.service import decode_service_header
 from worlds.changes_cluster import ChangesCluster
 
 NODES = (1, 2, 3)
-"""Few: the more of them, the more seldom something hits most of them at the same time."""
+"""Kept small: with more nodes, faults would rarely hit a majority at once."""
 Action = tuple[Any, ...]
 CUTS = (
     ChangesFunction.COMMIT,
@@ -28,7 +28,7 @@ CUTS = (
 
 
 class Histories:
-    """Plays actions, and keeps what must stay true of what has come into force."""
+    """Runs actions and checks invariants on the versions that became active."""
 
     def __init__(self) -> None:
         self.cluster = ChangesCluster(dict.fromkeys(NODES, 1))
@@ -71,7 +71,7 @@ class Histories:
         self.cluster.crash(node)
 
     def do_cut(self, function: int, parts: list[int], crashed: list[int], words: int) -> None:
-        """The ring breaks when somebody has just sent a message of that kind; some nodes crash."""
+        """Partition the ring right after a node sends a message of type `function`, and crash some nodes."""
         for node in NODES * 70:
             if any(
                 decode_service_header(message).function == function for message in self.cluster.node(node).host.queue
@@ -114,7 +114,7 @@ class Histories:
         self.cluster.pass_time(seconds)
 
     def look(self) -> None:
-        """One history, and one version in a component that is synchronized."""
+        """Assert that all nodes share one history, and that each synchronized component has one version."""
         versions: dict[object, set[int]] = {}
         for node in NODES:
             member, service = self.cluster.node(node), self.cluster.service(node)
@@ -140,7 +140,7 @@ class Histories:
             assert base == before, f"version {version} was made from {base}, after {before}"
 
     def end(self) -> None:
-        """All is well again: all nodes have the same version, and every answer has come true."""
+        """Heal all faults, then assert that all nodes have the same version and that every reply was accurate."""
         for node in NODES:
             self.do_release(node)
             if self.cluster.node(node).host.shutdowns:
@@ -160,7 +160,7 @@ class Histories:
 
 
 def play_seed(seed: int) -> Histories:
-    """A history by chance. AssertionError: a promise is broken."""
+    """Run a random history. Raises AssertionError if an invariant is violated."""
     random = Random(seed)
     histories = Histories()
     histories.cluster.ring.form(set(NODES))

@@ -1,4 +1,4 @@
-"""A client of one of corosync's own libraries at a front, without a library, a ring of bytes or a socket."""
+"""A fake corosync library client that calls a service front end directly, without ring buffers or sockets."""
 
 from collections.abc import Sequence
 from struct import Struct
@@ -14,13 +14,13 @@ RESPONSE = Struct("=i4xi4xi4x")
 
 
 class LibraryClient:
-    """Both ends of a connection: it is the front's port, and asks it as libqb would."""
+    """Both ends of a connection: acts as the front end's port, and sends it requests as libqb would."""
 
     def __init__(self, services: Services, service: QbService, credentials: Credentials = ROOT) -> None:
         self.credentials = credentials
         self.reads_only = services.access.reads_only(credentials)
         self.later: list[bytes] = []
-        """Responses that came after their request had been handled."""
+        """Deferred responses, sent after the request handler returned."""
         self._events: list[bytes] = []
         self._service = service
         self.front = service.make(services, self)
@@ -38,12 +38,12 @@ class LibraryClient:
             self.send_event(message)
 
     def take(self) -> list[bytes]:
-        """Events since the last time."""
+        """Return the events received since the last call."""
         events, self._events = self._events, []
         return events
 
     def ask(self, function: int, fields: bytes = b"", *, header: int = REQUEST.size) -> bytes | None:
-        """Send a request, its header (padded to `header` bytes) made here. Returns the response."""
+        """Send a request with a generated header, padded to `header` bytes. Return the response."""
         size = header + len(fields)
         message = REQUEST.pack(function, size).ljust(header, b"\0") + fields
         try:

@@ -1,11 +1,11 @@
-"""What a libqb ring lies in, in memory of our own."""
+"""In-process fakes for the shared memory and semaphore of a libqb ring buffer."""
 
 
 class Memory:
     """A file in memory."""
 
     def __init__(self, content: bytes, size_max: int = 1 << 20) -> None:
-        """It may be written to up to `size_max` bytes, as a real one gets longer."""
+        """Writes can extend the file up to `size_max` bytes, as they extend a real file."""
         self.content = bytearray(content)
         self.size_max = size_max
 

@@ -1,4 +1,4 @@
-"""A checked configuration of a few nodes, without a file and without a machine that has their addresses."""
+"""A validated configuration of a few nodes that needs no file and no matching host addresses."""
 
 from totemd.config import Configuration, load
 
@@ -30,7 +30,7 @@ def small_configuration(
     logging: str = "",
     transport: str = "udpu",
 ) -> Configuration:
-    """Nodes 1, 2 ... at `addresses`; we are the one at `local`, or the first."""
+    """Configure nodes 1, 2, ... at `addresses`. The local node is at `local`, by default the first address."""
     text = small_text(*addresses, totem=totem, interface=interface, quorum=quorum, logging=logging, transport=transport)
     here = local or addresses[0]
     return load(

@@ -1,7 +1,7 @@
-"""The quorum and votequorum services of several nodes over an order made in memory.
+"""The quorum and votequorum services of several nodes, connected by an in-memory total order.
 
-`form` makes rings of the given components and synchronizes them as the protocol demands; `settle` delivers what
-the nodes have queued since, in turns. Messages reach all nodes of a component at once and in one order.
+`form` makes a ring of each component and synchronizes it as the protocol requires. `settle` delivers the nodes' queued
+messages in turn. Messages reach all nodes of a component immediately and in the same order.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,7 +16,7 @@ from worlds.service_cluster import FakeHost, Recorder
 
 
 class VotingHost(FakeHost):
-    """A host that keeps what is persisted."""
+    """A fake host that keeps persisted files in memory."""
 
     def __init__(self, nodeid: NodeId, files: dict[str, bytes]) -> None:
         super().__init__(nodeid)
@@ -69,7 +69,7 @@ class VotingCluster:
         return self.nodes[nodeid]
 
     def form(self, *components: Iterable[NodeId]) -> None:
-        """Each component becomes a synchronized ring; who is in none crashes, who was down starts."""
+        """Form a synchronized ring of each component. Unlisted nodes crash; listed nodes start if they were down."""
         sets = [tuple(sorted(component)) for component in components]
         alive = {nodeid for component in sets for nodeid in component}
         for nodeid in set(self.nodes) - alive:
@@ -82,7 +82,7 @@ class VotingCluster:
             self.finish(component)
 
     def begin(self, component: tuple[NodeId, ...]) -> RingId:
-        """The ring's configuration, and sync_init of both services on all."""
+        """Install a new ring, and call sync_init of both services on every member."""
         self._seq += 4
         ring = RingId(component[0], self._seq)
         for node in self._nodes(component):
@@ -94,7 +94,7 @@ class VotingCluster:
         return ring
 
     def finish(self, component: tuple[NodeId, ...]) -> None:
-        """Process, barrier and activation, service by service; then what waited."""
+        """Run process, barrier and activation for each service, then deliver the queued messages."""
         nodes = self._nodes(component)
         for node in nodes:
             assert node.quorum.sync_process()
@@ -114,7 +114,7 @@ class VotingCluster:
         self.settle()
 
     def settle(self) -> None:
-        """Deliver until nobody has anything to say."""
+        """Deliver messages until all queues are empty."""
         for component in {node.members for node in self.nodes.values()}:
             self._deliver(self._nodes(component), lambda host: host.queue)
 
@@ -122,7 +122,7 @@ class VotingCluster:
         return [nodeid for nodeid, node in sorted(self.nodes.items()) if node.quorate]
 
     def fire(self, name: str, *nodeids: NodeId) -> None:
-        """The timer's time has come on these nodes (on all, if none is named), where it is set."""
+        """Fire the timer, if it is set, on these nodes (by default on all)."""
         for nodeid in nodeids or tuple(self.nodes):
             self.nodes[nodeid].host.fire_if_set(name)
         self.settle()

@@ -1,4 +1,4 @@
-"""The networks of a sealed ring as one node sees them, with all others answering at once."""
+"""One node's view of the networks of an encrypted ring, with peers that reply immediately."""
 
 from types import SimpleNamespace
 
@@ -15,7 +15,7 @@ ANSWER_S = 0.0001
 
 
 class Answering:
-    """Node 1's seal, and behind it nodes 2 to 4."""
+    """A fake encryption layer for node 1 that also stands in for nodes 2 to 4."""
 
     def __init__(self):
         self.outbox = []
@@ -79,7 +79,7 @@ class Ring:
 
 @pytest.mark.parametrize("group", ["239.1.1.1", None])
 def test_a_stalled_node_does_not_mark_its_networks_down(group):
-    """The first link to be looked at asks for all by multicast."""
+    """The first link to be checked pings all peers by multicast."""
     ring = Ring(group)
     ring.run(10)
     assert sorted(ring.logged) == [

@@ -1,4 +1,4 @@
-"""Who is heard and does not belong here: told of once, then once in an hour, and in status while it lasts."""
+"""Unlisted peers are logged once, then hourly, and appear in status while they keep sending."""
 
 from types import SimpleNamespace
 
@@ -27,7 +27,7 @@ class Here:
         return False
 
     def hear(self, source, *, seconds, reason=UNLISTED_SOURCE):
-        """Four packets a second."""
+        """Report four dropped packets per second from `source`."""
         for _ in range(4 * seconds):
             self.unlisted_peers.dropped(source, reason)
             self.now += 0.25

@@ -1,4 +1,4 @@
-"""Which nodes a ring goes on without, given its faulty links."""
+"""Which nodes a ring excludes, given its faulty links."""
 
 from itertools import permutations
 
