@@ -234,7 +234,7 @@ def test_reload_names_what_is_not_in_effect(
     assert ctl_run("reload") == 0
     text = capsys.readouterr().out
     assert "in effect." not in text
-    assert "all nodes must change it at once: totem.transport.\nStop the daemons on all nodes" in text
+    assert "all nodes must change them at once: totem.transport.\nStop the daemons on all nodes" in text
     assert text.endswith("until the daemon is restarted: system.state_dir.\n")
     assert ctl_run("--json", "reload") == 0
     assert json.loads(capsys.readouterr().out) == {
@@ -255,7 +255,7 @@ def test_reload_names_nodes_that_rejected_their_file(ctl_run, daemon, capsys):
     assert "The configuration file of this node was reloaded and is in effect." in out
     assert "No reload result from n3 (3)." in out
     assert err == (
-        "totemctl: n2 (2) rejected its file and keeps its previous configuration: "
+        "totemctl: n2 (2) rejected its configuration file and keeps its previous settings: "
         "corosync.conf:3: totem.token: no number\n"
     )
     assert ctl_run("--json", "reload") == 1

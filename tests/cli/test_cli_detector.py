@@ -164,7 +164,7 @@ def test_a_node_without_a_ring_does_not_blame_a_member():
 
 def test_the_longest_timeout_of_the_members_applies():
     first, _ = timeout_lines(FailureTimeout(1.0, "managed", 5.0, 5.6, ()))
-    assert first.endswith("; the ring uses 5 s, the longest among its members")
+    assert first.endswith("; the ring uses 5 s, the longest timeout of any member")
 
 
 @pytest.mark.parametrize("line", ["status", "cluster status", "why"])

@@ -223,7 +223,7 @@ def test_no_config_file_causes_a_traceback(
     if result.status == 1:
         said = result.err.splitlines()
         # For a package's default file, a second line explains how to create a cluster.
-        assert len(said) == (2 if "is a package's default file" in said[-1] else 1)
+        assert len(said) == (2 if "is the sample file from a package" in said[-1] else 1)
         assert all(line.startswith("totemd: ") for line in said)
 
 

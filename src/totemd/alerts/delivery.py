@@ -34,7 +34,7 @@ async def run(order: bytes, directory: Path) -> bytes:
         alert, only = request["alert"], request["only"]
     except (ValueError, LookupError, TypeError):
         return json.dumps(
-            {"error": 'invalid request to run alert handlers: expected an object with "alert" and "only"'}
+            {"error": 'invalid request to run alert handlers: expected a JSON object with the keys "alert" and "only"'}
         ).encode()
     try:
         outcomes = await run_here(alert, only, directory)
@@ -86,5 +86,5 @@ async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> 
         )
         raise MachineError(text) from None
     except (ValueError, LookupError, TypeError):
-        text = f"the service at {socket} exited without replying: see journalctl -u 'totemd-alerts-run@*'"
+        text = f"the alert handler service at {socket} exited without replying: see journalctl -u 'totemd-alerts-run@*'"
         raise MachineError(text) from None

@@ -72,7 +72,7 @@ class AlertMonitor:
 
     def summary(self) -> str:
         """Return the status line for `systemctl status`."""
-        state = "monitoring the cluster" if self._connected else "the daemon does not answer"
+        state = "monitoring the cluster" if self._connected else "the totemd daemon does not answer"
         return f"{state}; {counted(self._sent, 'alert')} sent, {counted(self._failed, 'handler run')} failed"
 
     async def run(self, socket: str | None) -> None:

@@ -19,7 +19,7 @@ def create(arguments: Namespace) -> int:
         check_support(client.welcome)
         secret = client.token_create(arguments.name, arguments.role, arguments.ttl and round(arguments.ttl))
     print_result(arguments, secret, token=secret, name=arguments.name, role=arguments.role, changed=True)
-    progress(arguments, f"the token has the role {arguments.role}; save it now, because it cannot be shown again")
+    progress(arguments, f"save this API token (role: {arguments.role}) now, because it cannot be shown again")
     return EXIT_OK
 
 

@@ -169,9 +169,11 @@ def shutdown(arguments: Namespace) -> int:
     with connect(arguments) as client:
         nodeid = client.welcome.nodeid
         if runs_services := has_runner(arguments.socket):
-            progress(arguments, "moving this node's services to other nodes")
+            progress(arguments, "moving this node's highly available services to other nodes")
             if not stop_runner():
-                raise CommandError("cannot move services to other nodes before the shutdown: run this command as root")
+                raise CommandError(
+                    "cannot move highly available services to other nodes before the shutdown: run this command as root"
+                )
         try:
             client.shutdown()
         except Refused:
@@ -209,19 +211,27 @@ def reload(arguments: Namespace) -> int:
         configuration = client.status().configuration
         names = names_of(client.nodes()) if others.refused or others.silent else {}
     waiting = list(render.pending_restart_lines(configuration))
-    file = "The configuration file of this node" if others.refused or others.silent else "The configuration file"
-    text = f"{file} was reloaded." if waiting else f"{file} was reloaded and is in effect."
+    if others.refused or others.silent:
+        text = (
+            "The configuration file of this node was reloaded."
+            if waiting
+            else "The configuration file of this node was reloaded and is in effect."
+        )
+    elif waiting:
+        text = "The configuration file was reloaded."
+    else:
+        text = "The configuration file was reloaded and is in effect."
     if others.silent:
         unknown = ", ".join(render.node_label(nodeid, names) for nodeid in others.silent)
-        waiting.append(f"No reload result from {unknown}. Check the log there.")
+        waiting.append(f"No reload result from {unknown}. Check the log there to see whether the file was reloaded.")
     after_restart, all_at_once = (configuration.after_restart, configuration.all_at_once) if configuration else ((), ())
     facts = {"reloaded": True, "after_restart": after_restart, "all_at_once": all_at_once}
     refused = [{"nodeid": nodeid, "name": names.get(nodeid), "reason": reason} for nodeid, reason in others.refused]
     print_result(arguments, "\n".join([text, *waiting]), **facts, refused=refused, silent=others.silent, changed=True)
     for nodeid, reason in () if arguments.json else others.refused:
         print(
-            f"totemctl: {render.node_label(nodeid, names)} rejected its file and keeps its previous configuration: "
-            f"{printable(reason)}",
+            f"totemctl: {render.node_label(nodeid, names)} rejected its configuration file and keeps its "
+            f"previous settings: {printable(reason)}",
             file=sys.stderr,
         )
     return EXIT_ERROR if others.refused else EXIT_OK

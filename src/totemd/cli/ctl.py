@@ -76,15 +76,15 @@ examples:
 LOCK_EPILOG: Final = """\
 The command receives a fencing token in TOTEMD_LOCK_TOKEN: a number larger than that of any previous holder.
 
-Whatever the value of --lease, the lock survives failures and pauses of other nodes if:
-  - all nodes run totemd 0.2.0 or later,
-  - the ring has a quorum lease (`totemctl status` says if it has none),
-  - this node reaches a majority of the votes, not counting a quorum device, and
-  - this node reaches half of the replicas of the shared files.
+To keep the lock while other nodes fail or pause, set --lease to more than twice the failover time shown by
+`totemctl status`. With two nodes and no witness, the lock is still lost if the other node is gone.
 
-Otherwise, set --lease to more than twice the failover time shown by `totemctl status`. That setting also protects the
-lock if a message is lost just before a failure. With two nodes and no witness, the lock is lost if the other node is
-gone.
+A shorter --lease is enough if all of these are true:
+  - all nodes run totemd 0.2.0 or later,
+  - `totemctl status` does not report "no quorum lease" (unrelated to --lease),
+  - this node reaches a majority of the votes, not counting a quorum device,
+  - this node reaches half of the replicas of the shared files, and
+  - no message is lost just before the failure.
 
 Exit status: that of COMMAND; 75 the lock is taken, 124 the lock was lost and COMMAND was stopped, 126 COMMAND cannot
 be run, 127 COMMAND not found, 1 error, 2 no quorum, 64 usage error.
@@ -128,7 +128,7 @@ _COMMAND_GROUPS: Final = {
     "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
-    "aliases (each keeps its own options and output)": ("status", "nodes", "expected"),
+    "aliases of `cluster` commands (options and output differ)": ("status", "nodes", "expected"),
     "developer tools": ("demo", "simulate", "decode"),
 }
 """The headings under which `totemctl --help` lists the commands."""
@@ -232,9 +232,13 @@ daemon_back.""",
         "Show the cluster's quorum, nodes, links and traffic as this node sees them, refreshed every two seconds.\n"
         "Press q or Ctrl-C to quit.",
         """\
-LATENCY and LOSS refer to packets to and from the node. HEARD is the time since its last packet, LACKED the number of
-retransmissions it has requested since it started, and LINKS the number of its links that are up (where there can be
-several). If standard output is not a terminal, the view is printed once. --json prints {time, status, nodes, rates},
+Columns shown for each node:
+  LATENCY, LOSS  delay and loss of packets to and from the node
+  HEARD          time since the node's last packet
+  LACKED         retransmissions that the node has requested since it started
+  LINKS          how many of the node's links are up, if it can have several
+
+If standard output is not a terminal, the view is printed once. --json prints {time, status, nodes, rates},
 one object per line unless --once is given, or {time, error} while the daemon does not answer.""",
     )
     top.add_argument(
@@ -349,7 +353,7 @@ def _add_why(commands: Commands) -> None:
     why = commands.add(
         "why",
         "cli.monitoring.why:why",
-        "explain the current problem or the last change",
+        "explain the cluster's current problem or last change",
         "Explain in one sentence what is wrong with the cluster or, if it is healthy, what changed last. Then show\n"
         "the evidence, what is not known yet, and what to do. The diagnosis is based on this node's view and on the\n"
         "history of all nodes.",
@@ -375,8 +379,8 @@ The value of "cause" is one of:
         "Write an archive with state, counters, history, recent token activity, this node's configuration and the\n"
         "end of its log. Keys and tickets are omitted; names and addresses are included.",
         """\
-Run it on each affected node soon after the incident: token activity is kept for ten minutes.
-Run it as root, or the log may be missing.""",
+Create a report on each affected node soon after the incident, because the record of the ring's token activity covers
+only the last ten minutes. Run the command as root, or the report may lack the daemon's log.""",
     )
     add_file_options(report)
     report.add_argument("--output", metavar="FILE", help="output file (default: ./totemd-report-NODE-TIME.tar.gz)")
@@ -499,7 +503,7 @@ example:
     pause = commands.add(
         "pause",
         "cli.commands_ring:pause",
-        "announce a pause for a snapshot or live migration",
+        "announce that this host will pause, as for a VM snapshot",
         "Tell the other members that this host is about to pause, for example for a snapshot or a live migration.\n"
         "Returns when all members know. The ring delivers no messages while the host is paused.",
         """\
@@ -517,7 +521,7 @@ example:
         "Make each node reload its own configuration file. Reports which settings need a restart, and which nodes\n"
         "rejected their file.",
         """\
-If a file is invalid, nothing changes on that node, and the error gives the line number.
+A node whose configuration file is invalid keeps its previous settings. The error gives the line number.
 
 Exit status: 0 success, 1 a node rejected its file, or error, 64 usage error, 130 interrupted.""",
     )
@@ -606,7 +610,7 @@ def _add_web_commands(commands: Commands, *, fill: bool) -> None:
         "web UI: log in, serve, create a metrics token",
         "The web UI shows and manages the cluster: health, nodes, links, history, configuration, shared files, locks.",
         """\
-The same service offers the HTTP API. To start it: systemctl enable --now totemd-web""",
+totemd-web.service serves both the web UI and the HTTP API. To start it: systemctl enable --now totemd-web""",
     )
     if fill:
         from totemd.web.parsers import add_commands
@@ -619,8 +623,8 @@ def _add_witness_commands(commands: Commands, *, fill: bool) -> None:
         "witness",
         None,
         "run this host as the witness of two-node clusters",
-        "A witness is a third host that lets one of two nodes continue alone, with quorum, shared files and locks.\n"
-        "It is outside the ring, and never has the cluster's key or file contents.",
+        "A witness is a third host that lets one node of a two-node cluster keep quorum, shared files and locks\n"
+        "when the other node fails. The witness is outside the ring, and never has the cluster's key or file contents.",
         "Run these commands on the witness. On a node, use `totemctl cluster witness`.",
     )
     if fill:
@@ -633,7 +637,7 @@ def _add_service_commands(commands: Commands, common: argparse.ArgumentParser, *
     service = commands.add(
         "service",
         None,
-        "run units and floating addresses with failover",
+        "run systemd units and floating IP addresses with failover",
         "A highly available service consists of systemd units and floating addresses. It runs on one node at a time, "
         "and moves to another if that node fails. Only root may change services.",
         "example:\n  totemctl service add web --unit nginx.service --address 192.0.2.10/24",

@@ -128,7 +128,7 @@ def _run(options: argparse.Namespace) -> int:
         from totemd.cli.cluster.files import describes_no_cluster
 
         if describes_no_cluster(Path(options.config)):
-            text = f"totemd: {options.config} is a package's default file and describes no cluster. {FIRST_STEPS}"
+            text = f"totemd: {options.config} is the sample file from a package and describes no cluster. {FIRST_STEPS}"
             print(text, file=sys.stderr)
             # EXIT_USAGE keeps systemd from restarting the unit every two seconds.
             return EXIT_ERROR if options.test else EXIT_USAGE
@@ -255,7 +255,9 @@ def missing_address(path: str, state_dir_option: Path | str | None) -> tuple[str
         if (committed := _committed(state_dir)) is not None:
             known = read_committed(path, committed.text, state_dir, address_needed=False)
             if known.allows_address_changes and not any(map(may_bind, known.local.bind_addresses.values())):
-                problem = f"the daemon needs this node's address {known.local.address}, which no interface has"
+                problem = (
+                    f"the daemon needs this node's address {known.local.address}, which no interface on this host has"
+                )
                 return problem, f"restore the address or, {address_advice(known.local)}"
     return None
 
@@ -325,7 +327,7 @@ def _check_not_removed(committed: "Change", state_dir: Path) -> None:
         raise Removed(
             f"this host was taken out of the cluster {document.table('totem').text('cluster_name')}: version "
             f"{committed.version} of the cluster's configuration does not list this host. To rejoin as a new node, "
-            "get a ticket with totemctl cluster invite on a member, then run totemctl cluster join --replace here"
+            "get a ticket with `totemctl cluster invite` on a member, then run `totemctl cluster join --replace` here"
         )
 
 
@@ -369,7 +371,8 @@ def _check_version(configuration: Configuration, options: argparse.Namespace) ->
         return []
     text = (
         f"{options.config} differs from version {committed.version} of the cluster's configuration, which is in "
-        "effect; `totemctl cluster config diff` shows the changes, and `totemctl cluster config apply` proposes them"
+        "effect; `totemctl cluster config diff` shows the differences, and `totemctl cluster config apply` "
+        "proposes this file as the next version"
     )
     return [text]
 

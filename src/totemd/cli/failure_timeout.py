@@ -49,7 +49,7 @@ def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     own = f"{timeout.seconds:g} s" if timeout.seconds else "off"
     text = f"failure timeout: {own} ({_SOURCES.get(timeout.source, 'source unknown')})"
     if timeout.ring_seconds is not None and abs(timeout.ring_seconds - timeout.seconds) >= 0.001:
-        text += f"; the ring uses {timeout.ring_seconds:g} s, the longest among its members"
+        text += f"; the ring uses {timeout.ring_seconds:g} s, the longest timeout of any member"
     yield text
     yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"
     if timeout.ring_seconds is None:

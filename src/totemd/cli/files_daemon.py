@@ -23,7 +23,7 @@ RUN: Final = "/run/totemd-files"
 
 EXAMPLES: Final = """\
 examples:
-  totemd-files serve            run the replica; needs totemd on this host
+  totemd-files serve            maintain the replica; needs totemd on this host
   totemd-files mount            mount the shared files (as root)
 
 Clients access the shared files with `totemctl files` or the Python client. `serve` needs no privileges except access

@@ -103,11 +103,11 @@ def _with_zones_checked(configuration: Configuration, *, running: bool) -> Confi
             continue
         if len(found) > 1:
             text = (
-                f"interfaces {', '.join(found)} all have {bare}, and {found[0]} is used; "
+                f"interfaces {', '.join(found)} all have the address {bare}, and {found[0]} is used; "
                 f"to choose the interface, write {bare}%INTERFACE"
             )
         elif having and not found:
-            text = f"interface {zone} does not have {bare}, but {having[0]} does; write {bare}%{having[0]}"
+            text = f"interface {zone} does not have the address {bare}, but {having[0]} does; write {bare}%{having[0]}"
             misplaced.append(address)
         else:
             continue

@@ -65,7 +65,7 @@ def pending_restart_lines(configuration: ConfigurationInForce | None) -> Iterabl
         keys = ", ".join(map(printable, together))
         yield f"These settings are not in effect yet, because all nodes must change them at once: {keys}."
         yield "Stop the daemons on all nodes, then start them."
-        yield "If only one node restarts, even after a crash, it applies the new values and cannot rejoin the others."
+        yield "A node that restarts alone, even after a crash, applies the new settings and cannot rejoin the others."
     if alone:
         yield f"Not in effect until the daemon is restarted: {', '.join(map(printable, alone))}."
 

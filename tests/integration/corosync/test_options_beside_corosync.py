@@ -170,7 +170,7 @@ def test_reload_defers_cluster_wide_keys_and_applies_the_rest(make_lab: LabMaker
     )
     status, text = ours.control("reload")
     assert status == 0, text
-    assert "all nodes must change it at once: totem.transport" in text
+    assert "all nodes must change them at once: totem.transport" in text
     assert "totem.transport" in ours.control("cluster", "status")[1]
 
     def token(node: Node) -> str:
@@ -190,7 +190,7 @@ def test_a_reload_names_nodes_that_rejected_their_file(make_lab: LabMaker) -> No
     two.conf.write_text(two.conf.read_text().replace("token: ", "token: about "))
     status, text = one.control("reload")
     assert status == 1, text
-    assert "n2 (2) rejected its file and keeps its previous configuration: " in text
+    assert "n2 (2) rejected its configuration file and keeps its previous settings: " in text
     assert 'totem.token: expected an integer in range (0..4294967295), but "about ' in text
     assert "No reload result from n3 (3)." in text
     assert lab.wait_formed() == before

@@ -52,9 +52,9 @@ def test_the_same_address_on_two_links_of_which_one_comes_later(make_lab: LabMak
 
     text = first.conf.read_text()
     status, said = check(re.sub("%eth.", "", text))
-    assert (status, "interfaces eth0, eth1 all have fe80::1" in said) == (0, True), said
+    assert (status, "interfaces eth0, eth1 all have the address fe80::1" in said) == (0, True), said
     status, said = check(re.sub("%eth.", "%lo", text))
-    assert (status, "interface lo does not have fe80::1" in said) == (1, True), said
+    assert (status, "interface lo does not have the address fe80::1" in said) == (1, True), said
 
     run(first.place, ["ip", "-batch", "-"], text_in="link set eth1 down\nlink set eth1 name later\n")
     lab.start()

@@ -149,7 +149,9 @@ def _frames(stream: BinaryIO, name: str) -> Iterator[tuple[int, float, int, byte
             raise OperatorError(f"{name}: the capture ends inside the header of frame {number}")
         seconds, parts, captured, _ = record_header.unpack(head)
         if captured > FRAME_BYTES_MAX:
-            raise OperatorError(f"{name}: frame {number} claims {captured} bytes; the limit is {FRAME_BYTES_MAX}")
+            raise OperatorError(
+                f"{name}: frame {number} is too large: it claims {captured} bytes; the limit is {FRAME_BYTES_MAX}"
+            )
         data = stream.read(captured)
         if len(data) < captured:
             raise OperatorError(f"{name}: the capture ends inside frame {number} ({len(data)} of {captured} bytes)")

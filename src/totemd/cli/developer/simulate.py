@@ -330,7 +330,7 @@ def _save(path: Path, text: str, out: TextIO) -> None:
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:
-        print(f"cannot save the schedule as {path}: {error}", file=out)
+        print(f"cannot save the fault schedule as {path}: {error}", file=out)
         return
     print(f"replay: {shlex.join(['totemctl', 'simulate', '--schedule', str(path), '--trace', '-'])}", file=out)
 
