@@ -62,7 +62,7 @@ def test_each_fault_raises_one_alert_and_only_a_ready_witness_is_a_reserve(witne
     ("witness", "reason", "remedy"),
     [
         (replace(READY, state="stale", holder=2), "node 2 continued alone", "witness takeover"),
-        (replace(READY, state="stale"), "has recorded newer changes", "witness takeover"),
+        (replace(READY, state="stale"), "that this node lacks", "witness takeover"),
         (replace(READY, state="unknown"), "no record", "witness remove"),
         (UNREACHABLE, "192.0.2.9 is unreachable", "port 5407"),
     ],

@@ -306,7 +306,7 @@ def test_under_a_retired_key_only_control_messages_count() -> None:
     assert first.seal.counters["retired key"] >= 1
     assert not first.seal.admitted(2)
     assert second.seal.counters["unknown key"] >= 1
-    assert first.logged[0][1].startswith("node 2 (n2) is refused (stale): its key was retired")
+    assert first.logged[0][1].startswith("node 2 (n2) is refused (stale): uses a retired encryption key")
     assert second.seal.admitted(1)
     assert second.seal.send_control(1, b"fetch")
     air.settle()
@@ -388,7 +388,10 @@ def test_a_duplicate_node_id_is_rejected_while_the_first_is_alive() -> None:
         assert not hears(second, twin, air)
         assert hears(second, first, air)
         air.wait(0.4)
-    text = "node 1 is already connected and running; two daemons use this node id: renumber or stop one"
+    text = (
+        "has the same node id as a daemon that is already connected; "
+        "stop one of the two daemons, or give it another node id"
+    )
     assert second.logged[1:] == [("warning", f"another node 1 (n1) is refused (duplicate): {text}")]
     assert ("warning", f"node 2 refuses this node (duplicate): {text}") in twin.logged
     assert not any("refuses" in line for _, line in first.logged)

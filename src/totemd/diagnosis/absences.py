@@ -25,8 +25,8 @@ OVERLOAD_PERCENT: Final = 40.0
 class AbsenceTexts:
     """The texts that `totemctl why` prints for one cause of a node's absence from the ring, such as a crash.
 
-    - `of_one`: the rest of a sentence that starts with one node, as in "node 3 has crashed".
-    - `of_several`: the plural form, as in "nodes 2, 3 have crashed".
+    - `of_one`: the sentence for one node, in which `{nodes}` becomes, for example, "node 3".
+    - `of_several`: the same sentence in the plural.
     - `remedy`: what the operator should do.
     - `undecided`: an open question about the cause, printed after "Not known yet:".
     """
@@ -42,52 +42,52 @@ _CABLE: Final = "check the cables, switches and firewalls between the nodes"
 
 ABSENT: Final = {
     "left": AbsenceTexts(
-        "left cleanly and has not rejoined",
-        "left cleanly and have not rejoined",
+        "{nodes} left cleanly and has not rejoined",
+        "{nodes} left cleanly and have not rejoined",
         "on that node, run `systemctl start totemd`; if it does not rejoin, run `totemctl why` there",
     ),
     "crash": AbsenceTexts(
-        "has crashed: its host is up, but its daemon exited unexpectedly",
-        "have crashed: their hosts are up, but their daemons exited unexpectedly",
+        "{nodes} has crashed: its host is up, but its daemon exited unexpectedly",
+        "{nodes} have crashed: their hosts are up, but their daemons exited unexpectedly",
         _START,
     ),
     "hang": AbsenceTexts(
-        "does not answer, though its host does",
-        "do not answer, though their hosts do",
+        "{nodes} has an unresponsive daemon, though its host answers",
+        "{nodes} have unresponsive daemons, though their hosts answer",
         "check that host's load and the daemon's log: top; journalctl -u totemd",
         "whether the daemon is suspended or the host is overloaded; the node will report that when it is back",
     ),
     "silence": AbsenceTexts(
-        "is unreachable (no reply from daemon or host)",
-        "are unreachable (no reply from daemons or hosts)",
+        "{nodes} is unreachable (no reply from daemon or host)",
+        "{nodes} are unreachable (no reply from daemons or hosts)",
         "check that host's console and power, then its cable and switch port",
         "whether the node lost power, stalled or was disconnected; that will be known when it is back",
     ),
-    "cut": AbsenceTexts("is cut off by a broken link", "are cut off by broken links", _CABLE),
+    "cut": AbsenceTexts("{nodes} is cut off by a broken link", "{nodes} are cut off by broken links", _CABLE),
     "quarantined": AbsenceTexts(
-        "was excluded because the links to it were lossy, slow or flapping",
-        "were excluded because the links to them were lossy, slow or flapping",
+        "{nodes} was excluded because the links to it were lossy, slow or flapping",
+        "{nodes} were excluded because the links to them were lossy, slow or flapping",
         _CABLE,
     ),
     "key": AbsenceTexts(
-        "uses a different key: its packets cannot be decrypted here",
-        "use a different key: their packets cannot be decrypted here",
+        "{nodes} uses a different key: its packets cannot be decrypted here",
+        "{nodes} use a different key: their packets cannot be decrypted here",
         "copy the key file from a member to that node, and restart its daemon; "
         "in a managed cluster, the node can instead join again with a new ticket",
     ),
     "file": AbsenceTexts(
-        "has a different configuration",
-        "have a different configuration",
+        "{nodes} has a different configuration",
+        "{nodes} have a different configuration",
         "compare that node's configuration file with that of a member, and reload",
     ),
     "unknown": AbsenceTexts(
-        "is running but absent from the ring: cause unknown",
-        "are running but absent from the ring: cause unknown",
+        "{nodes} is running but absent from the ring: cause unknown",
+        "{nodes} are running but absent from the ring: cause unknown",
         "run `totemctl why` on that node, and compare the logs: journalctl -u totemd",
     ),
     "unseen": AbsenceTexts(
-        "has not been seen since the daemon here started",
-        "have not been seen since the daemon here started",
+        "{nodes} has not been seen since the daemon here started",
+        "{nodes} have not been seen since the daemon here started",
         "run `systemctl start totemd` on the absent nodes; if a daemon is already running there, run: totemctl why",
         "whether the absent nodes are stopped, or running but unreachable",
     ),

@@ -67,7 +67,7 @@ def _is_slow(path: PathEvidence) -> bool:
 
 _SAME_ENCRYPTION: Final = "set the same secauth, crypto_cipher and crypto_hash on all nodes; restart those you change"
 _OPEN_PORT: Final = "allow the ring's UDP port in both directions (nft list ruleset; firewall-cmd --list-all)"
-_STOP_CLONE: Final = "stop the daemon on the extra host (a clone, or a replaced host); it can join as a new node"
+_STOP_CLONE: Final = "stop the daemon on the cloned or replaced host; that host can then join as a new node"
 
 RULES: Final = (
     Rule(
@@ -134,7 +134,7 @@ RULES: Final = (
     Rule(
         "firewall",
         lambda path: path.unicast is False and path.side_port,
-        "a firewall blocks the ring's port to or from {who}: the daemons reach each other on another UDP port",
+        "a firewall blocks the ring's port to or from {who}, although the daemons reach each other on another UDP port",
         _OPEN_PORT,
         mutual=True,
     ),
@@ -179,7 +179,7 @@ RULES: Final = (
     Rule(
         "reboot",
         lambda path: path.departure == "left" and path.host is False and not _is_running(path),
-        "{who} left cleanly, and the host went down: it is rebooting or was shut down",
+        "{who} left cleanly, and the host no longer answers: it is rebooting or was shut down",
         "wait for the reboot; if it takes too long, check that host's console",
         "whether the host is down, or a firewall or rate limit suppresses its replies",
         refines="left",

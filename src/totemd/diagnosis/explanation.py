@@ -224,9 +224,10 @@ def _refusals(status: Status) -> Iterator[Explanation]:
     reasons = dict.fromkeys((refusal.text, refusal.remedy) for refusal in status.refused_by)
     for text, remedy in reasons:
         by = tuple(refusal.nodeid for refusal in status.refused_by if refusal.text == text)
-        yield Explanation(
-            "refused", f"{listed(by)} refuse{'s' * (len(by) == 1)} node {me}: it {text}", remedy, "", (me,)
-        )
+        # The text has no subject ("is not in the nodelist"), except in some refusals from older peers.
+        reason = text if text.startswith(("its ", "node ")) else f"it {text}"
+        sentence = f"{listed(by)} refuse{'s' * (len(by) == 1)} node {me}: {reason}"
+        yield Explanation("refused", sentence, remedy, "", (me,))
     if status.kept_out is not None:
         text = f"node {me} is excluded from the ring: {status.kept_out.text}"
         yield Explanation("mtu", text, status.kept_out.remedy, "", (me,))
@@ -305,7 +306,7 @@ def _left_together(status: Status, absences: Sequence[Absence]) -> bool:
 def _partition(status: Status, absences: Sequence[Absence]) -> Explanation:
     far, near = tuple(each.nodeid for each in absences), [member.nodeid for member in status.members]
     sentence = (
-        f"{listed(far)} {ABSENT['silence'].of_several}, all since the same moment: "
+        f"{ABSENT['silence'].of_several.format(nodes=listed(far))}, all since the same moment: "
         f"most likely a network partition separates them from {listed(near)}"
     )
     remedy = "check the switches and links between the two groups; do not force quorum, as the others may be running"
@@ -317,8 +318,9 @@ def _excluded(status: Status) -> Explanation:
     """Explain that other nodes keep this node out of their ring because its links are bad."""
     # Those nodes have the evidence, so the remedy refers the user to one of them.
     remedy = (
-        f"for the reason and the earliest time to rejoin, run `totemctl why` on node {status.excluded_by[0]}; "
-        f"to rejoin sooner after the repair, run this on the same node: totemctl cluster readmit {status.nodeid}"
+        f"to see why this node is excluded and when it may rejoin, "
+        f"run `totemctl why` on node {status.excluded_by[0]}; "
+        f"to rejoin sooner after the repair, run this on that node: totemctl cluster readmit {status.nodeid}"
     )
     return Explanation("excluded", exclusion_text(status), remedy, "", (status.nodeid,))
 
@@ -336,7 +338,7 @@ def _group_absences(absences: Sequence[Absence]) -> Iterator[Explanation]:
     for same in groups.values():
         first, who = same[0], tuple(absence.nodeid for absence in same)
         words = ABSENT[first.cause]
-        sentence = first.sentence or f"{listed(who)} {words.of_one if len(who) == 1 else words.of_several}"
+        sentence = first.sentence or (words.of_one if len(who) == 1 else words.of_several).format(nodes=listed(who))
         evidence = () if first.event is None else (first.event,)
         yield Explanation(first.cause, sentence, first.remedy or words.remedy, words.undecided, who, evidence)
 
@@ -358,7 +360,7 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
             f"node {me} receives nothing from the other daemons, although the hosts of {others} answer: "
             f"most likely the firewall on node {me} drops the ring's packets"
         )
-        remedy = "allow the ring's UDP port and multicast on this host: nft list ruleset"
+        remedy = "allow the ring's UDP port and multicast in this host's firewall (see `nft list ruleset`)"
     undecided = f"whether the other nodes are still running without node {me}; check on one of them"
     return Explanation("isolated", sentence, remedy, undecided, (me,), evidence)
 

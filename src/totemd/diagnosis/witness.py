@@ -31,7 +31,10 @@ def witness_fault(witness: WitnessStatus) -> tuple[str, str] | None:
         return f"{subject} is unreachable ({witness.error})", remedy
     return {
         "unknown": (f"{subject} has no record of this node", _ADD_AGAIN),
-        "enrolling": (f"{subject} is not fully added yet", "keep both nodes running until the witness is ready"),
+        "enrolling": (
+            f"{subject} is still being added to the cluster",
+            "keep both nodes running until the witness is ready",
+        ),
         "retiring": (f"{subject} is being removed", "keep both nodes running until the witness is removed"),
     }.get(witness.state)
 
@@ -46,11 +49,11 @@ def missing_vote(status: Status) -> tuple[str, str] | None:
         return None
     if witness.state != "stale":
         return witness_fault(witness)
-    reason = "the witness has recorded newer changes than this node has"
+    reason = "the witness has recorded changes to the shared files that this node lacks"
     if witness.holder not in (None, status.nodeid):
         reason = f"node {witness.holder} continued alone with the witness's vote, and may have newer data"
     remedy = (
         "only if the other node is powered off and lost for good, run `totemctl cluster witness takeover --yes`. "
         "This node then continues alone, and the other node's latest writes are discarded"
     )
-    return f"this node is stale, because {reason}", remedy
+    return f"this node is stale and cannot get the witness's vote, because {reason}", remedy

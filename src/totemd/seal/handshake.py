@@ -222,7 +222,9 @@ class Handshake:
         verdict = self._judge(presented)
         if retired and verdict.admitted:
             verdict = refused(
-                Reason.STALE, "its key was retired", "the outdated node fetches the newer configuration automatically"
+                Reason.STALE,
+                "uses a retired encryption key",
+                "the outdated node fetches the newer configuration automatically",
             )
         self.on_judged(peer.nodeid, presented, verdict)
         if session is None:
@@ -296,8 +298,8 @@ class Handshake:
             return
         other.verdict = refused(
             Reason.DUPLICATE,
-            f"node {peer.nodeid} is already connected and running",
-            "two daemons use this node id: renumber or stop one",
+            "has the same node id as a daemon that is already connected",
+            "stop one of the two daemons, or give it another node id",
         )
         self.on_judged(peer.nodeid, other.credentials, other.verdict)
         self._counters[f"refused: {Reason.DUPLICATE}"] += 1

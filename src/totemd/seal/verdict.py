@@ -50,7 +50,8 @@ REASON_OF_CODE: Final[dict[int, Reason]] = {number: reason for reason, number in
 class Verdict:
     """The decision to admit or reject a peer. `reason` is None if the peer is admitted.
 
-    For a rejection, `text` briefly states the problem, and `remedy` says what to do.
+    For a rejection, `text` briefly states the problem, and `remedy` says what to do. `text` describes the rejected
+    node and starts with a verb, as in "is not in the nodelist".
     """
 
     reason: Reason | None

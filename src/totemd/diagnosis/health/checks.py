@@ -52,7 +52,8 @@ def quorum_margin(state: Measured) -> Observation:
         return Observation(Outcome.FAILED, text, advice)
     if votes.total >= votes.expected:
         return Observation(
-            Outcome.NOT_APPLICABLE, f"even with all votes present, one node failure can cost quorum: {vote_summary}"
+            Outcome.NOT_APPLICABLE,
+            f"even with all votes present, the failure of one node can cause loss of quorum: {vote_summary}",
         )
     text = f"one more node failure can cause loss of quorum: {vote_summary}"
     return Observation(Outcome.FAILED, text, "restore the missing votes before you stop any node")
@@ -123,7 +124,7 @@ def clock_skew(state: Measured) -> Observation:
     if not skewed:
         return Observation(Outcome.PASSED, f"the clocks of {len(offsets)} members differ by at most {spread_s:.3f} s")
     if 2 * len(skewed) >= len(offsets):
-        text = f"the clocks of {listed(tuple(skewed))} differ by up to {spread_s:.0f} s, and no majority agrees"
+        text = f"the clocks of {listed(tuple(skewed))} differ by up to {spread_s:.0f} s; no majority agrees on the time"
     else:
         text = "; ".join(
             f"the clock of node {node} is {abs(gap):.0f} s {'ahead of' if gap > 0 else 'behind'} the others"

@@ -39,7 +39,7 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
     if survey is not None and (waiting := _ids(each for each in survey.stores if each.silent_s is not None)):
         return Observation(Outcome.UNKNOWN, f"totemd-files on {listed(waiting)} has not reported yet")
     if survey is not None and survey.undelivered_s is not None:
-        return Observation(Outcome.UNKNOWN, "the file replicas have not received the request for their status yet")
+        return Observation(Outcome.UNKNOWN, "the status request has not reached all replicas of the shared files yet")
     reporting = {each.nodeid for each in store.reports if each.disk_write_s is not None}
     if any(copy.here and copy.nodeid not in reporting for copy in store.copies):
         text = "totemd-files on some nodes is too old to report the state of its replica"
@@ -72,7 +72,7 @@ def writable(state: Measured) -> Observation:
         return without_store(state)
     if store.reason == "no_store" and any(not each.local and not each.version for each in state.status.members):
         # Automatic initialization needs a store on every node, and a corosync node has none.
-        text = "the shared files are not initialized, and some members run corosync or an older totemd"
+        text = "the shared files are not initialized automatically while some members run corosync or an older totemd"
         return Observation(Outcome.NOT_APPLICABLE, text)
     if (accepted := accepts_writes(store)).outcome is Outcome.FAILED:
         return accepted
@@ -98,14 +98,18 @@ def replicas(store: StoreStatus) -> list[Observation]:
         Observation(Outcome.FAILED, f"the replica of the shared files on {listed(nodes)} is {fault}", advice, nodes)
         for fault, nodes in faults.items()
         if nodes
-    ] or [_passed_if_all_reported(store, f"all replicas are present and current ({len(store.copies)})")]
+    ] or [
+        _passed_if_all_reported(
+            store, f"all replicas of the shared files are online and up to date ({len(store.copies)} in total)"
+        )
+    ]
 
 
 def disks(store: StoreStatus) -> list[Observation]:
     """Check that each replica's disk has room and completes writes promptly."""
     slowest_s = max(each.disk_write_s or 0.0 for each in store.reports)
     text = (
-        f"the slowest recent disk write took {slowest_s:.3f} s"
+        f"the slowest recent disk write of any replica took {slowest_s:.3f} s"
         if slowest_s
         else "no replica has written to disk recently"
     )

@@ -62,7 +62,10 @@ def measure(
     if reply.outcome is Outcome.FAILED:
         reply = replace(reply, nodes=(status.nodeid,))
     if store and store.survey and store.survey.is_stalled and delivery.outcome is not Outcome.FAILED:
-        text = f"a totemd-files multicast has not reached all members after {store.survey.undelivered_s:.0f} s"
+        text = (
+            f"a status request from totemd-files has not reached all ring members "
+            f"after {store.survey.undelivered_s:.0f} s"
+        )
         delivery = Observation(Outcome.FAILED, text)
     services = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
     return Measured(now, status, nodes, events, delivery, reply, store, commit, *services)
@@ -82,7 +85,7 @@ def _read_services(
                 return Admin(daemon, files).overview(), ""
     except TotemdClientError as error:
         unused = isinstance(error, Refused) and error.code == "not_found"
-        return None, "" if unused else f"cannot read the state of the services: {error}"
+        return None, "" if unused else f"cannot read the state of the highly available services: {error}"
 
 
 def _polls(timeout_s: float) -> Iterator[None]:
@@ -212,5 +215,5 @@ def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Observat
     if first.committed >= first.version or any(
         decode(StoreStatus, files.status()).committed >= first.version for _ in _polls(timeout_s)
     ):
-        return Observation(Outcome.PASSED, "no write is stuck (no test write was sent)")
+        return Observation(Outcome.PASSED, "no write to the shared files is stuck (no test write was sent)")
     return _timed_out("a pending write was not committed", timeout_s)

@@ -98,7 +98,7 @@ GAUGES: Final = (
     ),
     _of_vitals(
         "totemd_progress_pending_packets",
-        "packets that wait to be sent or delivered",
+        "number of ring packets that this node has yet to send or deliver",
         lambda vitals: vitals.pending_packets,
     ),
     _of_vitals(
@@ -147,16 +147,18 @@ GAUGES: Final = (
     _of_store("totemd_files_replicas_offline", "number of offline replicas", lambda store: len(store.offline)),
     _of_replicas(
         "totemd_files_replica_lag",
-        "number of file changes by which this replica's disk is behind the most current replica",
+        "number of changes to the shared files by which the node's disk is behind the most current replica",
         _lag,
     ),
     _of_replicas(
         "totemd_files_disk_write_seconds",
-        "duration of the replica's latest disk write; 0 after a minute without one",
+        "duration of the node's latest disk write for the shared files; 0 after a minute without one",
         lambda _, report: report.disk_write_s,
     ),
     _of_replicas(
-        "totemd_files_disk_free_bytes", "free space on the replica's disk", lambda _, report: report.disk_free_bytes
+        "totemd_files_disk_free_bytes",
+        "free space on the disk that holds the node's replica of the shared files",
+        lambda _, report: report.disk_free_bytes,
     ),
     _of_store("totemd_locks", "number of cluster locks that are held", lambda store: store.locks),
     _of_services(
@@ -168,13 +170,13 @@ GAUGES: Final = (
     _of_services(
         "totemd_service_running",
         ("name",),
-        "1 if the service is running on some node; absent if this node cannot tell",
+        "1 if the highly available service is running on some node; absent if this node cannot tell",
         lambda seen: [((each.name,), each.state == "running") for each in seen.services if each.state != "unknown"],
     ),
     _of_services(
         "totemd_service_owner",
         ("name",),
-        "id of the node that owns the service, or 0; absent if this node cannot tell",
+        "id of the node that owns the highly available service, or 0 if none does; absent if this node cannot tell",
         lambda seen: [((each.name,), each.nodeid or 0) for each in seen.services if each.state != "unknown"],
     ),
     _of_services(

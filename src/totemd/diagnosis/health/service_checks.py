@@ -63,7 +63,7 @@ def failover(overview: Overview) -> list[Observation]:
         for path, error in overview.invalid.items()
     ]
     if overview.maintenance:
-        text = "maintenance is on, so no service is restarted or moved"
+        text = "maintenance is on, so no highly available service is restarted or moved"
         return [*found, Observation(Outcome.FAILED, text, "to end maintenance, run totemctl service maintenance off")]
     for service in overview.services:
         if risks := "; it ".join(_risks(service, overview)):

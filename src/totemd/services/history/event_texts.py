@@ -20,8 +20,8 @@ _DEPARTURE_TEXTS: Final = {
         "{nodes} have no running daemons, though their hosts answer",
     ),
     Departure.UNRESPONSIVE: (
-        "{nodes} does not answer, though its host does",
-        "{nodes} do not answer, though their hosts do",
+        "{nodes} has an unresponsive daemon, though its host answers",
+        "{nodes} have unresponsive daemons, though their hosts answer",
     ),
     Departure.MACHINE_SILENT: (
         "{nodes} is unreachable (no reply from daemon or host)",

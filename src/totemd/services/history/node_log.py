@@ -92,7 +92,8 @@ class NodeLog:
             entry = entry_of(self.node, item)
             if entry.number <= self.last:
                 raise BadPacket(
-                    "bad history", f"stored events are out of order: event {entry.number} follows {self.last}"
+                    "bad history",
+                    f"the stored history of node {self.node} is out of order: event {entry.number} follows {self.last}",
                 )
             self.append(entry)
 
