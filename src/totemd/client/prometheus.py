@@ -282,7 +282,7 @@ FAMILIES: Final = (
     Family(
         "totemd_configuration_version",
         (),
-        "version of the active configuration; nodes with different values have different files",
+        "version of the active corosync.conf; nodes that report different versions have different configurations",
         _configuration_version,
     ),
     Family(

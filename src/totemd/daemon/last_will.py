@@ -84,8 +84,8 @@ class CrashNotifier:
                 self._pid = os.posix_spawn(command[0], command, os.environ, setpgroup=0, setsigmask=blocked)
             except OSError as error:
                 self.hindrance = (
-                    f"cannot start the crash notifier ({error.strerror}): if the daemon is killed, the others "
-                    "wait for the token timeout"
+                    f"cannot start the crash notifier ({error.strerror}): if the daemon is killed, the other nodes "
+                    "will notice only after the token timeout"
                 )
 
     def respawn(self) -> None:

@@ -248,7 +248,9 @@ class Daemon:
         text = (
             f"this ring is unencrypted: anyone who can reach port {port} of a node can read, forge and stop its traffic"
         )
-        self._logger.log("warning", "MAIN", f"{text}; encrypt it with secauth: on and a key ({keygen_command})")
+        self._logger.log(
+            "warning", "MAIN", f"{text}; encrypt it by setting 'secauth: on' and creating a key ({keygen_command})"
+        )
 
     def _make_seal(self) -> "SealMaker | None":
         settings = self._configuration.seal

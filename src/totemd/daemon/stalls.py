@@ -42,9 +42,9 @@ class Stalls:
             self._unlogged += 1
             return
         self._quiet_until = now + QUIET_S
-        more = f"; {self._unlogged} more stalls since the last report" if self._unlogged else ""
+        more = f"; {self._unlogged} other stalls since the last warning were not logged" if self._unlogged else ""
         self._unlogged = 0
-        self._log(f"event loop stall: this process {what} for {length_s * 1000:.0f} ms: the ring had to wait{more}")
+        self._log(f"event loop stall: the daemon {what} for {length_s * 1000:.0f} ms, which delayed ring traffic{more}")
         self.on_stall(length_s, what)
 
     def look(self, now: float) -> None:

@@ -132,7 +132,7 @@ def test_a_proposed_key_file_must_contain_the_keys(place: Place, content: bytes 
         place.other.write_bytes(content)
     objection = place.start().objection(SealSettings("aes256", str(place.other)))
     assert objection.partition(";")[0].removeprefix(str(place.other)).strip().startswith(told)
-    assert (f"copy {place.path} to the new key file path on every node" in objection) == bool(told)
+    assert (f"copy {place.path} to {place.other} on every node" in objection) == bool(told)
     assert place.start().objection(SealSettings("aes256", str(place.path))) == ""
     assert place.start().objection(None) == ""
 
@@ -143,5 +143,5 @@ def test_key_file_checks_on_an_unencrypted_ring(place: Place) -> None:
     file.use()
     file.write(FIRST.to_bytes())
     file.follow("totem {\n version: 2\n crypto_cipher: none\n}\n")
-    assert "put the cluster's key file at that path" in file.objection(SealSettings("aes256", str(place.other)))
+    assert f"copy the cluster's key file to {place.other}" in file.objection(SealSettings("aes256", str(place.other)))
     assert "is not a valid key file" in file.objection(SealSettings("aes256", "/proc/self/comm"))

@@ -62,7 +62,7 @@ def test_enrolment_removal_and_retirement(machines, witness):
     version = ling.ask("witness", "remove")["version"]
     settled([hake, ling])
     assert "(used)" in witness.ctl("join", text=invitation, status=1)
-    assert "was removed earlier" in hake.run("config", "rollback", str(version - 1), status=1)
+    assert "was removed from the cluster earlier" in hake.run("config", "rollback", str(version - 1), status=1)
     assert "confirm with --yes" in witness.ctl("forget", "sea", status=1)
     # A node whose removal notice was lost would reconnect within this time.
     time.sleep(ANSWER_TIMEOUT_S)

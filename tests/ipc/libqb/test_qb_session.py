@@ -241,7 +241,7 @@ def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPat
     world.link.room = 0
     for _ in range(100):
         world.session.send_event(bytes(100))
-    assert world.session.closing == "client does not read: 5100 bytes queued"
+    assert world.session.closing == "client does not read its messages: 5100 bytes queued"
     assert world.session.queued_bytes == 5100
     assert world.session in world.with_work
     assert world.front.closed == 0
@@ -287,7 +287,7 @@ def test_message_that_the_client_cannot_take_ends_the_connection() -> None:
     world = World()
     world.link.room = 0
     world.session.send_event(bytes(1001))
-    assert world.session.closing == "a message of 1001 bytes exceeds the client's maximum size"
+    assert world.session.closing == "a message of 1001 bytes is too large for the client's libqb buffer"
 
 
 @pytest.mark.parametrize("how", ["respond", "send_event", "flush"])

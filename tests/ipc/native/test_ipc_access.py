@@ -46,7 +46,7 @@ def world(request: pytest.FixtureRequest) -> World:
 @pytest.mark.parametrize(("do", "given"), VOTES)
 def test_only_administrators_change_votes(world: World, do: str, given: dict[str, object]) -> None:
     code, message = world.client(LISTED).refused(do, **given)
-    assert (code, message) == ("access", "only root and the daemon's own user may do this")
+    assert (code, message) == ("access", "only root and the daemon's own user may send this request")
     assert world.host.queue == []
     for credentials in ADMINISTRATORS:
         answer = world.client(credentials).reply(do, **given)

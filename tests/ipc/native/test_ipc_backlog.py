@@ -117,7 +117,7 @@ def test_an_active_reader_may_have_a_large_backlog(monkeypatch: pytest.MonkeyPat
         for account in (reader, deaf):
             account.add(ONE)
         reader.remove(1)
-    assert cut == {"deaf": f"client does not read: {13 * ONE} bytes queued"}
+    assert cut == {"deaf": f"client does not read its messages: {13 * ONE} bytes queued"}
     assert reader.queued_bytes == together.total_bytes == 100 * (ONE - 1)
 
 

@@ -217,7 +217,7 @@ def test_a_client_is_disconnected_at_the_backlog_limit(monkeypatch: pytest.Monke
         client.ask("cmap_get", key="big")
         rounds += 1
         assert rounds < 10_000
-    assert client.session.closing.startswith("client does not read: ")
+    assert client.session.closing.startswith("client does not read its messages: ")
     assert client.session.closing.endswith(" bytes queued")
     assert CLIENT_BACKLOG_BYTES_MAX < client.session.backlog_bytes < CLIENT_BACKLOG_BYTES_MAX + 20_000
     before = client.session.backlog_bytes

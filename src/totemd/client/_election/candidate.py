@@ -177,7 +177,7 @@ class Candidate:
     def _step(self, now: float) -> None:
         ownership, leadership = self._ownership, self._leadership
         if leadership.token and ownership.token != leadership.token and leadership.is_held():
-            leadership._end("the election's file was removed or overwritten")
+            leadership._end("the shared file that records the leader was removed or overwritten")
         if not leadership.is_held():
             self._ended.set()
             return
@@ -227,11 +227,11 @@ class Candidate:
         if not self._lease.quorate:
             return "this node has no quorum, or its daemon is down"
         if found is None or found.owner.instance in ("", self._me.instance):
-            return "the shared files are not writable, or the election's file has just been removed"
+            return "the shared files are not writable, or the file that records the leader has just been removed"
         if not self._needs_administrator():
             return f"a process on node {found.owner.nodeid} is the leader"
         return (
             f"the leader on node {found.owner.nodeid} has disconnected, and there is no automatic takeover because "
             f"{self._lease.overlap or 'two partitions could have had quorum when the leader was last seen'}. "
-            "If the leader has died, remove the election's file with totemctl files rm"
+            f"If the leader has died, allow a new election with: totemctl files rm {self._state.path}"
         )

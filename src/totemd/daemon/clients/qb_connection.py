@@ -290,7 +290,7 @@ class MemoryConnection(QbConnection):
         if not count:
             self.session.cut("")
         elif self.announced > UNSERVED_MAX:
-            self.session.cut(f"the client has {self.announced} requests pending; the limit is {UNSERVED_MAX}")
+            self.session.cut(f"the libqb client has {self.announced} requests pending; the limit is {UNSERVED_MAX}")
         else:
             self._detect_burst(count, now)
 

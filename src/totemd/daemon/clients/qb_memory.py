@@ -79,7 +79,7 @@ class SharedFile:
         except OSError as error:
             raise BadRing(f"cannot write to a libqb client's shared memory: {error.strerror}") from None
         if written < len(data):
-            raise BadRing("cannot write to a libqb client's shared memory: no space")
+            raise BadRing("cannot write to a libqb client's shared memory: no space left on device")
 
 
 class SharedSemaphore:
@@ -273,7 +273,7 @@ class SharedMemory:
         os.ftruncate(data, self._size)
         content = ring.new_header(self._size, f"{path}-header".encode(), f"{path}-data".encode(), new_semaphore())
         if os.pwrite(header, content, 0) < len(content):
-            raise MachineError("cannot create shared memory: no space")
+            raise MachineError("cannot create shared memory for a libqb client: no space left on device")
         semaphore = SharedSemaphore(header)
         self._opened.callback(semaphore.close)
         return SharedFile(header), SharedFile(data), semaphore

@@ -358,9 +358,13 @@ class ClusterFront:
         try:
             return await self._remove_from_nodelist("remove", plan, who, f"{label} is removed")
         except (OperatorError, ServiceError) as error:
-            self._log("warning", f"stopping the daemon on {label} because the graceful removal failed: {error}")
+            self._log(
+                "warning",
+                f"stopping the daemon on {label} because the node could not be removed "
+                f"from the cluster while running: {error}",
+            )
         self._node.set_time(trio.current_time())
-        self._node.cfg.kill_node(plan.nodeid, "is removed from the cluster")
+        self._node.cfg.kill_node(plan.nodeid, "the node is being removed from the cluster")
         self._pump()
         # The acting member completes the removal as soon as the node is gone.
         with trio.move_on_after(KILL_TIMEOUT_S):

@@ -286,7 +286,7 @@ class ConfigurationFiles:
         assert configuration.cluster_id is not None
         data = read_file(self.file, FILE_SIZE_MAX)
         if data is None:
-            raise MachineError(f"{self.file} is missing; restore it and start again")
+            raise MachineError(f"{self.file} is missing; restore the file, then start the daemon again")
         change = adopted(_text(data), configuration.config_version, configuration.cluster_id)
         self._note_written(data)
         # The local adoption time goes only into the history, because the change must be identical on all nodes.

@@ -182,7 +182,7 @@ class ConfigurationFront:
         async def propose() -> dict[str, object]:
             await self._check(
                 text,
-                f"Version {entry.version} predates the node's removal: "
+                f"Version {entry.version} was written before that node was removed: "
                 "edit the current version instead of rolling back",
             )
             deferred_keys = await self._after_restart(text)

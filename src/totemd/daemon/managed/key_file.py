@@ -113,9 +113,9 @@ class KeyFile:
         path = None if seal is None else Path(seal.keyfile)
         if path is None or path == self.path:
             return ""
-        remedy = "put the cluster's key file at that path on every node, and try again"
+        remedy = f"copy the cluster's key file to {path} on every node, and try again"
         if self.path is not None:
-            remedy = f"copy {self.path} to the new key file path on every node, and try again"
+            remedy = f"copy {self.path} to {path} on every node, and try again"
         try:
             found = self._read(path)
             if found is None:

@@ -184,8 +184,8 @@ class NodeEditor:
         await self._wait_confirmed()
         if not self._changes.confirmed or self._new_settings(nodeid, wanted):
             raise OperatorError(
-                f"the address {wanted.address} was set, but then quorum was lost or the address was changed again; "
-                "keep the old address on the host, and see totemctl cluster config history"
+                f"the node's new address {wanted.address} was set but is not confirmed: quorum was lost, or the "
+                "address was changed again. Keep the old address on the host, and see totemctl cluster config history"
             )
 
     # Votes
@@ -214,8 +214,8 @@ class NodeEditor:
         check_plain_majority(configuration)
         if votequorum is not None and votequorum.forced.now is not None:
             raise OperatorError(
-                "votes cannot be changed while the expected votes are forced, because the absent nodes could have "
-                "quorum too; start those nodes, or remove them (totemctl cluster remove)"
+                "cannot change a node's votes while expected_votes is manually overridden: the absent nodes could "
+                "form a second quorate partition. Start those nodes, or remove them (totemctl cluster remove)"
             )
         rights = voting_rights(configuration)
         final = with_votes(rights, nodeid, target)
@@ -245,7 +245,12 @@ class NodeEditor:
                     await self._commit_addresses(pending)
             except (MachineError, OperatorError, ServiceError) as error:
                 propose_at = trio.current_time() + RETRY_S
-                self._node.log("warning", "CONFIG", f"cannot commit the addresses set with --without-quorum: {error}")
+                self._node.log(
+                    "warning",
+                    "CONFIG",
+                    "cannot save the node addresses set with --without-quorum "
+                    f"in the cluster configuration (will retry): {error}",
+                )
             with trio.move_on_after(QUORUM_POLL_S if pending else inf):
                 await changed.wait()
 

@@ -77,7 +77,10 @@ class AddressSearch:
         for change in changes:
             store_provisional(self._state_dir, change)
             if change.nodeid == self._configuration.local.nodeid:
-                self._tell(f"this node has the new address {change.new} in configuration version {answer.version}")
+                self._tell(
+                    f"another node reports that this node has the new address {change.new} "
+                    f"in configuration version {answer.version}"
+                )
 
     def _ask_again(self) -> None:
         # Imported here because a normal start does not need it.

@@ -63,7 +63,7 @@ class PathAllowlist:
     def objections(self, configuration: Configuration) -> list[str]:
         """Check the log files and state directory of a proposed configuration. Return one error per forbidden path."""
         found = [
-            f"logging.logfile: {path} is not below {LOG_DIRECTORY}, the only place where a cluster may set log files"
+            f"logging.logfile: {path} is not below {LOG_DIRECTORY}, where a managed cluster's log files must be"
             for path in log_files(configuration)
             if not self._may_log_to(path)
         ]

@@ -139,4 +139,7 @@ class Proposer:
 def explained(outcome: Outcome, names: Callable[[NodeId], str]) -> str:
     """Return a message that explains why a proposed configuration change was not committed."""
     reasons = [f"{names(nodeid)}: {reason}" for nodeid, reason in sorted(outcome.reasons.items())]
-    return "; ".join([*([outcome.why] if outcome.why else []), *reasons]) or "the change was not accepted"
+    return (
+        "; ".join([*([outcome.why] if outcome.why else []), *reasons])
+        or "the cluster did not accept the configuration change"
+    )

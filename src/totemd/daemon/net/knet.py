@@ -48,7 +48,7 @@ def read_protection(settings: KnetSettings) -> Protection:
         key = _read_key(Path(settings.keyfile))
     if settings.hash != "none" and not KEY_SIZE_MIN <= len(key) <= KEY_SIZE_MAX:
         text = (
-            f"the key has {len(key)} bytes; {KEY_SIZE_MIN} to {KEY_SIZE_MAX} are allowed. "
+            f"the cluster key has {len(key)} bytes; {KEY_SIZE_MIN} to {KEY_SIZE_MAX} are allowed. "
             "Generate a valid key with corosync-keygen"
         )
         raise ConfigError(text, file=settings.keyfile or "", key="" if settings.keyfile else "totem.key")
@@ -97,7 +97,7 @@ def _check_compression(configuration: Configuration, model: str) -> None:
     except ImportError:
         package, key = PACKAGES[model], "totem.knet_compression_model"
         text = (
-            f'found "{model}", which needs the Python package {package}; install it (pip install --target '
+            f'"{model}" compression needs the Python package {package}; install it (pip install --target '
             f"{sysconfig.get_path('platlib')} {package}), or use zlib"
         )
         line = dict(configuration.lines).get(key, 0)

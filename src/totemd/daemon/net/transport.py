@@ -96,7 +96,7 @@ class Transport:
                 self._switch_address()
             except MachineError as error:
                 # The old sockets stay in use until `reopen` succeeds.
-                self._cannot_send("other nodes from the new address", str(error))
+                self._cannot_send("the other nodes from this node's new address", str(error))
         self._configure_links()
 
     @property

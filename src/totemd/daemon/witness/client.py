@@ -84,7 +84,7 @@ class _Connection:
         reader = FrameReader(stream)
         challenge = decode(await reader.take(FIRST_MAX))
         if not isinstance(challenge, Prove):
-            raise OperatorError("the server is not a witness")
+            raise OperatorError("the server did not send the login challenge expected from a totemd witness")
         await stream.send_all(encode(self._prover.answer(challenge)))
         return reader
 

@@ -59,7 +59,9 @@ class WitnessEnroller:
         for voter in voters:
             name = self._name_of(voter.nodeid)
             if voter.quorum_votes != 1:
-                raise OperatorError(f"a witness needs one vote per node, but {name} has {voter.quorum_votes}")
+                raise OperatorError(
+                    f"a witness requires exactly one vote per node, but {name} has {voter.quorum_votes} votes"
+                )
             if voter.nodeid not in self._node.quorum.membership.members:
                 raise OperatorError(f"both nodes must be running to add a witness, but {name} is not a member")
 

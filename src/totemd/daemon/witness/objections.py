@@ -15,7 +15,7 @@ async def witness_objection(node: Node, client: WitnessClient, proposed: Configu
     label = f"the witness at {new.address} TCP port {new.port}"
     if node.sync_in_progress:
         # A new ring must not wait for the witness.
-        return f"{label} cannot be tested during a membership change; try again"
+        return f"cannot test the connection to {label} during a membership change; try again"
     reply = await client.probe(new, node_name_of(proposed))
     fix = "add the witness with totemctl cluster invite --witness"
     if isinstance(reply, str):
@@ -23,7 +23,7 @@ async def witness_objection(node: Node, client: WitnessClient, proposed: Configu
     if reply.record is None:
         return f"{label} has no record of this node; {fix}"
     if reply.record.config_version and (old is None or old.ident != new.ident):
-        return f"{label} was removed earlier, so its stored voting state is out of date; {fix}"
+        return f"{label} was removed from the cluster earlier, so its stored voting state is out of date; {fix}"
     return ""
 
 

@@ -396,7 +396,7 @@ class QbSession:
 
     def _queue(self, queue: deque[bytes], message: bytes) -> None:
         if len(message) > self.channel.message_max:
-            return self.cut(f"a message of {len(message)} bytes exceeds the client's maximum size")
+            return self.cut(f"a message of {len(message)} bytes is too large for the client's libqb buffer")
         queue.append(message)
         self._with_work[self] = None
         return self._account.add(len(message))

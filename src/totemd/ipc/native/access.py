@@ -100,7 +100,7 @@ class AccessPolicy:
     def check_administers(self, peer: Credentials) -> None:
         """Raise ServiceError (ACCESS) unless the client runs as root or as the daemon's own user."""
         if not self.administers(peer):
-            raise ServiceError(Code.ACCESS, "only root and the daemon's own user may do this")
+            raise ServiceError(Code.ACCESS, "only root and the daemon's own user may send this request")
 
     def check_group(self, peer: Credentials, group: bytes, *, reads_only: bool = False) -> None:
         """Raise ServiceError (ACCESS) if a client that wants to join a process group lacks permission.

@@ -55,7 +55,7 @@ class Backlog:
             worst = max((account for account in self._waiting if account.uid == uid), key=_disconnect_priority)
             total_bytes = self.total_bytes
             worst.cut_off(
-                f"client does not read: {worst.queued_bytes} bytes queued, and the total for all clients "
+                f"client does not read its messages: {worst.queued_bytes} bytes queued, and the total for all clients "
                 f"({total_bytes} bytes) is over the limit"
             )
 
@@ -120,7 +120,9 @@ class Account:
             if self._stalled_since is None:
                 self._stalled_since = self._backlog.clock()
             if self.silent_s > CLIENT_SILENCE_MAX_S:
-                self.cut_off(f"client does not read: {self.queued_bytes} bytes queued", added_bytes=size_bytes)
+                self.cut_off(
+                    f"client does not read its messages: {self.queued_bytes} bytes queued", added_bytes=size_bytes
+                )
                 return
         self._backlog.add(self, size_bytes)
 

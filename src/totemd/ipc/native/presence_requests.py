@@ -38,7 +38,9 @@ def _watch(services: Services, client: Client, ident: int, given: Arguments) -> 
     client.check_subscription(ident)
     presence, pid = _presence(services), client.credentials.pid
     if not presence.watch(
-        pid, given["timeout_ms"] / 1000, lambda: client.close("the client sent no presence_confirm request in time")
+        pid,
+        given["timeout_ms"] / 1000,
+        lambda: client.close("the client missed its heartbeat deadline (no presence_confirm request)"),
     ):
         raise ServiceError(Code.EXIST, f"liveness monitoring (presence_watch) is already active for process {pid}")
     client.subscriptions[ident] = _Watch(presence, pid)
@@ -59,7 +61,7 @@ def _poll(services: Services, client: Client, ident: int, given: Arguments) -> o
         )
     if services.contenders is None:
         raise ServiceError(Code.NOT_SUPPORTED, "cannot confirm quorum: this node has no failure detector")
-    evict = partial(client.close, "the client sent no lease_poll request in time")
+    evict = partial(client.close, "the client missed its heartbeat deadline (no lease_poll request)")
     return services.contenders.poll(endpoint, given["prefix"], given["timeout_ms"] / 1000, evict)
 
 
