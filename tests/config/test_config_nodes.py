@@ -58,7 +58,7 @@ def test_mixed_families(load_conf: Load, conf: Conf) -> None:
 
 
 def test_ipv6_needs_node_ids(load_conf: Load, conf: Conf) -> None:
-    with pytest.raises(ConfigError, match=r"node\.0\.nodeid: missing; nodes with IPv6"):
+    with pytest.raises(ConfigError, match=r"node\.0\.nodeid: the node id is missing, .* IPv6"):
         load_conf(conf(totem="transport: udpu", nodes=_node("fd00::1")))
 
 

@@ -65,7 +65,7 @@ def test_probe_proofs_are_required_for_the_second_link_too():
         talk.joiner.probed,
     )
     outcome = talk.run()
-    assert outcome == Fail("unreachable", ("the joining node reported no probe results for node 1",))
+    assert outcome == Fail("unreachable", ("the joining node reported no connectivity test results for node 1",))
 
 
 def test_a_link_added_meanwhile_aborts_the_join():

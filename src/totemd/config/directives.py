@@ -134,7 +134,7 @@ _TOTEM_TIMES = tuple(
 )
 
 _TOTEM = (
-    _integer("totem", "version", "none; required", _RESTART, span=(2, 2)),
+    _integer("totem", "version", "not set; this key is required", _RESTART, span=(2, 2)),
     _text("totem", "transport", "knet", _TOGETHER, ("udp", "udpu", "knet")),
     _text("totem", "cluster_name", "none", _TOGETHER),
     _integer("totem", "config_version", "0", _EFFECTIVE, CmapType.U64),
@@ -160,8 +160,8 @@ _TOTEM = (
     _text("totem", "secauth", "off", _TOGETHER, ("on", "off", "no"), aliases=(("false", "off"), ("0", "off"))),
     _text("totem", "keyfile", "/etc/corosync/authkey", _RESTART),
     _knet("totem", "key", "none", note="the key must be in the file named by totem.keyfile; remove totem.key"),
-    _text("totem", "cluster_id", "none: configured by hand", _TOGETHER, by_commands=True),
-    _text("totem", "cluster_uuid", "none; only the pcs tool uses this setting", _EFFECTIVE, by_commands=True),
+    _text("totem", "cluster_id", "no id: the ring is configured by hand", _TOGETHER, by_commands=True),
+    _text("totem", "cluster_uuid", "not set; only the pcs tool uses this setting", _EFFECTIVE, by_commands=True),
     _integer("totem", "join_port", "5406", _EFFECTIVE, CmapType.U16, (1, 65535)),
     _text("totem", "ip_version", "ipv4 (udp), ipv6-4 (else)", _TOGETHER, ("ipv4", "ipv6", "ipv4-6", "ipv6-4")),
     _knet("totem", "link_mode", "passive", choices=("passive", "active", "rr"), harmless=("passive",)),
@@ -237,18 +237,28 @@ _INTERFACE = (
     _knet("totem.interface", "knet_ping_precision", "2048", CmapType.U32),
     _knet("totem.interface", "knet_pong_count", "2", CmapType.U32),
     _knet("totem.interface", "knet_transport", "udp", choices=("udp", "sctp")),
-    _ignored("totem.interface.member", "memberaddr", "none", "deprecated; the nodelist defines the members"),
+    _ignored(
+        "totem.interface.member",
+        "memberaddr",
+        "none",
+        "this setting is deprecated; list the ring's members in the nodelist",
+    ),
 )
 
 _NODELIST = (
-    _text("nodelist.node", "ring#_addr", "none; ring0_addr is required except with knet", _EFFECTIVE),
+    _text(
+        "nodelist.node",
+        "ring#_addr",
+        "not set; each node needs ring0_addr, or with knet an address on any link",
+        _EFFECTIVE,
+    ),
     _integer(
         "nodelist.node",
         "nodeid",
         "0, which derives the id from the IPv4 address; knet requires an id from 1 to 65535",
         _EFFECTIVE,
     ),
-    _text("nodelist.node", "name", "none; a name is required if there are several links", _EFFECTIVE),
+    _text("nodelist.node", "name", "not set; each node needs a name if there are several links", _EFFECTIVE),
     _integer("nodelist.node", "quorum_votes", "1", _EFFECTIVE),
     _text("nodelist.node", "uuid", "none", _EFFECTIVE, by_commands=True),
     _text("nodelist.node", "public_key", "none", _EFFECTIVE, by_commands=True),
@@ -258,16 +268,22 @@ _NODELIST = (
 )
 
 _REMOVED = (
-    _integer("removed.node", "nodeid", "none; required", _EFFECTIVE, span=(1, 2**32 - 1)),
+    _integer("removed.node", "nodeid", "not set; this key is required", _EFFECTIVE, span=(1, 2**32 - 1)),
     _text("removed.node", "name", "none", _EFFECTIVE),
     _text("removed.node", "uuid", "none", _EFFECTIVE),
     _integer("removed.node", "version", "0", _EFFECTIVE, CmapType.U64),
 )
 
 _QUORUM = (
-    _text("quorum", "provider", "none, which disables vote counting", _RESTART, ("corosync_votequorum",)),
+    _text("quorum", "provider", "no provider, so votes are not counted", _RESTART, ("corosync_votequorum",)),
     _integer("quorum", "expected_votes", "0, which means the sum of the votes in the nodelist", _EFFECTIVE),
-    _ignored("quorum", "votes", "1", "the nodelist decides the votes; set quorum_votes in nodelist.node", CmapType.U32),
+    _ignored(
+        "quorum",
+        "votes",
+        "1",
+        "each node's votes are read from the nodelist; set quorum_votes in nodelist.node",
+        CmapType.U32,
+    ),
     _flag("two_node", _EFFECTIVE),
     _flag("wait_for_all", _RESTART, "two_node"),
     _flag("last_man_standing", _RESTART),
@@ -314,7 +330,7 @@ _LOGGING = (
     _ignored("logging", "function_name", "off", _FORMAT_NOTE, choices=_ON_OFF, harmless=("off",)),
     _ignored("logging", "blackbox", "on", "totemd keeps no blackbox", choices=_ON_OFF, harmless=("off",)),
     *_LOG_OUTPUT,
-    _text("logging.logger_subsys", "subsys", "none; required", _EFFECTIVE),
+    _text("logging.logger_subsys", "subsys", "not set; this key is required", _EFFECTIVE),
 )
 
 _CGROUP_NOTE = "totemd stays in the control group that it was started in; use the service manager (Slice=)"

@@ -56,7 +56,7 @@ def read_public_key(table: Table) -> bytes | None:
     if len(key) != PUBLIC_KEY_SIZE:
         raise table.error("public_key", f'expected base64 of {PUBLIC_KEY_SIZE} bytes, but "{text}" was given')
     if is_low_order(key):
-        raise table.error("public_key", f"{text} is not a usable encryption key; the node must join again")
+        raise table.error("public_key", f"{text} is not a usable encryption key; the node must join the cluster again")
     return key
 
 
@@ -119,7 +119,7 @@ def _check_not_removed(document: Document, removed: Sequence[RemovedNode], overr
 def _read_tombstone(table: Table) -> RemovedNode:
     nodeid = table.number("nodeid")
     if nodeid is None:
-        raise table.error("nodeid", "missing; every node entry in the 'removed' section must have a nodeid")
+        raise table.error("nodeid", "the node id is missing; every entry in the 'removed' section must have one")
     return RemovedNode(
         nodeid=nodeid,
         name=table.text("name") or None,
@@ -135,7 +135,8 @@ def _warn_of_missing_uuids(document: Document, nodes: Sequence[NodeEntry]) -> No
         if node.uuid is None:
             document.warn(
                 table.warning(
-                    "uuid", f"missing: without a uuid, anyone with the cluster key can act as node {node.nodeid}"
+                    "uuid",
+                    f"node {node.nodeid} has no uuid, so anyone with the cluster key can impersonate it",
                 )
             )
 

@@ -116,7 +116,7 @@ def _cipher_and_hash(document: Document, totem: Table) -> tuple[str, str]:
         raise totem.error("crypto_hash" if "crypto_hash" in totem.values else "crypto_cipher", text)
     if totem.values.keys().isdisjoint(("secauth", "crypto_cipher", "crypto_hash")):
         text = (
-            "this option is not set, so the ring is NOT encrypted. Versions of corosync after 3.1.10 encrypt by "
+            "secauth is not set, so the ring is NOT encrypted. Versions of corosync after 3.1.10 encrypt by "
             "default and cannot join such a ring. To encrypt, run corosync-keygen and write secauth: on. "
             "To stay unencrypted, write secauth: off"
         )

@@ -116,7 +116,7 @@ def _count_nodes(document: Document) -> int:
     count = sum("ring0_addr" in table.values for table in document.nodes) + len(bare)
     if bare and count > 2:
         text = (
-            "this node has no nodeid, so token_coefficient is added twice for it, as in corosync; "
+            "this node entry has no nodeid, so token_coefficient is added twice for it, as in corosync; "
             "give the node a nodeid to avoid the longer token timeout"
         )
         document.warn(bare[0].warning("nodeid", text))

@@ -64,7 +64,7 @@ def _read_node(document: Document, position: int, ip_version: IpVersion, resolve
     _check_links(document, table)
     written = table.text("ring0_addr")
     if not written:
-        raise table.error("ring0_addr", "missing; set this key to the node's IP address or a resolvable host name")
+        raise table.error("ring0_addr", "the node's address is missing; give an IP address or a resolvable host name")
     address = _resolved(table, "ring0_addr", written, ip_version, resolve)
     nodeid = table.number("nodeid")
     if not nodeid:
@@ -77,7 +77,7 @@ def _read_managed_node(document: Document, position: int, ip_version: IpVersion,
     # In such a cluster, nodes may have several links even with udp and udpu.
     table = document.nodes[position]
     if not table.text("ring0_addr"):
-        raise table.error("ring0_addr", "missing; set this key to the node's IP address or a resolvable host name")
+        raise table.error("ring0_addr", "the node's address is missing; give an IP address or a resolvable host name")
     written, links = _addresses(table, ip_version, resolve)
     return _entry(
         table, position, table.number("nodeid") or _derived_nodeid(document, table, links[0][1]), written, links
@@ -88,10 +88,12 @@ def _read_knet_node(document: Document, position: int, ip_version: IpVersion, re
     table = document.nodes[position]
     written, links = _addresses(table, ip_version, resolve)
     if not links:
-        raise table.error("ring0_addr", "missing; set this key to the node's IP address or a resolvable host name")
+        raise table.error("ring0_addr", "the node's address is missing; give an IP address or a resolvable host name")
     nodeid = table.number("nodeid")
     if not nodeid:
-        raise table.error("nodeid", f"missing; transport knet needs a nodeid for each node, from 1 to {NODEID_MAX}")
+        raise table.error(
+            "nodeid", f"the node id is missing; transport knet needs a nodeid for each node, from 1 to {NODEID_MAX}"
+        )
     if nodeid > NODEID_MAX:
         raise table.error(
             "nodeid", f"nodeid {nodeid} is too large: transport knet needs a nodeid from 1 to {NODEID_MAX}"
@@ -200,7 +202,9 @@ def _derived_nodeid(document: Document, table: Table, address: str) -> NodeId:
     try:
         return nodeid_of(address, document.table("totem").flag("clear_node_high_bit"))
     except ValueError:
-        raise table.error("nodeid", f"missing; nodes with IPv6 addresses ({address}) need a nodeid") from None
+        raise table.error(
+            "nodeid", f"the node id is missing, and cannot be derived from the IPv6 address {address}"
+        ) from None
 
 
 def _check_families(document: Document, nodes: Sequence[NodeEntry]) -> None:
@@ -230,7 +234,7 @@ def _check_same_links(document: Document, nodes: Sequence[NodeEntry]) -> None:
                 "every node needs an address on each link",
             )
         if len(found) > 1 and not node.name:
-            raise table.error("name", "missing; with more than one link every node needs a name")
+            raise table.error("name", "the node's name is missing; with more than one link every node needs a name")
         for (number, address), (_, other) in zip(node.links, first.links, strict=True):
             if (":" in address) != (":" in other):
                 raise table.error(
@@ -320,7 +324,7 @@ def _by_address(
             document.warn(
                 document.nodes[candidates[0].position].warning(
                     "ring0_addr",
-                    f'this node entry has a local address, but the local host name "{hostname}" matches node '
+                    f'this host has the address in this entry, but its host name "{hostname}" matches node '
                     f"{describe(named[0])}; totemd identifies the local node by the address and ignores the host name",
                 )
             )

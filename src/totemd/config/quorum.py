@@ -28,7 +28,7 @@ def read_quorum(
     provider = quorum.text("provider")
     witness = read_witness(document, nodes)
     if provider is None:
-        text = "missing: this node will never report quorum; set quorum.provider to corosync_votequorum"
+        text = "the quorum provider is missing, so this node will never report quorum; use corosync_votequorum"
         document.warn(quorum.warning("provider", text))
         return QuorumSettings(provider=None, votes=local.quorum_votes)
     problem = _device_problem(document, nodes)
@@ -82,10 +82,13 @@ def _device_problem(document: Document, nodes: Sequence[NodeEntry]) -> ConfigErr
             return quorum.error(key, "this option cannot be used together with a quorum device; remove one of the two")
     expected, votes = quorum.number("expected_votes") or None, device.number("votes")
     if expected is not None and votes is None:
-        return device.error("votes", "missing; the quorum device's votes must be given if quorum.expected_votes is set")
+        return device.error(
+            "votes", "the quorum device's votes are missing; they are required if quorum.expected_votes is set"
+        )
     if votes is None and any(node.quorum_votes != 1 for node in nodes):
         return device.error(
-            "votes", "missing; quorum.device.votes is required when any node has quorum_votes other than 1"
+            "votes",
+            "the quorum device's votes are missing; they are required if any node has quorum_votes other than 1",
         )
     if votes and expected is not None and expected - votes < 2:
         left = expected - votes
@@ -158,7 +161,8 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
     elif (count := sum(not node.votes_later for node in nodes)) > 2:
         text = f"ignored: the nodelist has {count} nodes, and two_node with more than two could cause split brain"
         if quorum.number("wait_for_all") is None and not _is_managed(nodes):
-            text += ". Remove two_node: it still enables wait_for_all, which blocks quorum until all nodes have started"
+            advice = "Remove two_node: it still enables wait_for_all, which blocks quorum until all nodes have started"
+            text = f"{text}. {advice}"
     else:
         return True
     document.warn(quorum.warning("two_node", text))
@@ -193,7 +197,7 @@ def _safe_tie_breaker(
         return tie_breaker
     quorum = document.table("quorum")
     if quorum.flag("last_man_standing"):
-        text = "with last_man_standing and an odd number of votes, this option needs wait_for_all; set wait_for_all: 1"
+        text = "with last_man_standing and an odd number of votes, auto_tie_breaker needs wait_for_all: 1"
         document.refuse_start(quorum.error("auto_tie_breaker", text))
         return TieBreaker.NONE
     text = "ignored: the number of votes is odd and wait_for_all is not set; set wait_for_all: 1"
@@ -230,7 +234,7 @@ def _check_expected(document: Document, quorum: Table, expected: int, listed: in
         document.warn(quorum.warning("expected_votes", text))
     if expected > PEER_EXPECTED_VOTES_MAX:
         text = (
-            f"{expected} expected votes: corosync 3.1 stores the quorum in 8 bits and fails with values above "
-            f"{PEER_EXPECTED_VOTES_MAX}"
+            f"{expected} expected votes are too many for nodes that run corosync 3.1, which stores the quorum in "
+            f"8 bits; if the ring has such nodes, use at most {PEER_EXPECTED_VOTES_MAX}"
         )
         document.warn(quorum.warning("expected_votes", text))

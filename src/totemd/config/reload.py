@@ -315,7 +315,7 @@ def _deferral_text(change: Change) -> str:
     if change.key.startswith("quorum."):
         risk = "Two partitions could then have quorum at the same time"
     else:
-        risk = "That node would then be isolated from the ring"
+        risk = "The restarted node would then be isolated from the ring"
     return (
         f"cannot be changed at run time: {old_value} stays in effect until all nodes restart together. Stop the "
         "daemons of all nodes, then start them. A node that is restarted alone, even after a crash, uses the new "
@@ -327,5 +327,8 @@ def _version_warnings(old: Configuration, new: Configuration) -> list[ConfigWarn
     if new.config_version >= old.config_version:
         return []
     key = "totem.config_version"
-    text = f"the version decreased from {old.config_version} to {new.config_version}; check that the file is up to date"
+    text = (
+        f"the configuration version decreased from {old.config_version} to {new.config_version}; "
+        "check that the file is up to date"
+    )
     return [ConfigWarning(new.file, dict(new.lines).get(key, 0), key, text)]

@@ -99,12 +99,11 @@ def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tupl
                 f"{values[key]} ms (including token_coefficient) is too long; at most {TIMEOUT_MAX_MS} ms are allowed",
             )
     if values["window_size"] + values["max_messages"] > SEQUENCE_WINDOW // 2:
-        found = f"window_size {values['window_size']} and max_messages {values['max_messages']}"
         yield (
             "window_size",
             (
-                f"{found} together exceed {SEQUENCE_WINDOW // 2}, half of the ring's sequence number window; lower "
-                "one of the two settings"
+                f"window_size {values['window_size']} and max_messages {values['max_messages']} together exceed "
+                f"{SEQUENCE_WINDOW // 2}, half of the ring's sequence number window; lower one of the two settings"
             ),
         )
 

@@ -172,7 +172,7 @@ def _multicast_address(document: Document, interface: Table, broadcast: bool, ip
         name = totem.octets("cluster_name")
         if not name:
             text = (
-                "missing; the multicast address is derived from the cluster's name, so set either cluster_name or "
+                "the cluster name is missing, so no multicast address can be derived from it; set cluster_name or "
                 "totem.interface.mcastaddr"
             )
             raise totem.error("cluster_name", text)

@@ -33,7 +33,9 @@ def read_witness(document: Document, nodes: Sequence[NodeEntry]) -> WitnessSetti
     ident, address, fingerprint = read_ident(table, "id"), table.text("address"), table.text("fingerprint")
     if not (ident and address and fingerprint):
         missing = next(key for key in ("id", "address", "fingerprint") if not table.text(key))
-        raise table.error(missing, "missing; add a witness with `totemctl cluster invite --witness`")
+        raise table.error(
+            missing, f"the witness's {missing} is missing; add a witness with `totemctl cluster invite --witness`"
+        )
     if not re.fullmatch(r"[0-9A-Za-z_.:%-]{1,253}", address):
         raise table.error("address", f'expected a host name or an IP address, but "{address}" was given')
     if not re.fullmatch(r"[0-9a-fA-F]{64}", fingerprint):
@@ -47,7 +49,9 @@ def read_witness(document: Document, nodes: Sequence[NodeEntry]) -> WitnessSetti
 def _check_options(document: Document) -> None:
     quorum, device = document.table("quorum"), document.table("quorum.device")
     if quorum.text("provider") is None:
-        raise quorum.error("provider", "missing; a witness requires provider: corosync_votequorum")
+        raise quorum.error(
+            "provider", "the quorum provider is missing; a witness requires provider: corosync_votequorum"
+        )
     for key in EXCLUDED_OPTIONS:
         if quorum.number(key):
             raise quorum.error(
@@ -79,10 +83,12 @@ def check_witness_ring(document: Document, totem: TotemParameters) -> None:
     if section.text("cluster_id") is None:
         raise section.error(
             "cluster_id",
-            "missing; a witness requires a managed cluster; to convert this one, run: totemctl cluster adopt",
+            "a witness requires a managed cluster (one with cluster_id); to convert this cluster, run: "
+            "totemctl cluster adopt",
         )
     if not totem.silence_s:
         raise section.error(
             "silence",
-            f"0 turns off heartbeat failure detection and the quorum lease, which a witness requires; {_REMOVE}",
+            f"a witness requires heartbeat failure detection and the quorum lease, but silence: 0 turns both off; "
+            f"{_REMOVE}",
         )

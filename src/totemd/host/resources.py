@@ -154,7 +154,7 @@ def disk_problem(directory: Path) -> str | None:
     if found.f_flag & os.ST_RDONLY:
         return f"{directory} is on a read-only file system"
     if found.f_bavail * found.f_frsize < FREE_BYTES_MIN:
-        return f"no space is left for {directory}"
+        return f"no space is left on the disk of {directory}"
     if found.f_files and not found.f_favail:
         return f"no inodes are left on the disk of {directory}"
     return None

@@ -25,12 +25,16 @@ def raise_priority(settings: SystemSettings) -> str | None:
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
     except AttributeError:
         _set_nice(NICE_BEST)
-        return "no real-time scheduling (not supported by this Python build): on a busy host the token may be late"
+        return (
+            "no real-time scheduling (not supported by this Python build): "
+            "if this host is busy, the daemon may forward the token late"
+        )
     except OSError as error:
         _set_nice(NICE_BEST)
         return (
-            f"no real-time scheduling ({error.strerror}): on a busy host the token may be late; run as root, raise "
-            "the limit (systemd: LimitRTPRIO=99) or give CAP_SYS_NICE, or set system.sched_rr: no"
+            f"no real-time scheduling ({error.strerror}): if this host is busy, the daemon may forward the token "
+            "late; run as root, raise the real-time priority limit (systemd: LimitRTPRIO=99) "
+            "or give CAP_SYS_NICE, or set system.sched_rr: no"
         )
     return None
 

@@ -226,7 +226,7 @@ class _Reader:
     def heading(self) -> tuple[bytes, Kind, int, int, str, int, str]:
         ident = next(self._fields)
         if not isinstance(ident, bytes) or len(ident) != IDENT_SIZE:
-            raise self.bad(f"invalid change id: expected {IDENT_SIZE} bytes")
+            raise self.bad(f"corrupt configuration change record: expected a change id of {IDENT_SIZE} bytes")
         kind = self.text(16)
         if kind not in KINDS:
             raise self.bad(f"unknown kind of configuration change: {kind!r}")

@@ -74,9 +74,12 @@ class Completion:
         label = f"node {self.nodeid} ({self.name})"
         if self.kind == "count":
             verb = "joins" if self.joins else "has joined"
-            more = "; two_node is now disabled, as there are more than two nodes" if self.ends_two_node else ""
-            more += "; the witness is retired (on its host, run: totemctl witness forget)" if self.ends_witness else ""
-            return f"{label} {verb} with {self.votes} vote{'' if self.votes == 1 else 's'}{more}"
+            clauses = [f"{label} {verb} with {self.votes} vote{'' if self.votes == 1 else 's'}"]
+            if self.ends_two_node:
+                clauses.append("two_node is now disabled, as there are more than two nodes")
+            if self.ends_witness:
+                clauses.append("the witness is no longer used (on its host, run: totemctl witness forget)")
+            return "; ".join(clauses)
         if self.kind == "leave":
             return f"{label} has left"
         return f"{label} did not enter the ring within {JOIN_TIMEOUT_S} s of being added to the nodelist"

@@ -98,7 +98,7 @@ class _Enrolment:
                 ask_server(directory, "forget", self.witness_id)
             raise rejection(Fail(reply.code, reply.reasons))
         if not isinstance(reply, Welcome):
-            raise JoinFailed(f"the inviting node sent an unexpected {type(reply).__name__} message")
+            raise JoinFailed(f"the node that issued the ticket sent an unexpected {type(reply).__name__} message")
         return True
 
     def wait_until_used(self) -> None:
@@ -138,7 +138,7 @@ class _Enrolment:
                 connection.sendall(encode(hello))
                 reply = decode(receive_frame(connection, FROM_JOINER_MAX))
         except (BadPacket, OSError) as error:
-            raise JoinFailed(f"no valid reply from the inviting node: {error}", again=True) from None
+            raise JoinFailed(f"no valid reply from the node that issued the ticket: {error}", again=True) from None
         if isinstance(reply, Refused) and reply.code == "busy":
             raise rejection(Fail(reply.code, reply.reasons, again=True))
         return reply

@@ -61,9 +61,11 @@ def _add_join(actions: Commands) -> None:
         "Enable and start totemd-witness.service, and add this host as the witness of the cluster that issued the "
         "ticket. Get the ticket with `totemctl cluster invite --witness` on a node.",
         f"""\
-The command prompts for the ticket, or reads it from standard input. Both nodes must be running and able to reach this
-host at TCP port {WITNESS_PORT_DEFAULT}. A failed join can be retried with the same ticket. One witness serves up to
-{WITNESS_CLUSTERS_MAX} clusters. Without systemd, or with --state-dir, start `totemctl witness serve` first.
+Before this host can become a witness, both cluster nodes must be running and able to reach it at TCP port
+{WITNESS_PORT_DEFAULT}. Without systemd, or with --state-dir, start `totemctl witness serve` first.
+
+The command prompts for the ticket, or reads it from standard input. If the join fails, retry it with the same ticket.
+One witness serves up to {WITNESS_CLUSTERS_MAX} clusters.
 {_QUORUM_EXIT}
 
 example:
@@ -87,11 +89,14 @@ example:
 
 def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     """Add `witness` and its subcommands to `totemctl cluster`. They run on a node."""
-    status_exit = "Exit status: 0 connected, 1 no witness, unreachable or error, 64 usage error."
+    status_exit = (
+        "Exit status: 0 this node is connected to the witness, 1 no witness is configured, it is unreachable or "
+        "another error occurred, 64 usage error."
+    )
     witness = commands.add(
         "witness",
         "witness.node_commands:status",
-        "show, remove or override the cluster's witness",
+        "show or remove the witness, or take its vote",
         "A witness is a third host that lets one of two nodes continue alone, with quorum, shared files and locks. "
         "To add one, run `totemctl cluster invite --witness`.",
         status_exit,
@@ -116,7 +121,7 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
     takeover = actions.add(
         "takeover",
         "witness.node_commands:takeover",
-        "let this node continue alone with stale data",
+        "take the witness's vote despite stale data",
         "Give this node the witness's vote although the other node has newer data. Everything that the other node "
         "wrote while it ran alone is lost.",
         "Use this only if the other node is powered off and cannot be recovered. If it is still running, both nodes "

@@ -63,7 +63,7 @@ class _Cluster:
             self.name, self.ticket, self.node_names, record = fields
             self.record = WitnessRecord.decode(record)
         except MachineError as error:
-            self.problem = f"{error}; fix that error, then restart the witness"
+            self.problem = f"the cluster's record is unavailable: {error}; fix the cause, then restart the witness"
         except (ValueError, TypeError, BadPacket) as error:
             self.problem = f"{self.file} is damaged ({error}); remove the witness from that cluster and add it again"
 

@@ -71,7 +71,7 @@ def test_enrolment_removal_and_retirement(machines, witness):
     witness.enrol(ling.socket, hake.socket)
     tope.join(ticket(hake))
     settled([hake, ling, tope])
-    assert "has joined with 1 vote; the witness is retired" in hake.run("config", "history")
+    assert "has joined with 1 vote; the witness is no longer used" in hake.run("config", "history")
     assert "has no witness" in hake.run("witness", "status", status=1)
     assert "exactly two voting nodes" in hake.run("invite", "--witness", status=1)
     witness.ctl("forget", "sea", "--yes")

@@ -56,7 +56,10 @@ def parse_key(text: str) -> SettingKey:
         raise OperatorError(f"invalid key {text!r}: expected SECTION.NAME, such as totem.token")
     section, parent = ".".join(path), ".".join(path[:-1])
     if section == "uidgid":
-        raise OperatorError(f"{text} can have several values: use totemctl cluster config show or edit")
+        raise OperatorError(
+            f"this command cannot handle {text}, which can have several values; "
+            "use totemctl cluster config show or edit"
+        )
     if section in (*_SELECTORS, *_LISTS):
         raise OperatorError(
             f"invalid key {text!r}: there can be several {section} sections, so write "

@@ -99,7 +99,7 @@ def _address_conflicts(configuration: Configuration, candidate: Candidate) -> li
     first = configuration.nodes[0].address
     if ip_address(first).version != ip_address(candidate.address).version:
         family = f"IPv{ip_address(first).version}"
-        found.append(f"the nodes have {family} addresses; give an address of that family with --address")
+        found.append(f"the cluster's nodes have {family} addresses; give this host's {family} address with --address")
     elif is_loopback(first) != is_loopback(candidate.address):
         found.append(
             f"the joining host ({candidate.address}) and the cluster ({first}) cannot reach each other: "

@@ -244,7 +244,9 @@ def _fields(message: Message) -> dict[str, Any]:
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise BadPacket(_INVALID_MESSAGE, f"the peer sent an invalid value: expected a binary field of {size} bytes")
+        raise BadPacket(
+            _INVALID_MESSAGE, text=f"the peer sent an invalid join message: expected a binary field of {size} bytes"
+        )
     return value
 
 
@@ -258,7 +260,8 @@ def _public_key(value: object) -> bytes:
 def _octets_up_to(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) > size:
         raise BadPacket(
-            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a binary field of up to {size} bytes"
+            _INVALID_MESSAGE,
+            text=f"the peer sent an invalid join message: expected a binary field of up to {size} bytes",
         )
     return value
 
@@ -266,7 +269,8 @@ def _octets_up_to(value: object, size: int) -> bytes:
 def _text(value: object, size: int = TEXT_MAX) -> str:
     if type(value) is not str or len(value) > size:
         raise BadPacket(
-            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a text field of up to {size} characters"
+            _INVALID_MESSAGE,
+            text=f"the peer sent an invalid join message: expected a text field of up to {size} characters",
         )
     return value
 
@@ -275,7 +279,8 @@ def _number(value: object, low: int, high: int) -> int:
     if type(value) is not int or not low <= value <= high:
         found = value if type(value) is int else type(value).__name__
         raise BadPacket(
-            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a number from {low} to {high}, got {found}"
+            _INVALID_MESSAGE,
+            text=f"the peer sent an invalid join message: expected a number from {low} to {high}, got {found}",
         )
     return value
 
@@ -283,7 +288,8 @@ def _number(value: object, low: int, high: int) -> int:
 def _texts(value: object) -> tuple[str, ...]:
     if type(value) is not list or len(value) > TEXTS_MAX:
         raise BadPacket(
-            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a list of up to {TEXTS_MAX} strings"
+            _INVALID_MESSAGE,
+            text=f"the peer sent an invalid join message: expected a list of up to {TEXTS_MAX} strings",
         )
     return tuple(_text(item) for item in value)
 
@@ -320,7 +326,8 @@ def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
     further = fields.get("further", [])
     if type(further) is not list or len(further) >= LINKS_MAX:
         raise BadPacket(
-            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links"
+            _INVALID_MESSAGE,
+            text=f"the peer sent an invalid join message: expected a list of up to {LINKS_MAX - 1} links",
         )
     return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
 
@@ -329,7 +336,8 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
     members, group = fields["members"], fields["mcast_address"]
     if type(members) is not list or len(members) > MEMBERS_MAX:
         raise BadPacket(
-            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a list of up to {MEMBERS_MAX} members to probe"
+            _INVALID_MESSAGE,
+            text=f"the peer sent an invalid join message: expected a list of up to {MEMBERS_MAX} members to probe",
         )
     return ProbeOrder(
         probe_id=_octets(fields["probe_id"], PROBE_ID_SIZE),
@@ -346,7 +354,10 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
 
 def _target(value: object) -> Target:
     if type(value) is not list or len(value) != 3:
-        raise BadPacket(_INVALID_MESSAGE, "the peer sent an invalid member entry: expected node id, name and address")
+        raise BadPacket(
+            _INVALID_MESSAGE,
+            text="the peer sent an invalid join message: expected a member's node id, name and address",
+        )
     nodeid, name, address = value
     return Target(_number(nodeid, 1, 0xFFFFFFFF), _text(name, 256), _address(address))
 
@@ -356,18 +367,22 @@ def _report(fields: dict[str, Any]) -> Report:
     if type(proofs) is not list or len(proofs) > 3 * MEMBERS_MAX * LINKS_MAX:
         raise BadPacket(
             _INVALID_MESSAGE,
-            f"the peer sent an invalid value: expected a list of up to {3 * MEMBERS_MAX * LINKS_MAX} probe results",
+            text=f"the peer sent an invalid join message: expected "
+            f"a list of up to {3 * MEMBERS_MAX * LINKS_MAX} connectivity test results",
         )
     if type(links) is not list or len(links) >= LINKS_MAX:
         raise BadPacket(
-            _INVALID_MESSAGE, f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links"
+            _INVALID_MESSAGE,
+            text=f"the peer sent an invalid join message: expected a list of up to {LINKS_MAX - 1} links",
         )
     return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
 
 
 def _link(value: object) -> tuple[int, str]:
     if type(value) is not list or len(value) != 2:
-        raise BadPacket(_INVALID_MESSAGE, "the peer sent an invalid link entry: expected a link number and an address")
+        raise BadPacket(
+            _INVALID_MESSAGE, text="the peer sent an invalid join message: expected a link number and an address"
+        )
     return _number(value[0], 1, LINKS_MAX - 1), _address(value[1])
 
 

@@ -251,7 +251,7 @@ class Sponsor:
         nodeid, name, address = self._nodeid, self._hello.name, self._hello.address
         if self._replaces is None:
             if self._state is _SponsorState.DONE:
-                return f"node {nodeid} ({name}) did not complete its join, from {address}"
+                return f"node {nodeid} ({name}) at {address} did not complete its join"
             return f"node {nodeid} ({name}) joins, from {address}"
         if self._state is _SponsorState.WITHHOLDING:
             return f"node {nodeid} ({name}) loses a vote before it is replaced by the host at {address}"
@@ -359,7 +359,10 @@ class Sponsor:
         if isinstance(ticket, Refused):
             return self._refuse(ticket.code, *ticket.reasons)
         if hello.version != VERSION:
-            return self._refuse("version", f"this member uses join protocol version {VERSION}, not {hello.version}")
+            return self._refuse(
+                "version",
+                f"the cluster member uses join protocol version {VERSION}, but the joining host uses {hello.version}",
+            )
         if ticket.node_name is not None and ticket.node_name.lower() != hello.name.lower():
             return self._refuse("name", f'this ticket is for the node "{ticket.node_name}", not for "{hello.name}"')
         if hello.votes > ticket.votes:
@@ -404,7 +407,7 @@ class Sponsor:
             return self._refuse(ticket.code, *ticket.reasons)
         exclusive = {hello.public_key, ticket.digest} if ticket.max_uses == 1 else {hello.public_key}
         if exclusive & self._tickets.busy:
-            return self._refuse("busy", "an earlier attempt with this ticket or by this node is still in progress")
+            return self._refuse("busy", "an earlier join with this ticket or from this host is still in progress")
         self._tickets.busy |= exclusive
         self._hello, self._exclusive, self._replaces = hello, exclusive, ticket.replaces
         return self._admit(hello, ticket)
@@ -459,7 +462,7 @@ class Sponsor:
         missing = sorted({nodeid for nodeid, _, _ in wanted - set(report.proofs)})
         if missing:
             nodes = f"node{'s' * (len(missing) > 1)} {', '.join(map(str, missing))}"
-            return self._refuse("unreachable", f"the joining node reported no probe results for {nodes}")
+            return self._refuse("unreachable", f"the joining node reported no connectivity test results for {nodes}")
         return self._claim_ticket()
 
     def _listed(self) -> NodeEntry | None:

@@ -148,7 +148,7 @@ def _decoded(body: str) -> dict[Any, Any]:
         data, max_str_len=256, max_bin_len=64, max_array_len=CONTACTS_MAX, max_map_len=16, strict_map_key=True
     )
     if not isinstance(fields, dict):
-        raise ValueError("the ticket's content is not a msgpack map")
+        raise ValueError("the join ticket is damaged: its content is not a msgpack map")
     return fields
 
 
