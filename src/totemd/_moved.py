@@ -695,7 +695,11 @@ RENAMED = {
     "services.votequorum.forced": {"Owner.state_expected": "configured_expected_message"},
     "services.votequorum.service": {"VoteQuorum.state_expected": "configured_expected_message"},
     "sim.checkers.chronicle": {"Chronicle": "IndexedHistory", "Story": "IncarnationLog"},
-    "sim.cluster": {"Cluster.ask_machine": "probe_host", "Cluster.loses_farewell": "drops_leave"},
+    "sim.cluster": {
+        "Cluster.ask_machine": "probe_host",
+        "Cluster.loses_farewell": "drops_leave",
+        "Cluster.witness": "file_checker",
+    },
     "sim.host": {
         "Host.disk_answers_after": "draw_write_latency_s",
         "Host.disk_hesitates": "disk_has_spikes",

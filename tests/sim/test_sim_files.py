@@ -26,14 +26,14 @@ def worlds(monkeypatch):
 def test_promises_hold(worlds, faults, seeds):
     for seed in range(seeds):
         assert run_seed(seed, nodes=(3, 5), faults=preset(faults)).violations == []
-    assert sum(world.witness.answers for world in worlds) > 10 * seeds
-    assert sum(world.witness.caught_up for world in worlds) > 0
+    assert sum(world.file_checker.answers for world in worlds) > 10 * seeds
+    assert sum(world.file_checker.caught_up for world in worlds) > 0
 
 
 def test_promises_hold_with_a_witness(worlds):
     for seed in range(9):
         assert run_seed(seed, nodes=(2, 2), faults=preset("witness,files")).violations == []
-    assert sum(world.witness.answers_alone for world in worlds) > 20
+    assert sum(world.file_checker.answers_alone for world in worlds) > 20
 
 
 def play(*actions):
@@ -52,7 +52,7 @@ def play(*actions):
 def test_writes_of_a_node_before_it_detects_its_isolation(late_s):
     """Node 1 has the token as its links are cut: no other node receives its last messages."""
     world = play("0.9 work 1 5", "1 split 1|2,3", f"{1 + late_s} work 1 8", "1.5 work 2 3", "2 heal")
-    assert (world.witness.aside > 0) == (late_s < 0.01)
+    assert (world.file_checker.aside > 0) == (late_s < 0.01)
     digests = {life.store.replica.state.digest() for life in world.living}
     assert len(digests) == 1
 
@@ -63,5 +63,5 @@ def test_all_hosts_lose_power_at_once():
     world = play(
         *(f"{0.7 + 0.03 * step} work {1 + step % 3} 2" for step in range(10)), *crashes, *starts, "2.5 work 1 3"
     )
-    assert world.witness.answers > 10
+    assert world.file_checker.answers > 10
     assert all(life.store.replica.reason == "" for life in world.living)

@@ -92,7 +92,7 @@ class Cluster(Simulation):
             strict = verbs <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
             self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
         self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
-        self.witness = FileChecker(self, self.witness_server) if verbs & {"work", "hold", "service_add"} else None
+        self.file_checker = FileChecker(self, self.witness_server) if verbs & {"work", "hold", "service_add"} else None
         """Checks that the replicated file system keeps its guarantees. None if the simulation uses no files or
         locks.
         """
@@ -151,7 +151,7 @@ class Cluster(Simulation):
         stored = host.ring_seq
         number = self._life_count + 1
         env = Environment(
-            self, self.files, self.health, self.seals, self.witness, self.new_process, self.ring_seq_margin
+            self, self.files, self.health, self.seals, self.file_checker, self.new_process, self.ring_seq_margin
         )
         try:
             if self.links is None:

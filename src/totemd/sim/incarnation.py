@@ -99,7 +99,7 @@ class Environment:
     files: ConfigFiles
     health: HealthLog
     seals: Seals | None
-    witness: FileChecker | None
+    file_checker: FileChecker | None
     new_process: Callable[["Incarnation"], Process]
     ring_seq_margin: int
 
@@ -152,7 +152,7 @@ class Incarnation(Daemon):
             identity = identity_of(self.nodeid) if sim.schedule.has_witness else None
             CatchingUp(self.node, identity, Random(f"{sim.schedule.seed} catching up {number}").randbytes)
         self.process.connect()
-        self.store = SimulatedStore(self, env.witness) if env.witness is not None else None
+        self.store = SimulatedStore(self, env.file_checker) if env.file_checker is not None else None
 
     def start(self) -> None:
         """Start the simulated daemon, its CPG test client and, if it has one, its totemd-files process."""
@@ -168,8 +168,8 @@ class Incarnation(Daemon):
 
         With `is_old`, the new process behaves like an earlier totemd release.
         """
-        if self.alive and self.store is not None and self.env.witness is not None:
-            self.store = SimulatedStore(self, self.env.witness, self.store.restarts + 1, is_old=is_old)
+        if self.alive and self.store is not None and self.env.file_checker is not None:
+            self.store = SimulatedStore(self, self.env.file_checker, self.store.restarts + 1, is_old=is_old)
             self.store.start()
 
     def invite(self, pid: int, seconds: float) -> None:

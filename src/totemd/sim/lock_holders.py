@@ -23,14 +23,14 @@ class Holder:
     def __init__(
         self,
         sim: Simulation,
-        witness: FileChecker,
+        file_checker: FileChecker,
         nodeid: NodeId,
         lease_s: float,
         killed_at: float,
         survives_until: float,
     ) -> None:
         self._sim = sim
-        self._witness = witness
+        self._file_checker = file_checker
         self._nodeid = nodeid
         self._lease_s = lease_s
         self._killed_at = killed_at
@@ -61,7 +61,7 @@ class Holder:
 
     def _request(self) -> None:
         sim, lease_s = self._sim, self._lease_s
-        store = self._witness.stores.get(self._nodeid)
+        store = self._file_checker.stores.get(self._nodeid)
         if store is None or not store.alive:
             return
         operation: Acquire | Renew = Renew(NAME, self._token)
@@ -76,7 +76,7 @@ class Holder:
         def granted(token: int) -> None:
             if had == self._token and sim.now < sent_at + lease_s / 2:
                 self._token, self._until, self._next_at = token, sent_at + lease_s, sent_at + lease_s / 4
-                self._witness.holds(NAME, token, self._until)
+                self._file_checker.holds(NAME, token, self._until)
 
         def arrive() -> None:
             if store.presence is None:
@@ -87,15 +87,15 @@ class Holder:
         store.when_running(sim.now, arrive)
 
 
-def expect_failover(sim: Simulation, witness: FileChecker, seconds: float) -> None:
+def expect_failover(sim: Simulation, file_checker: FileChecker, seconds: float) -> None:
     """Fail the simulation unless the current holder loses the cluster lock within `seconds`.
 
-    Call this when the holder fails. The lock's state is read from the replicas that the checker `witness` observes.
+    Call this when the holder fails. The lock's state is read from the replicas that `file_checker` observes.
     """
 
     def tokens() -> list[tuple[int, int]]:
         """Return (file system version, fencing token) for each running replica. The token is 0 if the lock is free."""
-        states = [store.replica.state for store in witness.current_stores()]
+        states = [store.replica.state for store in file_checker.current_stores()]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
 
     _, token = max(tokens(), default=(0, 0))

@@ -336,11 +336,11 @@ class SimulatedStore:
         number = life.number + (restarts << 20)
         self.life = life
         self._sim = life.sim
-        self._witness = witness
+        self._file_checker = witness
         self.nodeid = life.nodeid
         self._me = (life.nodeid, PID + number)
         self._random = Random(f"{life.sim.schedule.seed} store {number}")
-        self._disk = witness.disk(life.host)
+        self._disk = self._file_checker.disk(life.host)
         self.identity = Identity(number.to_bytes(8, "big"), self._disk.copy, life.nodeid, f"n{life.nodeid}")
         self._inbox: deque[tuple[float, object]] = deque()
         self._stalled_until = 0.0
@@ -369,7 +369,7 @@ class SimulatedStore:
         """The callbacks to run when pending lock requests succeed, by request id. Each receives the fencing token."""
         self._written_callbacks: dict[int, Callable[[int], None]] = {}
         self._timer_at = inf
-        witness.stores[life.nodeid] = self
+        self._file_checker.stores[life.nodeid] = self
 
     @property
     def alive(self) -> bool:
@@ -516,7 +516,7 @@ class SimulatedStore:
             was_behind = self.replica.behind
             try:
                 self.replica.received((event.nodeid, event.pid), event.data, now)
-                self._witness.caught_up += was_behind and self.replica.reason == "" and not self.replica.behind
+                self._file_checker.caught_up += was_behind and self.replica.reason == "" and not self.replica.behind
             except BadPacket as error:
                 self._sim.violated(
                     "copies understand each other",
@@ -558,7 +558,7 @@ class SimulatedStore:
         elif isinstance(effect, Answer):
             self._answered(effect)
         elif isinstance(effect, SaveConflictCopies):
-            self._witness.put_aside(effect)
+            self._file_checker.put_aside(effect)
         elif isinstance(effect, StoreReport):
             self._sim.at(self._sim.now, self._report, effect, self.replica.witness)
 
@@ -578,14 +578,14 @@ class SimulatedStore:
             self._sim.at(life.host.free_at(self._sim.now), self._report, report, sender)
         elif self.alive and self._is_connected and sender is self.replica.witness:
             life.call(handle)
-            self._witness.check_witness(self)
+            self._file_checker.check_witness(self)
 
     def _applied(self, changes: Stored) -> None:
         for name, value in changes.items.items():
             if name.startswith("outcome/") and value is not None:
                 match unpack(value):
                     case [bytes(life), int(number), int(), int(version), str(), int()]:
-                        self._witness.applied(version, life, number)
+                        self._file_checker.applied(version, life, number)
         for name in sorted(set(_LOCKS).intersection(Locks.named(changes.items))):
             lock = self.replica.state.locks.get(name)
             if lock is not None and lock.holder.life == self.identity.life and lock.token not in self._known_tokens:
@@ -700,7 +700,7 @@ class SimulatedStore:
         If the operation obtains a lock, `granted` is called with the lock's fencing token.
         """
         if isinstance(operation, Release):
-            self._witness.lock_released(operation.name, operation.token)
+            self._file_checker.lock_released(operation.name, operation.token)
         try:
             number = self.replica.submit(operation, self._sim.now, timeout_s)
         except FileError:
@@ -764,7 +764,7 @@ class SimulatedStore:
     def _answered(self, answer: Answer) -> None:
         since, operation = self._pending.pop(answer.number)
         outcome = answer.outcome
-        self._witness.answered(self, answer.number, outcome.version, outcome.code)
+        self._file_checker.answered(self, answer.number, outcome.version, outcome.code)
         if answer.number in self._written_callbacks:
             self._written_callbacks.pop(answer.number)(0 if outcome.code else outcome.version)
         granted = self._granted.pop(answer.number, None)
@@ -772,7 +772,7 @@ class SimulatedStore:
             granted(outcome.token)
         if isinstance(operation, Renew) and self._locks.get(operation.name) == operation.token:
             if outcome.token:
-                self._witness.holds(operation.name, outcome.token, since + LEASE_S)
+                self._file_checker.holds(operation.name, outcome.token, since + LEASE_S)
             elif outcome.version:
                 del self._locks[operation.name]
 
@@ -781,7 +781,7 @@ class SimulatedStore:
     def companions(self) -> list["SimulatedStore"]:
         """Return the totemd-files processes that must apply a write before this one reports success to its client."""
         # These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
-        return [store for store in self._witness.current_stores() if self.replica.awaits(store._me)]
+        return [store for store in self._file_checker.current_stores() if self.replica.awaits(store._me)]
 
     @property
     def settled(self) -> bool:

@@ -278,9 +278,14 @@ def _work(world: Cluster, life: Incarnation, count: float) -> None:
 
 
 def _hold(world: Cluster, host: Host, lease_s: float, seconds: float, survives_s: float) -> None:
-    assert world.witness is not None
+    assert world.file_checker is not None
     Holder(
-        world, world.witness, host.nodeid, min(max(0.5, lease_s), 3600.0), world.now + seconds, world.now + survives_s
+        world,
+        world.file_checker,
+        host.nodeid,
+        min(max(0.5, lease_s), 3600.0),
+        world.now + seconds,
+        world.now + survives_s,
     )
 
 

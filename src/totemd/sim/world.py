@@ -84,8 +84,8 @@ class World(Cluster):
         self.peaks: dict[str, int] = {}
         self._random = Random(f"{schedule.seed} farewells").random
         self.services: ServiceCluster | None = None
-        if self.witness is not None and any(action.verb == "service_add" for action in schedule.actions):
-            self.services = ServiceCluster(self, self.lives, self.witness, self._act)
+        if self.file_checker is not None and any(action.verb == "service_add" for action in schedule.actions):
+            self.services = ServiceCluster(self, self.lives, self.file_checker, self._act)
         for action in schedule.actions:
             self.at(action.at_s, self._act, action)
         self.at(schedule.calm_s, self._end_faults)
@@ -118,8 +118,8 @@ class World(Cluster):
                 self._check_group()
                 if self.schedule.history:
                     self._check_histories()
-                if self.witness is not None:
-                    self.witness.check()
+                if self.file_checker is not None:
+                    self.file_checker.check()
                 if self.arbiter is None and not {"auto_tie_breaker", "witness"} & dict(self.schedule.quorum).keys():
                     self._check_votes()
                 if self.schedule.managed and self.schedule.stops and self.living:
@@ -227,11 +227,11 @@ class World(Cluster):
         elif action.verb == "stay":
             self._note_lasting_cuts(float(action.arguments[0]))
         elif action.verb == "failover":
-            if self.witness is not None:
-                expect_failover(self, self.witness, float(action.arguments[0]))
+            if self.file_checker is not None:
+                expect_failover(self, self.file_checker, float(action.arguments[0]))
         elif action.verb == "write":
-            if self.witness is not None:
-                self.witness.expect_write(action.node, float(action.arguments[0]))
+            if self.file_checker is not None:
+                self.file_checker.expect_write(action.node, float(action.arguments[0]))
         elif action.verb == "watch":
             self.note(Watched(self.now, self.now + float(action.arguments[0])))
         elif action.verb in NETWORK_ACTIONS:
