@@ -23,8 +23,8 @@ from totemd.ha.trust import root_only
         (b"HTTP/1.1 200", ""),
         (b"HTTP/1.0 399", ""),
         (b"HTTP/1.1 400", "HTTP status 400"),
-        (b"SSH-2.0-test", "the reply is not HTTP"),
-        (b"", "the reply is not HTTP"),
+        (b"SSH-2.0-test", "the reply to the health check is not an HTTP/1.x response"),
+        (b"", "the reply to the health check is not an HTTP/1.x response"),
     ],
 )
 async def test_an_http_check_reads_the_status(nursery, monkeypatch, reply, cause):

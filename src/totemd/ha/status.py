@@ -19,7 +19,7 @@ STATES: Final = {
     "stopping": "the node that owns the service is stopping it",
     "stopped": "an administrator stopped it",
     "waiting": "the service waits for a takeover, for maintenance to end, or for nodes to report if they can run it",
-    "failed": "no node can run the service, or it failed during maintenance",
+    "failed": "no node can run the service, or it failed while maintenance mode was on",
     "blocked": "the service failed to stop, so no other node may start it",
     "lost": "the node that owns the service is gone, and only an administrator can allow a takeover",
     "invalid": "the service's definition cannot be used",
@@ -209,7 +209,7 @@ class View:
         if self.snapshot.policy.maintenance:
             return "waiting", f"{gone}; the service may still run on {owner}, and nothing moves during maintenance"
         if self.ring.quorum_overlap or found.terms.takeover_s == inf:
-            cause = self.ring.quorum_overlap or f"split brain was possible when {owner} was last seen"
+            cause = self.ring.quorum_overlap or f"two partitions could both have had quorum when {owner} was last seen"
             cause = f"contact with {owner} was lost during maintenance" if found.terms.mode == FROZEN else cause
             cause = "the service had failed to stop" if found.state == "blocked" else cause
             return "lost", (

@@ -369,7 +369,7 @@ class Incarnation(Daemon):
         if not self._held.holding:
             self._perform(effect)
         elif not self._held.add(effect):
-            self.end(End.EXIT, "the disk does not answer")
+            self.end(End.EXIT, "too much output is waiting for a stalled disk write")
         self._die_if_due()
         return self._held.writing
 

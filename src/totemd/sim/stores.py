@@ -250,7 +250,10 @@ class FileChecker:
             return
         last, last_until = self._held.get(name, (0, 0.0))
         if token < last or (token > last and self._sim.now < last_until):
-            text = f"lock {name}: fencing token {token} conflicts with token {last}, held until {last_until:.3f} s"
+            text = (
+                f"lock {name} is held with fencing token {token}, "
+                f"although it was already granted with token {last} until {last_until:.3f} s"
+            )
             self._sim.violated("a lock is one's at a time", "FIL-12", text)
         self._held[name] = token, max(until, last_until) if token == last else until
 

@@ -82,7 +82,7 @@ _CLUSTER_ACTIONS: Final = (
     Offer(
         "Reload",
         "Make all members read their configuration file again.",
-        "In a manually configured cluster, nodes whose files differ end up with different settings.",
+        "In a manually configured cluster, nodes whose corosync.conf files differ end up with different settings.",
         "totemctl reload",
         "POST /reload",
         "operator",
@@ -102,13 +102,14 @@ _CLUSTER_ACTIONS: Final = (
     ),
     Offer(
         "Force quorum",
-        "Lower the expected votes after you have made sure that the missing nodes are off.",
-        "With --yes: if the missing nodes still run, both partitions may have quorum and change the same data.",
+        "Regain quorum by lowering the expected votes. First make sure that the missing nodes are powered off.",
+        "If you confirm with --yes while the missing nodes still run, "
+        "both partitions may have quorum and change the same data.",
         "totemctl cluster expected N",
     ),
     Offer(
         "Test the network",
-        "Run all of the doctor's checks, including those that send packets to the other nodes.",
+        "Run all diagnostic checks, including those that send packets to the other nodes.",
         "None.",
         "totemctl cluster doctor",
     ),
@@ -116,7 +117,7 @@ _CLUSTER_ACTIONS: Final = (
 
 _KILL: Final = Offer(
     "Stop the daemon",
-    "Make this node leave the ring at once.",
+    "Make this node's daemon exit, so that the node leaves the ring at once.",
     "The node's services are not stopped before its daemon exits.",
     "totemctl kill NODE",
     "POST /nodes/NODE/kill",
@@ -142,7 +143,7 @@ _REMOVE: Final = Offer(
 _LOCAL_ACTIONS: Final = (
     Offer(
         "Shut down the daemon",
-        "Leave the ring cleanly. The daemon cannot be started again from here.",
+        "Make this node's daemon leave the ring cleanly and exit. The web UI cannot start it again.",
         "Services on this host that need the cluster are not stopped first.",
         "totemctl shutdown",
         "POST /shutdown",
@@ -151,7 +152,7 @@ _LOCAL_ACTIONS: Final = (
     Offer(
         "Announce a pause",
         "Keep this node in the ring while its host is frozen, for example during a snapshot.",
-        "No messages flow anywhere in the cluster during the pause.",
+        "Message delivery stops on all nodes while this node is paused.",
         "totemctl pause 15",
         "POST /pause",
         "operator",
@@ -159,7 +160,7 @@ _LOCAL_ACTIONS: Final = (
     ),
     Offer(
         "Leave the cluster",
-        "Remove this node, and delete its key and configuration.",
+        "Remove this node from the cluster, and delete its key and configuration.",
         "Permanent: this host can only rejoin as a new node, with a ticket.",
         "totemctl cluster leave",
         destructive=True,

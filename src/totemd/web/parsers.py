@@ -31,7 +31,9 @@ examples:
     )
     login.add_argument("--role", choices=API_ROLES, help="give the session the rights of an API token with this role")
     login.add_argument(
-        "--act", action="store_true", help="keep running until Ctrl-C, and execute the commands chosen in the web UI"
+        "--act",
+        action="store_true",
+        help="let the web UI run totemctl commands with your privileges, until you press Ctrl-C",
     )
     token = commands.add(
         "token",

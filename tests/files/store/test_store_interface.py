@@ -458,7 +458,7 @@ def test_one_user_cannot_take_all_watches(lonely, as_user, monkeypatch):
 def test_one_user_cannot_take_all_connections(lonely, files, as_user, monkeypatch):
     monkeypatch.setattr(server, "USER_CONNECTIONS_MAX", 3)
     others = [connect(lonely), connect(lonely)]
-    with pytest.raises(Refused, match="uid 1000 has too many connections"):
+    with pytest.raises(Refused, match="too many connections to totemd-files: refused a new one from uid 1000"):
         connect(lonely)
     others.pop().close()
     assert ask(others[0], "files_status")["writable"]

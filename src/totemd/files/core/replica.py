@@ -325,7 +325,7 @@ class Replica:
         self.quorate = False
         self.witness = WitnessVote(self.identity.life)
         self.view(self._me, (), now)
-        self._pending.fail("no_quorum", "there is no connection to the cluster")
+        self._pending.fail("no_quorum", REASONS["apart"])
 
     def set_quorate(self, quorate: bool, now: float) -> None:
         """Handle a change of quorum. Without quorum, this replica ignores the operations of all members."""
@@ -827,7 +827,8 @@ class Replica:
         ]
         if self._receiver is not None:
             if not all(map(self._receiver.keep, found)):
-                self._emit(LogMessage("warning", "too many changes during catch-up: restarting the state transfer"))
+                text = "too many changes arrived while this replica was catching up: restarting the state transfer"
+                self._emit(LogMessage("warning", text))
                 self._end_round("comparing")
                 self._request_round()
             return

@@ -16,7 +16,7 @@ from totemd.record import record
 from totemd.wire.takeover import is_takeover
 
 REASONS: Final = {
-    "apart": "there is no connection to the cluster",
+    "apart": "totemd-files is not connected to totemd on this node",
     "comparing": "the replicas are determining which has the newest state",
     "no_quorum": "the cluster has no quorum",
     "no_majority": "too few replicas are present: a majority is required. "

@@ -516,7 +516,7 @@ class Tree:
             if wanted != Rights(found.mode, found.owner, found.group):
                 text = f"/{PRIVATE} must keep mode 700 and owner root"
                 if found.parent != ROOT:
-                    text = f"modes and owners below /{PRIVATE} are fixed until totemd-files is upgraded on all nodes"
+                    text = f"to change modes or owners below /{PRIVATE}, first upgrade totemd-files on all nodes"
                 raise FileError("access", text)
         return self._change(found, version, mode=mode, owner=owner, group=group, mtime_ns=mtime_ns)
 
@@ -586,12 +586,14 @@ class Tree:
         if more_entries > 0 and self.count + more_entries > self.limits.entries:
             raise FileError(
                 "full",
-                f"the entry limit is reached: there are {self.count} entries (files, directories and links). "
+                f"the entry limit is reached: the shared files have {self.count} entries "
+                "(files, directories and links). "
                 "Remove some, or raise the limit with `totemctl files limits`",
             )
         if more_bytes > 0 and self.bytes + more_bytes > self.limits.total_bytes:
             text = (
-                f"the total size would be {self.bytes + more_bytes} bytes, but the limit is {self.limits.total_bytes}"
+                f"the total size of the shared files would be {self.bytes + more_bytes} bytes, "
+                f"but the limit is {self.limits.total_bytes}"
             )
             raise FileError("full", text)
 
@@ -602,7 +604,7 @@ class Tree:
             raise FileError("exists", f"{self._describe(target)} exists")
         name = self._describe(target)
         if found is None:
-            raise FileError("conflict", f"{name} no longer exists, expected version {if_version}")
+            raise FileError("conflict", f"{name} no longer exists, but the request expected version {if_version}")
         raise FileError(
             "conflict", f"{name} has changed: its version is {found.version}, expected version {if_version}"
         )

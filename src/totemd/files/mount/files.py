@@ -404,7 +404,9 @@ class SharedFile:
         """Save the file's uncommitted content to the local disk for manual recovery, because the mount is stopping."""
         draft = self.draft
         if draft is not None and draft.data:
-            self._backend.rescue.save(self._entry.path, bytes(draft.data), "the mount was stopped with the file open")
+            self._backend.rescue.save(
+                self._entry.path, bytes(draft.data), "the file was still open when the mount stopped"
+            )
 
     def _writers(self) -> list[Handle]:
         with self._backend.lock:

@@ -116,7 +116,7 @@ def _prepare(directory: Path, log: Log) -> None:
     except OSError as error:
         raise MachineError(f"cannot mount at {directory}: {error.strerror}") from error
     if hidden:
-        log("warning", f"the mount hides local files in {directory}: {', '.join(hidden[:10])}")
+        log("warning", f"local files in {directory} are hidden while it is mounted: {', '.join(hidden[:10])}")
 
 
 def _open_device() -> int:

@@ -132,7 +132,9 @@ class Rescue:
             self._unreported = 0
         if not number:
             return
-        text = first if number == 1 else f"{first}; {number} commits failed in total, see the log of totemd-files-mount"
+        text = (
+            first if number == 1 else f"{first}; {number} file saves failed in total, see the log of totemd-files-mount"
+        )
         try:
             self._calls.ask(Request("files_rescued", {"text": text}, as_map))
         except OSError:

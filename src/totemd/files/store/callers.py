@@ -80,7 +80,7 @@ def check_role(token: ApiToken, request: str) -> None:
     """Raise FileError unless the role of an API token permits a request."""
     role = next((role for role, requests in TOKEN_REQUESTS.items() if request in requests), None)
     if role is None:
-        raise FileError("access", f"no API token may send the request {request}")
+        raise FileError("access", f"the request {request} is not available to API tokens, whatever their role")
     if denial := role_denial(token.name, token.role, role):
         raise FileError("access", denial)
 

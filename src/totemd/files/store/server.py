@@ -116,7 +116,12 @@ class Server:
             connection = _Connection(client, self._store.readiness, None if is_privileged(uid) else self._read_lock)
             if self._exceeds_connection_limit(uid):
                 await connection.send_frame(
-                    {"error": {"code": "no_resources", "message": f"uid {uid} has too many connections"}}
+                    {
+                        "error": {
+                            "code": "no_resources",
+                            "message": f"too many connections to totemd-files: refused a new one from uid {uid}",
+                        }
+                    }
                 )
                 return
             # Name lookups may go over the network, so they run in a thread.
@@ -231,7 +236,11 @@ class _Connection:
                 if isinstance(hello, dict) and hello.get("protocol") == PROTOCOL:
                     await self.send_frame(welcome)
                     return True
-                refusal = {"code": "protocol", "message": "the first frame must be a hello", "supported": [PROTOCOL]}
+                refusal = {
+                    "code": "protocol",
+                    "message": f"the first frame must be a hello with protocol version {PROTOCOL}",
+                    "supported": [PROTOCOL],
+                }
                 await self.send_frame({"error": refusal})
                 return False
         return False

@@ -37,6 +37,7 @@ from totemd.files.core.messages import INCARNATION_BYTES, NODE_NAME_MAX
 from totemd.files.core.notes import Notes
 from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation
 from totemd.files.core.replica import UNICAST_ACK_S, Identity, Replica
+from totemd.files.core.round import REASONS
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.survey import Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
@@ -159,7 +160,7 @@ class FileStore:
         The callback `answer` receives the result later. Raise FileError if the operation cannot be submitted.
         """
         if self.replica is None:
-            raise FileError("no_quorum", "there is no connection to the cluster")
+            raise FileError("no_quorum", REASONS["apart"])
         # The steps of a change were already validated in `arguments`.
         number = self.replica.submit(operation, self._clock(), timeout_s, is_good=isinstance(operation, Change))
         self._waiting[number] = answer
@@ -188,7 +189,7 @@ class FileStore:
         Raises FileError if this process has not yet connected to the daemon.
         """
         if self.replica is None:
-            raise FileError("no_quorum", "there is no connection to the cluster")
+            raise FileError("no_quorum", REASONS["apart"])
         return self.replica.notes
 
     async def note_in_history(self, kind: str, text: str) -> None:
@@ -196,7 +197,7 @@ class FileStore:
         old.
         """
         if self._daemon is None:
-            raise FileError("no_quorum", "there is no connection to the cluster")
+            raise FileError("no_quorum", REASONS["apart"])
         try:
             await self._daemon.ask(requests.history_note(kind, text))
         except TotemdClientError as error:
@@ -266,8 +267,8 @@ class FileStore:
             else:
                 saved.append(path)
         for paths, severity, outcome in (
-            (saved, "warning", f"copies are saved in {directory}"),
-            (lost, "error", f"copies could not be saved in {directory}"),
+            (saved, "warning", f"this node's versions are saved in {directory}"),
+            (lost, "error", f"this node's versions could not be saved in {directory}"),
         ):
             if paths:
                 names = ", ".join(paths[:10])

@@ -14,6 +14,7 @@ import trio
 from totemd.files.core.entry import Entry
 from totemd.files.core.errors import FileError
 from totemd.files.core.locks import STORED
+from totemd.files.core.round import REASONS
 from totemd.files.core.state import Stored
 from totemd.files.core.tree import digest_of
 from totemd.files.store.database import Database
@@ -128,7 +129,7 @@ class Verification:
                     return repaired, str(error)
                 count = self._store.state.tree.mend(bucket, stored)
                 if not count:
-                    return repaired, "some entries are corrupt both in memory and on disk"
+                    return repaired, "some files or directories of this replica are corrupt both in memory and on disk"
                 repaired += count
             checked += len(entries)
             if checked >= PART:
@@ -182,7 +183,7 @@ async def findings(store: FileStore, token: int, timeout_s: float) -> dict[int, 
     with trio.move_on_after(timeout_s):
         while True:
             if store.replica is None:
-                raise FileError("no_quorum", "there is no connection to the cluster")
+                raise FileError("no_quorum", REASONS["apart"])
             values = store.notes.values()
             here = {nodeid: finding_from(values.get(nodeid, {}).get(VALUE, b"")) for nodeid, _ in store.replica.members}
             found = {nodeid: one if one is not None and one.token == token else None for nodeid, one in here.items()}

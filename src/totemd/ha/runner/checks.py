@@ -46,5 +46,5 @@ async def _request(url: str) -> str:
             reply += data
     status = re.match(rb"HTTP/1\.\d (\d{3})", reply)
     if status is None:
-        return "the reply is not HTTP"
+        return "the reply to the health check is not an HTTP/1.x response"
     return "" if 200 <= int(status[1]) < 400 else f"HTTP status {int(status[1])}"

@@ -25,7 +25,7 @@ Exit status: 0 success, 1 error, 64 usage error"""
 
 _COMMANDS: Final = {
     "run": "run this node's services (for use by systemd only)",
-    "stop": "move this node's services away, and stop totemd-services until totemd starts again",
+    "stop": "move services to other nodes, and stop totemd-services until totemd starts again",
     "cleanup": "stop totemd-services, and allow the units that it managed to be started by hand",
 }
 

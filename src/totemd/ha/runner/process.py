@@ -242,7 +242,7 @@ class RunnerProcess:
 
     def _polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
         if (lease.present or {}).get(self._me.instance, self._me.nodeid) != self._me.nodeid:
-            self._log_rate_limited("this host's node id has changed: restarting")
+            self._log_rate_limited("this host's node id has changed: restarting totemd-services")
             self._leave()
         if lease.quorate and lease.members != self._members:
             # Neighbours that were in another partition may have missed the earlier announcements.
@@ -276,7 +276,8 @@ class RunnerProcess:
 
     def withdraw(self) -> None:
         self._log_rate_limited(
-            "cannot record that this node's services have stopped: disconnecting so that others take over"
+            "this node's services have stopped, but that cannot be recorded in the shared files: "
+            "disconnecting from totemd so that other nodes can take the services over"
         )
         self._polling.cancel()
 

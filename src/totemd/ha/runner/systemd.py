@@ -44,7 +44,9 @@ class Unit:
         if self["LoadState"] != "loaded":
             causes = {"not-found": "is not installed", "masked": "is masked"}
             return f"{self.name} {causes.get(self['LoadState'], 'has an invalid unit file')}"
-        return f"{self.name} refuses manual starts or stops" if "no" in (self["CanStart"], self["CanStop"]) else ""
+        if "no" in (self["CanStart"], self["CanStop"]):
+            return f"{self.name} refuses manual starts or stops: check its RefuseManualStart= and RefuseManualStop="
+        return ""
 
     def warning(self, listed: Sequence[str], *, has_watchdog: bool) -> str:
         """Return a warning if this systemd unit has a setting that is unsuitable for failover, or else "".
@@ -53,7 +55,9 @@ class Unit:
         watchdog.
         """
         if self["Type"] == "oneshot" and self["RemainAfterExit"] == "no":
-            return f"{self.name} counts as failed when its command ends: set RemainAfterExit=yes"
+            return (
+                f"{self.name} has Type=oneshot, so it counts as failed when its command ends: set RemainAfterExit=yes"
+            )
         if self["KillMode"] in ("none", "process"):
             return f"{self.name} has KillMode={self['KillMode']}: processes that it leaves behind will be killed"
         if unlisted := [name for name in self["Triggers"].split() if name not in listed]:

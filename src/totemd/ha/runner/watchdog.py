@@ -44,7 +44,7 @@ class Watchdog:
         attributes = self._sysfs / "class/watchdog" / ("watchdog0" if name == "watchdog" else name)
         with suppress(OSError):
             if (attributes / "nowayout").read_text().strip() == "1":
-                return f"{self._device} cannot be disarmed: load its driver with nowayout=0"
+                return f"the watchdog {self._device} cannot be disarmed: load its driver with nowayout=0"
             if (attributes / "state").read_text().strip() == "active" and not self._armed.exists():
                 return self._in_use()
         return ""

@@ -27,7 +27,6 @@ def one_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
             yield f"node {nodeid} is no longer running at the end of the run", deadline
     for story in stories:
         span = story.last
-        where = f"{story.node_label} at the end of the run"
         together = () if span.configured is None else span.configured.members
         if span.configured is None or tuple(node for node in together if node not in limits.apart) != members:
             actual_ring = "no ring" if span.configured is None else f"ring {span.ring} with {span.configured.members}"
@@ -35,10 +34,13 @@ def one_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
             continue
         done = [event.time for event in span.events if isinstance(event, Synchronized)]
         if not done or span.transition is not None:
-            yield f"{where}: ring {span.ring} is not synchronized", deadline
+            yield f"{story.node_label}: ring {span.ring} is not synchronized at the end of the run", deadline
         elif done[0] > deadline:
             yield (
-                f"{where}: ring {span.ring} synchronized late, {done[0] - calm.time:.1f} s after the last fault ended",
+                (
+                    f"{story.node_label}: the final ring {span.ring} synchronized late, "
+                    f"{done[0] - calm.time:.1f} s after the last fault ended"
+                ),
                 done[0],
             )
         elif span.ring != stories[0].last.ring:

@@ -89,12 +89,18 @@ def verdict_in_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
             ring: RingId | None = None
             for event in span.events:
                 if isinstance(event, QuorumChanged):
-                    where = f"{story.node_label} reported a quorum state for ring {event.ring}"
                     ring = event.ring
                     if event.ring != span.ring:
-                        yield f"{where} while it was in ring {span.ring}", event.time
+                        text = (
+                            f"{story.node_label} reported a quorum state for ring {event.ring} "
+                            f"while it was in ring {span.ring}"
+                        )
+                        yield text, event.time
                     elif _sorted(event.members) != span.configured.members:
-                        text = f"{where} with members {event.members}, expected {span.configured.members}"
+                        text = (
+                            f"{story.node_label} reported a quorum state for ring {event.ring} "
+                            f"with members {event.members}, expected {span.configured.members}"
+                        )
                         yield text, event.time
                 elif isinstance(event, Synchronized) and ring is None:
                     yield (

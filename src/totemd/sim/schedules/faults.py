@@ -294,7 +294,7 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if union.attacks and "knet" in transports:
         return "attacks are simulated on udp and udpu only; to encrypt a knet ring, use the fault set 'on-encrypted'"
     if (union.managed or union.replicated) and "knet" in transports:
-        return "a managed cluster runs on udp or udpu, not on knet"
+        return "managed clusters are simulated on udp or udpu, not on knet"
     if union.long_run and short:
         return f"the fault set '{short[0]}' needs a short simulation, but another needs a long one; run it separately"
     return ""

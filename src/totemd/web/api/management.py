@@ -101,7 +101,7 @@ async def remove_node(call: Call, nodeid: NodeNumber, force: bool = False) -> Re
         # A removal has several steps, and a later ring can commit the step during which quorum was lost.
         after = await daemon.config_show()
         if refusal.code == "no_resources" or after.pending is not None or after.version != before.version:
-            raise Refused("open", f"the removal may be incomplete: {refusal.message}") from None
+            raise Refused("open", f"the removal of node {nodeid} may be incomplete: {refusal.message}") from None
         raise
 
 

@@ -44,7 +44,11 @@ def openapi_document(operations: Sequence[Operation]) -> dict[str, Any]:
     failure = _json_content(Failure, schemas)
     return {
         "openapi": "3.1.0",
-        "info": {"title": "totemd", "version": __version__, "description": "Responses may gain further fields."},
+        "info": {
+            "title": "totemd",
+            "version": __version__,
+            "description": "Later releases may add fields to responses.",
+        },
         "security": [{"token": []}],
         "paths": paths,
         "components": {

@@ -161,7 +161,9 @@ def _slot(limiter: trio.CapacityLimiter) -> Iterator[None]:
     try:
         limiter.acquire_nowait()
     except trio.WouldBlock:
-        raise Refused("rate_limited", f"too many open requests: the limit is {limiter.total_tokens}") from None
+        raise Refused(
+            "rate_limited", f"too many API requests are in progress: the limit is {limiter.total_tokens}"
+        ) from None
     try:
         yield
     finally:
