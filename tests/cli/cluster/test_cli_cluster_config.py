@@ -17,6 +17,8 @@ from fake_daemon import SILENCE, STATUS, FakeConnection, FakeDaemon, FakeRefusal
 from totemd.cli import ctl
 from totemd.cli.cluster import change as cluster_change
 from totemd.cli.cluster import config as cluster_config
+from totemd.cli.cluster.status import change_lines
+from totemd.client.config_records import decode_version
 from totemd.seal.keys import KeyRing
 
 Run = Callable[..., int]
@@ -93,6 +95,24 @@ def asked(daemon: FakeDaemon, name: str) -> list[Frame]:
 def test_show_prints_the_text_and_nothing_else(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("config", "show") == 0
     assert capsys.readouterr() == (TEXT, "")
+
+
+@pytest.mark.parametrize(
+    ("edited", "problem", "line"),
+    [
+        (False, "was missing and has been rewritten", "/c was missing and has been rewritten"),
+        (True, "cannot be read: Permission denied", "/c cannot be read: Permission denied"),
+        (True, "cannot read /c: Is a directory", "cannot read /c: Is a directory"),
+    ],
+)
+def test_a_missing_or_unreadable_file_is_named_and_not_called_edited(
+    run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str], edited: bool, problem: str, line: str
+) -> None:
+    shown = {**SHOWN, "file": "/c", "edited": edited, "problem": problem}
+    assert list(change_lines(decode_version(shown), quorate=True)) == [("", line)]
+    daemon.on("config_show", shown)
+    assert run("config", "show") == 0
+    assert capsys.readouterr().err == (f"totemctl: note: {line}\n" if edited else "")
 
 
 def test_show_notes_that_the_file_differs(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -225,7 +245,7 @@ def test_apply(run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFi
     assert told.startswith(
         "Version 8 is active on all members.\nConfirmed: the cluster has quorum with this version.\n"
     )
-    assert "Takes effect only after a restart: totem.netmtu." in told
+    assert "These settings need a daemon restart: totem.netmtu." in told
 
 
 def test_nodes_that_have_not_stored_a_change_are_named(
@@ -308,7 +328,7 @@ def test_dry_run_shows_the_difference_and_proposes_nothing(
         (
             {**REFUSED, "undecided": True, "reasons": [], "why": "nobody knows yet"},
             1,
-            "the outcome is not known yet (see",
+            "the outcome of the configuration change is not known yet (see",
         ),
     ],
     ids=["refused", "no quorum", "undecided"],
@@ -336,7 +356,7 @@ def test_a_version_that_loses_quorum_is_reported(
 
     daemon.handlers["config_propose"] = gone_back
     assert run("config", "apply", file) == 2
-    assert "no quorum with this version of the configuration yet" in capsys.readouterr().err
+    assert "has not reached quorum with the new configuration yet" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("outcome", "status"), [("rolled-back", 2), ("reverted", 2), ("committed", 0)])
@@ -519,7 +539,7 @@ def test_a_refused_edit_is_kept(
 def test_edit_without_a_change(run: Run, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VISUAL", "true")
     assert run("config", "edit") == 0
-    assert capsys.readouterr().out == "Nothing was changed: there is nothing to do.\n"
+    assert capsys.readouterr().out == "You made no edits, so the configuration is unchanged.\n"
 
 
 def test_renew_session_reports_success(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -570,7 +590,7 @@ def test_an_unanswered_prompt_means_no(
     (kept,) = tmp_path.glob("totemctl-*/corosync.conf")
     told = capsys.readouterr().err
     assert f"your edits are saved in {kept}" in told
-    assert "totemctl: not applied; " in told
+    assert "totemctl: the configuration was not changed; " in told
     assert asked(daemon, "config_propose") == []
 
 

@@ -143,8 +143,8 @@ def interrupt(*_):
 @pytest.mark.parametrize(
     ("number", "reported", "told"),
     [
-        (signal.SIGINT, False, "the cluster has no record of this host"),
-        (signal.SIGTERM, False, "the cluster has no record of this host"),
+        (signal.SIGINT, False, "this host was not added to the cluster"),
+        (signal.SIGTERM, False, "this host was not added to the cluster"),
         (signal.SIGHUP, True, "To resume, run totemctl cluster join with the same ticket (without --replace)"),
     ],
 )

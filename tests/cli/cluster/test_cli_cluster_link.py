@@ -63,7 +63,7 @@ def test_a_network_is_added(run, daemon, capsys):
     assert "All members reach each other on the new link." in capsys.readouterr().out
     daemon.on("cluster_add_link", {"number": 1, "version": 7, "problems": ["n1 does not reach n2"]})
     assert run("add", "--force", "n1=198.51.100.1") == 0
-    assert "Remaining problems on this link:\n  n1 does not reach n2\n" in capsys.readouterr().out
+    assert "The link was added despite these problems:\n  n1 does not reach n2\n" in capsys.readouterr().out
 
 
 def test_a_network_that_was_added_is_not_shown_as_down(run, daemon, capsys):

@@ -171,7 +171,7 @@ def test_invalid_changes_are_rejected_with_reasons(nodes: list[ManagedNode], tmp
     assert "totemctl cluster remove" in nodes[0].ctl("cluster", "config", "apply", without, check=1).stderr
     other = write(tmp_path / "other.conf", text.replace("aes256", "chacha20"))
     told = nodes[0].ctl("cluster", "config", "validate", other).stdout
-    assert "Takes effect only after a restart: totem.crypto_cipher." in told
+    assert "These settings need a daemon restart: totem.crypto_cipher." in told
     old = text.replace(f"config_version: {before}\n", f"config_version: {before - 1}\n")
     stale = write(tmp_path / "old.conf", token_changed(old))
     assert "undo later changes" in nodes[0].ctl("cluster", "config", "apply", stale, check=1).stderr
@@ -224,7 +224,7 @@ def test_edit_and_rollback(cluster: ManagedCluster, nodes: list[ManagedNode], tm
     edit = editor.format(change)
     assert "nothing to do" in nodes[0].ctl("cluster", "config", "edit", EDITOR="true", VISUAL="").stdout
     unasked = nodes[0].ctl("cluster", "config", "edit", check=1, VISUAL=edit)
-    assert "not applied: without a terminal, use --yes; your edits are saved in" in unasked.stderr
+    assert "not changed: to confirm without a terminal, use --yes; your edits are saved in" in unasked.stderr
     wrong = nodes[0].ctl("cluster", "config", "edit", "--yes", check=1, VISUAL=editor.format("t + '}'"))
     assert "unexpected }" in wrong.stderr
     assert version(nodes[0]) == before

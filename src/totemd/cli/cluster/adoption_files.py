@@ -164,7 +164,9 @@ class AdoptionFiles:
     def _read(self, file: Path) -> bytes:
         data = read_file(file, FILE_SIZE_MAX)
         if data is None:
-            raise MachineError(f"{file} is missing; run totemctl cluster adopt again on all nodes")
+            raise MachineError(
+                f"{file}, saved by totemctl cluster adopt, is missing; run that command again on all nodes"
+            )
         return data
 
 

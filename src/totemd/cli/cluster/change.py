@@ -115,7 +115,7 @@ def edit(arguments: Namespace) -> int:
 def _edit_and_change(arguments: Namespace, copy: Path, now: ConfigurationVersion) -> int:
     text = _edit_until_valid(copy, now, arguments)
     if text is None:
-        return _nothing_to_do(arguments, "Nothing was changed: there is nothing to do.", now.version)
+        return _nothing_to_do(arguments, "You made no edits, so the configuration is unchanged.", now.version)
     what = arguments.message or "edited"
     return run_change(arguments, lambda client: propose_text(client, text, now.version, what, arguments.rollback_after))
 
@@ -209,10 +209,12 @@ def _edit_until_valid(copy: Path, now: ConfigurationVersion, arguments: Namespac
                 new_warnings(client, text, str(copy))
             if arguments.yes or ask_yes_no("Apply this to the whole cluster? [y/N] ", default=False):
                 return text
-            raise CommandError("not applied" if sys.stdin.isatty() else "not applied: without a terminal, use --yes")
+            if sys.stdin.isatty():
+                raise CommandError("the configuration was not changed")
+            raise CommandError("the configuration was not changed: to confirm without a terminal, use --yes")
         print(f"totemctl: {printable_lines(problem)}", file=sys.stderr)
         if not ask_yes_no("Edit it again? [Y/n] ", default=True):
-            raise CommandError("not applied")
+            raise CommandError("the configuration was not changed")
 
 
 def _problem(text: str, copy: Path, arguments: Namespace) -> str | None:
@@ -281,7 +283,8 @@ class _Change:
             print_restart_notice(outcome)
         else:
             print(
-                "totemctl: no quorum with this version of the configuration yet (not counting any witness's vote). "
+                "totemctl: the cluster has not reached quorum with the new configuration yet "
+                "(a witness's vote does not count for this check). "
                 "The nodes will roll back to the previous version automatically if they can do so safely. "
                 "See totemctl cluster config history",
                 file=sys.stderr,
@@ -351,7 +354,10 @@ class _Change:
             changed = None if outcome.undecided else False
             print_json({"accepted": False, "changed": changed, "undecided": outcome.undecided, **_reasons(outcome)})
         elif outcome.undecided:
-            print_refusal("the outcome is not known yet (see totemctl cluster config history)", outcome)
+            print_refusal(
+                "the outcome of the configuration change is not known yet (see totemctl cluster config history)",
+                outcome,
+            )
         else:
             print_refusal("refused; nothing was changed", outcome)
         return status

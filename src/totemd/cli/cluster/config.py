@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.cli.cluster.local_file import file_problem, has_manual_edits
 from totemd.cli.command import CommandError, connect, print_json
 from totemd.cli.host_configuration import read_configuration
 from totemd.cli.table import Table
@@ -46,7 +47,8 @@ def show(arguments: Namespace) -> int:
         # Redirected output is used as a configuration file, so it must be exact.
         sys.stdout.write(printable_lines(found.text) if sys.stdout.isatty() else found.text)
         if arguments.version is None and found.edited:
-            print(f"totemctl: note: {found.file} {printable(found.problem)} (config diff shows it)", file=sys.stderr)
+            hint = " (config diff shows it)" if has_manual_edits(found) else ""
+            print(f"totemctl: note: {file_problem(found)}{hint}", file=sys.stderr)
     return 0
 
 
@@ -215,7 +217,7 @@ def print_restart_notice(outcome: ChangeOutcome) -> None:
     """Print the settings that take effect only after a restart."""
     if outcome.after_restart:
         print(
-            f"Takes effect only after a restart: {', '.join(map(printable, outcome.after_restart))}.\n"
+            f"These settings need a daemon restart: {', '.join(map(printable, outcome.after_restart))}.\n"
             "Packet settings (transport, ciphers, sizes) must change on all nodes at once: stop all daemons,"
             "\nthen start them. A node that is restarted alone loses contact with the others."
         )

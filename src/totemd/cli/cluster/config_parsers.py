@@ -24,8 +24,9 @@ Each node writes the current version to its corosync.conf for people and other p
 no effect: the daemon reports that it differs and keeps using the current version. `config diff` shows such an edit, and
 `config apply` turns it into a new version.
 
-If no daemon can start with the current version, stop all daemons. Then, on every node, edit the file, raise its
-config_version and move STATE_DIR/changes away. The file then becomes the first version. For changed addresses, use
+To recover from a configuration with which no daemon can start, stop all daemons. On every node, correct corosync.conf,
+raise its config_version and move STATE_DIR/changes away. At the next start, the daemons import corosync.conf and begin
+a new configuration history. If the problem is that node addresses have changed, use
 `totemctl cluster node set` instead.
 
 examples:
@@ -92,8 +93,12 @@ are reported with file and line before any node is asked. (`totemd -t -c FILE` c
         "list configuration changes and their outcomes",
         "List recent changes, newest last, with the reasons for any refusals. The last 100 are kept.",
         """\
-Outcomes: committed, rejected (a node refused it), aborted (not decided in time), reverted (this node went back on its
-own because there was no quorum), rolled-back (the cluster agreed to go back).""",
+outcomes:
+  committed    the cluster accepted the change
+  rejected     a node refused the change
+  aborted      the nodes did not decide on the change in time
+  reverted     this node had no quorum and restored the previous version itself
+  rolled-back  the cluster agreed to restore an earlier version""",
     )
     history.add_argument(
         "--limit", metavar="N", type=number(1, "count"), help="show only the last N configuration changes"
@@ -229,7 +234,7 @@ def _add_change_options(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         type=seconds,
         default=30.0,
-        help="roll back the new configuration if it has no quorum after this many seconds (default: 30)",
+        help="roll back if the cluster has no quorum this many seconds after the change (default: 30)",
     )
 
 
@@ -255,8 +260,10 @@ longer be used to read or send packets.
         "would otherwise reuse packet counters. Anyone who recorded traffic from both the original and the copy could "
         "then decrypt and forge packets.",
         """\
-Run this inside the virtual machine as soon as it resumes, from a hypervisor or backup hook. The other nodes accept
-the new encryption session within a second. The command is not needed after a restart. Nor is it needed in a VM with
+To keep a cloned or restored virtual machine from reusing its old encryption session, run this command in the VM as
+soon as it resumes, from a hypervisor or backup hook. The other nodes accept the new session within a second.
+
+The command is not needed after a restart. Nor is it needed in a VM with
 /dev/vmclock0, where the daemon detects a clone or restore by itself.
 
 Exit status: 0 done, 1 error, 64 usage error.""",

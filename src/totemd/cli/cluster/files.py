@@ -171,7 +171,9 @@ class NodeFiles:
                 found.append(f"The cluster key would be stored in {keyfile}; to allow that, use --keyfile {keyfile}")
         state_dir = configuration.system.state_dir
         if state_dir is not None and Path(state_dir) != self.state_dir and not state_dir_given:
-            found.append(f"The state directory would be {state_dir}; to allow that, use --state-dir {state_dir}")
+            found.append(
+                f"This node's state would be stored in {state_dir}; to allow that, use --state-dir {state_dir}"
+            )
         found += [
             f"The daemon would write its log in {path}, but log files must be under {LOG_DIRECTORY}"
             for path in log_files(configuration)

@@ -97,7 +97,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
     attempt = _Attempt(arguments, ticket, identity, name, files)
     with (
         report_interrupt(
-            arguments, lambda: _RESUME_HINT if attempt.reported else "the cluster has no record of this host"
+            arguments, lambda: _RESUME_HINT if attempt.reported else "this host was not added to the cluster"
         ),
         _undone_unless_listed(attempt, begun),
     ):
@@ -127,7 +127,7 @@ _DAEMON_STARTED_HINT: Final = (
 def _finish(
     arguments: Namespace, files: NodeFiles, finish: Finish, deadline: float, name: str, cluster: str, aside: str | None
 ) -> int:
-    progress(arguments, f"waiting until the votes of node {finish.nodeid} count")
+    progress(arguments, f"waiting for this host (node {finish.nodeid}) to become a voting member")
     with report_interrupt(arguments, lambda: _DAEMON_STARTED_HINT):
         _wait_until_counted(arguments, finish.nodeid, deadline)
     files.end_joining()
@@ -297,7 +297,7 @@ class _Attempt:
         elif isinstance(action, Probe):
             more += joiner.probed(*self._probe(action.order, address))
         elif isinstance(action, Store):
-            progress(self._arguments, f"writing the files for node {action.reservation.nodeid}")
+            progress(self._arguments, f"writing this host's configuration as node {action.reservation.nodeid}")
             self._store(action)
             more += joiner.stored()
         elif isinstance(action, Finish):
@@ -318,10 +318,10 @@ class _Attempt:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())
         except OperatorError as error:
             raise JoinFailed(str(error)) from None
-        progress(self._arguments, "probing the members at their ring addresses")
+        progress(self._arguments, "testing the network between this host and the members' ring addresses")
         problems, proofs = cluster_probing.probe(order, address)
         for further, (number, own) in zip(order.further, links, strict=True):
-            progress(self._arguments, f"probing the members on link {number}, from {own}")
+            progress(self._arguments, f"testing link {number} between this host ({own}) and the members")
             more, proven = cluster_probing.probe(further, own)
             problems, proofs = problems + more, proofs + proven
         return problems[:TEXTS_MAX], proofs, links
@@ -474,5 +474,9 @@ def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:
     entries = {entry.key: entry.value for entry in client.cmap_list("nodelist.node.")}
     for key, value in entries.items():
         if key.endswith(".nodeid") and value == nodeid:
-            return "the join is not complete" if key[: -len("nodeid")] + JOINING_VOTES in entries else ""
+            return (
+                "the nodelist still marks this node as joining"
+                if key[: -len("nodeid")] + JOINING_VOTES in entries
+                else ""
+            )
     return "the configuration no longer lists this node"

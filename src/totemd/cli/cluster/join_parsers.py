@@ -235,11 +235,14 @@ def _add_adopt(commands: Commands) -> None:
         "others.",
         """\
 All nodes must run the same version of totemd and be in the ring. Nothing changes until all nodes are ready and you
-confirm on the first one. Then all daemons restart at once, and messages pause for 2 to 5 seconds. pacemaker restarts
-with the daemon, so put it in maintenance mode first. The old and new rings expect the same votes, so they can never
-both have quorum. An interrupted node can catch up (--finish), and all nodes can go back (--undo). If the file sets
-neither `token` nor `silence`, the failure timeout changes from the token timeout to the default of a managed cluster:
-1 s, 5 s in VMs.
+confirm on the first one. Then all daemons restart at once, and messages pause for 2 to 5 seconds. Pacemaker restarts
+with the daemon, so put Pacemaker in maintenance mode first.
+
+The old and new rings expect the same votes, so they can never both have quorum. If the conversion is interrupted on a
+node, complete it there with --finish. To return to the old ring, use --undo on every node.
+
+If corosync.conf sets neither totem.token nor totem.silence, an unreachable node will be declared failed after 1 s
+(5 s in virtual machines) instead of after the token timeout.
 
 Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted.
 

@@ -51,7 +51,10 @@ def add(arguments: Namespace) -> int:
         _wait_for_links_up(arguments)
     lines = [f"Added link {found['number']} in configuration version {found['version']}."]
     if found["problems"]:
-        lines += ["Remaining problems on this link:", *(f"  {printable(problem)}" for problem in found["problems"])]
+        lines += [
+            "The link was added despite these problems:",
+            *(f"  {printable(problem)}" for problem in found["problems"]),
+        ]
     else:
         lines.append("All members reach each other on the new link.")
     print_result(arguments, "\n".join(lines), **found, changed=True)

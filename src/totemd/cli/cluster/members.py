@@ -41,7 +41,10 @@ def invite(arguments: Namespace) -> int:
         request = requests.cluster_invite_witness(int(arguments.ttl))
     elif arguments.replace is not None:
         if arguments.node_name is not None or arguments.votes != 1:
-            raise WrongUsage("--node-name and --votes cannot be combined with --replace: the node keeps both")
+            raise WrongUsage(
+                "--node-name and --votes cannot be combined with --replace: "
+                "the new host inherits the name and votes of the replaced node"
+            )
         check_feature(arguments, "node_replace", "--replace")
         request = requests.cluster_invite_replacement(arguments.replace, int(arguments.ttl))
     else:
@@ -101,7 +104,12 @@ def _revoke(arguments: Namespace) -> int:
             for use in ticket["uses"]
             if use["nodeid"] is not None
         ]
-    print_result(arguments, "\n".join(lines) or "This node has no open tickets.", **found, changed=bool(lines))
+    print_result(
+        arguments,
+        "\n".join(lines) or "Nothing to revoke: this node has issued no tickets that are still valid.",
+        **found,
+        changed=bool(lines),
+    )
     return 0
 
 
@@ -136,7 +144,7 @@ def remove(arguments: Namespace) -> int:
     from totemd.cli.services.changing import evacuated
     from totemd.client import requests
 
-    action = "stopping the daemon, then removing the node" if arguments.force else "removing the node"
+    action = "stopping the node's daemon, then removing the node" if arguments.force else "removing the node"
     with evacuated(arguments, arguments.node, moves=arguments.force), report_pending_change(arguments):
         progress(arguments, f"{action}, waiting up to {arguments.timeout:g} s")
         found = ask(arguments, requests.cluster_remove(arguments.node, force=arguments.force), arguments.timeout)
@@ -158,10 +166,10 @@ def leave(arguments: Namespace) -> int:
         ended = client.wait_closed(arguments.timeout) is not None
     if has_runner(arguments.socket) and stop_runner():
         release_managed_units()
-    text = f"This node, {found['nodeid']} ({found['name']}), has given up its votes. "
-    text += "Its daemon has stopped. " if ended else "Its daemon is still running: stop it. "
+    text = f"Node {found['nodeid']} ({found['name']}) has given up its votes and is leaving the cluster. "
+    text += "The local daemon has stopped. " if ended else "The local daemon is still running: stop it. "
     text += "The other nodes will now remove this node permanently. "
-    text += "They will also rotate the cluster key. " if found["sealed"] else ""
+    text += "The cluster key will be rotated. " if found["sealed"] else ""
     text += "To join a cluster again: totemctl cluster join --replace"
     _report_removal(arguments, text, found, ended=ended)
     return 0 if ended else 1

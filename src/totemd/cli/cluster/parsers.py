@@ -175,10 +175,10 @@ Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""
         "--port",
         metavar="P",
         type=number(2, "port", 65535),
-        help="UDP port for the doctor's test packets (default: the ring's port + 10)",
+        help="UDP port for the network test between nodes (default: the ring's port + 10)",
     )
     doctor.add_argument(
-        "--node", metavar="NODE", help="this host's node in the nodelist (default: detect it automatically)"
+        "--node", metavar="NODE", help="this host's name, id or address in the nodelist (default: detect it)"
     )
     doctor.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(doctor)
@@ -191,9 +191,9 @@ Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""
         "pass a link test of about a second. Run this command on a member of the\n"
         "quorate ring. It works whether the cluster is managed or configured by hand.",
         """\
-A node is quarantined when its links are lossy, slow, flapping or drop some packets. It returns by itself, after a wait
-that doubles with each eviction, up to 5 minutes. `totemctl why` shows the evidence and the next attempt.
-With --json: nodeid, name.
+A node is quarantined when its links are lossy, slow, flapping or drop some packets. Without this command, the node
+waits before it tries to rejoin. The wait doubles with each quarantine, up to 5 minutes. `totemctl why` shows the
+evidence and the time of the next attempt. --json prints the keys nodeid and name.
 
 Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or error, 64 usage error.
 

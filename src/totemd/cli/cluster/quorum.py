@@ -64,10 +64,10 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
         for node in absent:
             yield f"  {render.node_label(node.nodeid, names)}, {counted(node.votes, 'vote')}, {node.address}"
         if not absent:
-            yield "  (no node is absent, so lowering the expected votes only lets quorum survive more node failures)"
+            yield "  (none: all nodes are present, so the risk arises only if nodes become unreachable later)"
         elif status.witness is not None:
             yield "Forcing quorum bypasses the witness, and does not make the shared files writable."
-            yield "If the witness is reachable, use a takeover instead: totemctl cluster witness takeover --help"
+            yield "If the witness is reachable, ask for its vote instead: totemctl cluster witness takeover --help"
     yield f"The override ends after {_duration(seconds)}, when enough nodes return for quorum, or if a daemon restarts."
     yield f"Expected votes then revert to {configured}. To remove a node permanently: totemctl cluster remove NODE."
 

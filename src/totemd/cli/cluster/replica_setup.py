@@ -108,7 +108,10 @@ def secrets() -> list[str]:
 def about_replacement() -> str:
     """Return what the administrator must do about the shared files when replacing a node; "" if nothing."""
     text = (
-        f"\nThe old disk may hold the secrets in /{PRIVATE}: wipe the disk, or change the secrets." if secrets() else ""
+        f"\nThe replaced node's disk may still hold the secrets from /{PRIVATE} in the shared files: "
+        "wipe the disk, or change the secrets."
+        if secrets()
+        else ""
     )
     with suppress(TotemdClientError), connect_store() as store:
         if store.status()["reason"] == "no_majority":

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from totemd.cli import render
+from totemd.cli.cluster.local_file import file_problem, has_manual_edits
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
@@ -124,10 +125,10 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
         yield "", f"the ring had no quorum with version {version.committed_version}, so this node rolled back"
     elif not version.confirmed and not quorate:
         yield "", "the ring has not had quorum with this configuration version yet"
-    if version.edited:
+    if has_manual_edits(version):
         yield "", f"{version.file} has manual edits that are not applied: see totemctl cluster config diff"
-    if version.problem:
-        yield "", f"problem: {version.problem}"
+    elif version.problem:
+        yield "", file_problem(version)
 
 
 def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:

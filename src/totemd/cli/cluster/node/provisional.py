@@ -40,7 +40,7 @@ def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
     label = printable(f"node {node.nodeid} ({node.name or old})")
     if new == old:
         delete_provisional(state_dir, address)
-        text = f"This host uses the configured address {new} for {label}."
+        text = f"{new} is already the configured address of {label}. This host uses it, with no local override."
     else:
         store_provisional(state_dir, address)
         text = (
