@@ -96,7 +96,9 @@ def test_r12_versions_never_diverge_while_a_member_is_stalled() -> None:
         cluster.wait(0.5)
         assert len(set(cluster.versions())) == 1
     assert cluster.outcomes[ident].accepted
-    assert cluster.outcomes[ident].reasons == {2: "the disk has not responded for 5 s"}
+    assert cluster.outcomes[ident].reasons == {
+        2: "saving the configuration change has stalled: the disk has not responded for 5 s"
+    }
     cluster.environment[2].disk.held = False
     cluster.wait(6)
     ident = cluster.propose(1, cluster.change(1, token="1600"))
@@ -419,7 +421,7 @@ def test_a_node_that_cannot_apply_a_possibly_decided_change_exits() -> None:
     cluster.ring.form({1}, {2, 3})
     cluster.settle()
     ((reason, status, _),) = cluster.node(3).host.shutdowns
-    assert (reason, status) == ("configuration version 2 cannot be used here: no such interface any more", 1)
+    assert (reason, status) == ("configuration version 2 cannot be used on this node: no such interface any more", 1)
     assert cluster.service(2).pending() is not None
     cluster.ring.form({1, 2})
     cluster.settle()
@@ -485,7 +487,7 @@ def test_a_lone_node_cannot_remove_itself() -> None:
     cluster.settle()
     ident = cluster.propose(1, cluster.change(1, remove_node(cluster.service(1).current().text, 1, 2)))
     cluster.settle()
-    assert "none of the current ring members" in cluster.outcomes[ident].reasons[1]
+    assert "must keep at least one current ring member" in cluster.outcomes[ident].reasons[1]
     assert cluster.versions()[0] == 1
 
 

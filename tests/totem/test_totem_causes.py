@@ -35,7 +35,7 @@ SENTENCES = {
     "consensus was reached but no commit token arrived": Cause(CauseKind.NO_PROPOSAL),
     "recovery stalled": Cause(CauseKind.RECOVERY_STALLED),
     "synchronization stalled": Cause(CauseKind.SYNC_STALLED, (2,)),
-    "some sent messages are missing on every node": Cause(CauseKind.MESSAGES_MISSING),
+    "some messages cannot be retransmitted because no node has them": Cause(CauseKind.MESSAGES_MISSING),
     "node 1 failed to receive messages": Cause(CauseKind.FAILED_TO_RECEIVE, (1,)),
     "the ring's sequence numbers are nearly exhausted": Cause(CauseKind.NUMBERS_USED_UP),
     "the address fe80::{1} is up again": Cause(CauseKind.ADDRESS_UP, (), ("fe80::{1}",)),

@@ -114,6 +114,6 @@ class Contenders:
             "the expected votes are forced": self._votequorum.forced.reported is not None,
             "the expected votes are below the sum of all votes": settings.expected_votes < total
             or 0 < 2 * electorate.quorum <= total,
-            "a node has more votes than configured": changed,
+            "a node currently has more votes than the nodelist gives it": changed,
         }
         return next((reason for reason, applies in reasons.items() if applies), "")

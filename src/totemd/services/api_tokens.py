@@ -145,7 +145,7 @@ class ApiTokens:
             return
         self._merge(())
         if digest in self._tokens or any(each.name == name and self.state(each) == "valid" for each in self.all()):
-            raise ServiceError(Code.EXIST, f"a token named {name} exists: choose another name, or revoke it first")
+            raise ServiceError(Code.EXIST, f"an API token named {name} exists: choose another name, or revoke it first")
         if len(self._tokens) >= API_TOKENS_MAX:
             raise ServiceError(
                 Code.NO_RESOURCES, f"too many API tokens: the limit is {API_TOKENS_MAX}, including revoked ones"
@@ -156,7 +156,7 @@ class ApiTokens:
         """Revoke the API tokens named `name`, and call `done` once all members know. May raise ServiceError."""
         revoked = [replace(each, revoked=True) for each in self.all() if each.name == name]
         if not revoked:
-            raise ServiceError(Code.NOT_EXIST, f"there is no token named {name}: see totemctl token list")
+            raise ServiceError(Code.NOT_EXIST, f"there is no API token named {name}: see totemctl token list")
         self._sessions = {digest: each for digest, each in self._sessions.items() if each.name != name}
         self._change([each for each in revoked if not each.session], done)
 

@@ -265,7 +265,8 @@ class SyncEngine:
         if len(union) > SYNC_SERVICES_MAX:
             self._log(
                 "warning",
-                f"sync: the members list {len(union)} services, but only {SYNC_SERVICES_MAX} are synchronized",
+                f"sync: the ring's members have {len(union)} different services, which exceeds the limit; "
+                f"only the first {SYNC_SERVICES_MAX} are synchronized",
             )
         self._turns = self._in_turns(union[:SYNC_SERVICES_MAX])
         if self.at_once:

@@ -77,7 +77,7 @@ _TEMPLATES: Final = {
     CauseKind.NO_PROPOSAL: "consensus was reached but no commit token arrived",
     CauseKind.RECOVERY_STALLED: "recovery stalled",
     CauseKind.SYNC_STALLED: "synchronization stalled",
-    CauseKind.MESSAGES_MISSING: "some sent messages are missing on every node",
+    CauseKind.MESSAGES_MISSING: "some messages cannot be retransmitted because no node has them",
     CauseKind.FAILED_TO_RECEIVE: "node {nodes} failed to receive messages",
     CauseKind.NUMBERS_USED_UP: "the ring's sequence numbers are nearly exhausted",
     CauseKind.ADDRESS_UP: "the address {0} is up again",

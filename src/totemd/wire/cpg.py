@@ -189,7 +189,10 @@ def decode_join_list(data: bytes) -> JoinList:
         raise BadPacket("cpg join list truncated", f"{len(data)} bytes, expected at least {_JOIN_LIST_HEADER.size}")
     _, size = _JOIN_LIST_HEADER.unpack_from(data)
     if not _JOIN_LIST_HEADER.size <= size <= len(data):
-        raise BadPacket("cpg join list truncated", f"the message has {len(data)} bytes, but its header declares {size}")
+        raise BadPacket(
+            "cpg join list truncated",
+            text=f"a CPG join list is truncated: it has {len(data)} bytes, but its header declares {size}",
+        )
     body = memoryview(data)[_JOIN_LIST_HEADER.size : size]
     if len(body) % _JOIN_LIST_ENTRY.size:
         raise BadPacket("cpg join list size", text=f"a CPG join list of {size} bytes ends in the middle of an entry")
@@ -223,7 +226,8 @@ def decode_down_list_old(data: bytes) -> None:
     if len(data) < _DOWN_LIST_OLD_SIZE:
         raise BadPacket(
             "cpg old down list truncated",
-            f"an old-format list of departed nodes has {len(data)} bytes, expected at least {_DOWN_LIST_OLD_SIZE}",
+            text=f"an old-format CPG list of departed nodes has {len(data)} bytes, "
+            f"expected at least {_DOWN_LIST_OLD_SIZE}",
         )
 
 
@@ -253,7 +257,10 @@ def decode_mcast(data: bytes) -> Mcast:
     _, _, length, name, size, pid, nodeid, cookie = _MCAST.unpack_from(data)
     end = MCAST_OVERHEAD + size
     if end > len(data):
-        raise BadPacket("cpg mcast truncated", f"the message has {len(data)} bytes, but its header declares {end}")
+        raise BadPacket(
+            "cpg mcast truncated",
+            text=f"a CPG message is truncated: it has {len(data)} bytes, but its header declares {end}",
+        )
     if length > CPG_NAME_MAX:
         raise BadPacket("cpg group name too long", f"{length} bytes, expected at most {CPG_NAME_MAX}")
     return Mcast(name[:length], pid, nodeid, cookie, data[MCAST_OVERHEAD:end])
@@ -309,7 +316,8 @@ def decode_partial_mcast(data: bytes) -> PartialMcast:
     end = PARTIAL_MCAST_OVERHEAD + size
     if end > len(data):
         raise BadPacket(
-            "cpg partial mcast truncated", f"the message has {len(data)} bytes, but its header declares {end}"
+            "cpg partial mcast truncated",
+            text=f"a CPG message fragment is truncated: it has {len(data)} bytes, but its header declares {end}",
         )
     if not CpgFragment.FIRST <= kind <= CpgFragment.LAST:
         raise BadPacket("cpg partial mcast kind", text=f"invalid CPG message fragment type {kind}, expected 1 to 3")

@@ -165,18 +165,20 @@ def decode_group_message(message: bytes) -> tuple[tuple[bytes, ...], bytes]:
     (count,) = _U16.unpack_from(message)
     if not 1 <= count <= GROUP_NAMES_MAX:
         raise BadPacket(
-            "group header count", f"the message is addressed to {count} groups, expected 1 to {GROUP_NAMES_MAX}"
+            "group header count", f"a multicast message is addressed to {count} groups, expected 1 to {GROUP_NAMES_MAX}"
         )
     start = _U16.size + PIECE_OVERHEAD * count
     if size < start:
         raise BadPacket(
             "group header truncated",
-            f"the message has {size} bytes, too few for the {count} group names that it declares",
+            f"a multicast message has {size} bytes, too few for the {count} group names that it declares",
         )
     names = []
     for length in _LENGTHS[count].unpack_from(message, _U16.size):
         names.append(message[start : start + length])
         start += length
     if size < start:
-        raise BadPacket("group header truncated", f"the message has {size} bytes, but its group names need {start}")
+        raise BadPacket(
+            "group header truncated", f"a multicast message has {size} bytes, but its group names need {start}"
+        )
     return tuple(names), message[start:]

@@ -626,7 +626,7 @@ def _decode_commit_token(data: bytes) -> CommitToken:
     if not 1 <= count <= PROCESSOR_COUNT_MAX or not 0 <= memb_index <= count:
         raise BadPacket(
             "commit token counts",
-            f"invalid member index {memb_index} or member count {count}: "
+            text=f"the commit token has an invalid member index {memb_index} or member count {count}: "
             f"expected 1 to {PROCESSOR_COUNT_MAX} members and an index from 0 to the count",
         )
     addresses_end = _COMMIT.size + 4 * count
@@ -640,7 +640,7 @@ def _decode_commit_token(data: bytes) -> CommitToken:
         # The order of this list defines the ring, and nodes must never disagree about it.
         raise BadPacket(
             "commit token members not ascending",
-            "the commit token's member list must be sorted by node id, without duplicates",
+            text="the commit token's member list must be sorted by node id, without duplicates",
         )
     entries = tuple(
         CommitEntry(RingId(r, s), aru, high, flag)

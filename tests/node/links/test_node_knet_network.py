@@ -163,7 +163,7 @@ def test_nodes_with_different_keys_are_reported():
         "give all nodes the same key file, crypto_cipher, crypto_hash and transport"
     )
     (link,) = node.links.report(2)
-    assert link["reason"] == "its packets are not protected as this node's packets are"
+    assert link["reason"] == "its packets are sent with a key or crypto settings that differ from this node's"
     # The peer gets this node's key, and later starts a key change.
     settings = pair.nodes[2].configuration.transport.knet
     pair.nodes[2].key_found(replace(settings, cipher="aes256", hash="sha256", key=bytes((1,)) * 128), pair.now)
@@ -185,7 +185,7 @@ def test_unlisted_nodes_and_wrong_addresses_are_reported(pair):
         (datagram,) = stranger.wrap_will(b"", 0)[:1]
         assert node.links.open(datagram, f"10.78.0.{nodeid + 7}", 0, pair.now) is None
     assert told == [
-        ("10.78.0.9", "node 2 has another address on link 0"),
+        ("10.78.0.9", "node 2 is listed in the nodelist with a different address for link 0"),
         ("10.78.0.10", "source address is not in the nodelist"),
     ]
 

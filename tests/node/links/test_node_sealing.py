@@ -172,7 +172,7 @@ def test_a_node_with_another_key_stays_alone_and_logs_it_once(monkeypatch: pytes
     assert "datagrams used a key that this node does not have" in line
     assert members_of(three[0]) == (1, 2)
     (line,) = three[0].told("datagram from")
-    assert "datagram from 10.0.0.3 dropped: sealed with a key that this node does not have" in line
+    assert "datagram from 10.0.0.3 dropped: encrypted with a key that this node does not have" in line
     assert not three[0].told("cannot join a ring")
     wire.run(REPORT_INTERVAL_S)
     assert len(three[2].told("cannot join a ring")) == len(three[0].told("datagram from")) == 1

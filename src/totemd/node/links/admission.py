@@ -129,7 +129,7 @@ class Admission:
         return refused(
             Reason.WRONG_IDENTITY,
             f"is not the host listed in the nodelist as node {shown.nodeid}",
-            "if the host is a clone of another node, let it join as a new node",
+            "if the host is a clone of another node, join it to the cluster as a new node",
         )
 
     def _unlisted(self, shown: Credentials) -> Verdict:

@@ -196,7 +196,8 @@ class Gate:
             if packet.sender != packet.system_from:
                 raise BadPacket(
                     "message with two senders",
-                    f"its header names node {packet.sender}, but its system_from field names node {packet.system_from}",
+                    f"the message's header names node {packet.sender}, "
+                    f"but its system_from field names node {packet.system_from}",
                 )
         elif isinstance(packet, Join):
             self._check_join(packet)
@@ -209,7 +210,7 @@ class Gate:
         if join.sender not in (0, join.system_from):
             raise BadPacket(
                 "join with two senders",
-                f"its header names node {join.sender}, but its system_from field names node {join.system_from}",
+                f"the join's header names node {join.sender}, but its system_from field names node {join.system_from}",
             )
         if join.ring_seq >= RING_SEQ_MAX:
             raise BadPacket("absurd ring number", str(join.ring_seq))

@@ -198,7 +198,7 @@ class KnetLinks(Envelope):
     def _on_unlisted(self, source: str, number: int, nodeid: NodeId) -> None:
         """Report a datagram whose sender is not in the nodelist, or is listed with another address."""
         if nodeid in self.knet.peers:
-            reason = f"node {nodeid} has another address on link {number}"
+            reason = f"node {nodeid} is listed in the nodelist with a different address for link {number}"
             if number == min(self._ports):
                 self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_ADDRESS, source)
         elif self._context.configuration.node(nodeid) is None:

@@ -23,8 +23,8 @@ HEARD_S: Final = 60.0
 KNOWN_MAX: Final = 256
 """Maximum number of (source address, reason) pairs for which dropped datagrams are logged per hour."""
 
-OTHER_KEY: Final = "sealed with a key that this node does not have"
-OTHER_PROTECTION: Final = "not protected as this node's packets are"
+OTHER_KEY: Final = "encrypted with a key that this node does not have"
+OTHER_PROTECTION: Final = "sent with a key or crypto settings that differ from this node's"
 """Drop reason for datagrams from a listed node that cannot be decrypted or authenticated, usually because its key
 differs."""
 
@@ -87,8 +87,9 @@ class UnlistedPeers:
             if len(self._drops) >= KNOWN_MAX:
                 return
             drops = self._drops[source, reason] = _Drops()
-            cause = self._cause(reason)
-            self._log(f"datagram from {source} dropped: {reason + cause if cause else text or reason}")
+            advice = self._advice(reason)
+            why = f"{reason}; {advice}" if advice else text or reason
+            self._log(f"datagram from {source} dropped: {why}")
         drops.count += 1
         drops.last = now
 
@@ -104,7 +105,7 @@ class UnlistedPeers:
                 if reason == wanted and drops.last >= since and drops.count > 2 and not self._is_explained(source)
             ]
             if sources:
-                text = f"{what} come from {', '.join(sorted(sources)[:8])}{self._cause(wanted)}"
+                text = f"{what} come from {', '.join(sorted(sources)[:8])}; {self._advice(wanted)}"
                 found.append(RingWarning("neighbour", self._listed(sources), text))
         return found
 
@@ -132,9 +133,9 @@ class UnlistedPeers:
     def _end_period(self) -> None:
         for (source, reason), drops in list(self._drops.items()):
             if drops.count > 1:
-                self._log(
-                    f"dropped {drops.count} datagrams from {source} in the last hour: {reason}{self._cause(reason)}"
-                )
+                advice = self._advice(reason)
+                why = f"{reason}; {advice}" if advice else reason
+                self._log(f"dropped {drops.count} datagrams from {source} in the last hour: {why}")
                 drops.count = 0
             else:
                 del self._drops[source, reason]
@@ -142,25 +143,25 @@ class UnlistedPeers:
     def _log(self, text: str) -> None:
         self._context.log("warning", "TOTEM", text)
 
-    def _cause(self, reason: str) -> str:
-        """Return the probable cause and remedy for a drop reason, as text to append to the log message or warning."""
+    def _advice(self, reason: str) -> str:
+        """Return the probable cause and remedy for a drop reason, or "" if none is known."""
         if reason == OTHER_PROTECTION:
-            return "; give all nodes the same key file, crypto_cipher, crypto_hash and transport"
+            return "give all nodes the same key file, crypto_cipher, crypto_hash and transport"
         if reason not in (UNLISTED_SOURCE, OTHER_KEY):
             return ""
         configuration = self._context.configuration
         name = configuration.cluster_name
         if configuration.transport.mcast_address is None:
             return (
-                "; the sender is missing from this node's nodelist: either add the sender, or remove this "
+                "the sender is missing from this node's nodelist: either add the sender, or remove this "
                 "node from the sender's nodelist"
             )
         if configuration.cluster_id is None:
             return (
-                "; the sender is missing from the nodelist, or its cluster uses the same multicast address and port. "
+                "the sender is missing from the nodelist, or its cluster uses the same multicast address and port. "
                 f"Add the sender to the nodelist, or change the mcastport or the name ({name}) of one cluster"
             )
         return (
-            f"; another cluster uses the name {name}, or the same multicast address and port. To add the sender "
+            f"another cluster uses the name {name}, or the same multicast address and port. To add the sender "
             "to this cluster, run totemctl cluster join --replace on the sender; otherwise rename one of the clusters"
         )

@@ -19,7 +19,7 @@ WARNING_LOSS: Final = 0.1
 EVIDENCE_LOSS: Final = 0.05
 """Packet loss below this fraction is ignored when deciding which node a packet loss warning blames."""
 
-LOOK_AT: Final = "check the cable, switch port and interface there (ip -s link)"
+LOOK_AT: Final = "check the cable, switch port and interface of each node named (ip -s link)"
 
 
 def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:

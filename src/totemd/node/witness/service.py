@@ -133,7 +133,7 @@ class WitnessService:
         elif self._context.in_ring(self._peer):
             done(f"node {self._peer} is a member of this node's ring, so no takeover is needed")
         elif self._takeover_done is not None:
-            done("another takeover is in progress")
+            done("another takeover of the witness's vote is in progress")
         else:
             self._takeover_done = done
             self.review()

@@ -207,7 +207,7 @@ class Attempts:
         if listed:
             self._store.parse_change(change, lambda meaning: self._parsed(attempt, change, meaning))
         elif empty and not attempt.firm:
-            self._refuse(attempt, "none of the current ring members would remain in the nodelist")
+            self._refuse(attempt, "the proposed nodelist must keep at least one current ring member")
         else:
             self._accept(attempt)
 
@@ -223,7 +223,7 @@ class Attempts:
         try:
             attempt.key_ring = self._environment.open_box(change)
         except BadPacket as error:
-            self._refuse(attempt, f"the new keys cannot be read: {error}")
+            self._refuse(attempt, f"cannot read the encryption keys in the proposed configuration: {error}")
             return
         # Skip the vote check for a firm change: it may have been decided in a different membership.
         members = () if attempt.firm else self._members
@@ -245,7 +245,7 @@ class Attempts:
         if attempt.firm:
             # Others may already have activated the change, so a node that cannot use it must stop.
             version = attempt.subject.version
-            self._host.shut_down(f"configuration version {version} cannot be used here: {reason}", status=1)
+            self._host.shut_down(f"configuration version {version} cannot be used on this node: {reason}", status=1)
         else:
             self._send(Rejected(self._own_ring, attempt.number, clipped(reason)))
 
@@ -304,7 +304,7 @@ class Attempts:
             and self._host.now >= attempt.storing_since + DISK_TIMEOUT_S
         ):
             attempt.storing_since = inf
-            reason = f"the disk has not responded for {DISK_TIMEOUT_S:g} s"
+            reason = f"saving the configuration change has stalled: the disk has not responded for {DISK_TIMEOUT_S:g} s"
             self._send(Unable(self._own_ring, attempt.number, True, reason))
         if attempt is None or attempt.decision_sent or self._host.nodeid != self._members[0]:
             return

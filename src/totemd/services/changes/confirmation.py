@@ -206,7 +206,9 @@ class Confirmation:
         )
 
     def _symptom(self) -> str:
-        return "no quorum" if self._environment.configuration().quorum.witness is None else "no ring with both nodes"
+        if self._environment.configuration().quorum.witness is None:
+            return "no quorum"
+        return "the two nodes did not form a ring together"
 
     def _is_coordinator(self, members: tuple[NodeId, ...]) -> bool:
         return bool(members) and members[0] == self._host.nodeid

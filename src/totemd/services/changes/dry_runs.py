@@ -48,9 +48,13 @@ class DryRuns:
         """Start a dry run: ask all members whether they would accept the configuration `text`, and pass the result to
         `done`."""
         if len(text.encode()) > TEXT_MAX_BYTES:
-            done(Outcome(False, why=f"the configuration has more than {TEXT_MAX_BYTES} bytes"))
+            done(Outcome(False, why=f"the configuration is too large: it has more than {TEXT_MAX_BYTES} bytes"))
         elif self._ring is None or self._host.sync_in_progress:
-            done(Outcome(False, why="the ring is synchronizing; try again", again=True))
+            done(
+                Outcome(
+                    False, why="cannot check the configuration while the ring is synchronizing; try again", again=True
+                )
+            )
         elif len(self._dry_runs) >= DRY_RUNS_MAX:
             done(Outcome(False, why="too many configuration checks are running; try again", again=True))
         else:

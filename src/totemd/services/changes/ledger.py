@@ -201,7 +201,8 @@ class WriteOrder:
     def objection(self, name: str) -> str:
         """Return why the state file `name` must not be written now, or "" if it may be."""
         return (
-            "the active configuration must be saved first, and the last attempt to save it failed"
+            "the state file cannot be written until the active configuration is saved; "
+            "the last attempt to save the configuration failed"
             if self._committed_write_failed and name == STATE_FILE
             else ""
         )

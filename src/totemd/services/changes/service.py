@@ -527,7 +527,11 @@ class ReplicatedConfiguration:
             own = proposal.change.ident == attempt.subject.ident
             if self._host.now >= proposal.deadline or (own and late):
                 reasons = {**attempt.unable, **attempt.reasons}
-                why = f"the outcome is not known yet: {waits}" if own else f"another change is in progress: {waits}"
+                why = (
+                    f"the outcome is not known yet: {waits}"
+                    if own
+                    else f"another configuration change is in progress: {waits}"
+                )
                 self._proposals.finish(proposal, Outcome(False, reasons=reasons, why=why, undecided=own))
 
     def _must_repropose(self, holders: tuple[NodeId, ...]) -> bool:

@@ -245,7 +245,7 @@ class Synchronization:
         sync.ready = True
         if not isinstance(parsed, Configuration) and sync is self._sync:
             self._store.gone = True
-            text = f"configuration version {change.version} of the cluster cannot be used here: {parsed}"
+            text = f"configuration version {change.version} of the cluster cannot be used on this node: {parsed}"
             self._host.shut_down(text, status=1)
 
     def _state(self, ring: RingId, accepted: Accepted | None) -> State:

@@ -24,7 +24,10 @@ def witness_problem(old: Configuration, new: Configuration, members: Collection[
             return f"removing the witness needs both nodes, but node {absent} is not in the ring; start or remove it"
     elif before is None:
         if len(voters) != 2 or sum(old.votes.values()) != 2 or new.voter_keys != voters:
-            return "adding a witness needs two nodes with one vote each, in a change that keeps the same voting nodes"
+            return (
+                "adding a witness needs exactly two voting nodes with one vote each; "
+                "the same change must not add, remove or replace a voting node"
+            )
         if absent:
             return f"adding a witness needs both nodes, but node {absent} is not in the ring; start it first"
     elif before.ident != after.ident:

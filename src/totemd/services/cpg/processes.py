@@ -79,11 +79,12 @@ class ProcessTable:
         if self.count_of(nodeid) >= CPG_PROCESSES_PER_NODE_MAX:
             raise BadPacket(
                 "cpg too many processes",
-                f"node {nodeid} has reached the limit of {CPG_PROCESSES_PER_NODE_MAX} group members",
+                f"node {nodeid} has reached the limit of {CPG_PROCESSES_PER_NODE_MAX} CPG members over all groups",
             )
         if self._total >= CPG_PROCESSES_MAX:
             raise BadPacket(
-                "cpg too many processes", f"the limit of {CPG_PROCESSES_MAX} group members in the cluster is reached"
+                "cpg too many processes",
+                f"the cluster has reached the limit of {CPG_PROCESSES_MAX} CPG members over all groups",
             )
         group = self._groups.setdefault(name, _Group())
         group.known.add((nodeid, pid))

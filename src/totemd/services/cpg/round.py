@@ -50,7 +50,8 @@ class Round:
             if len(announced) >= CPG_PROCESSES_PER_NODE_MAX and (entry.group, entry.pid) not in announced:
                 raise BadPacket(
                     "cpg too many processes",
-                    f"node {sender} announced more than {CPG_PROCESSES_PER_NODE_MAX} group members",
+                    f"node {sender} announced more than {CPG_PROCESSES_PER_NODE_MAX} CPG members, "
+                    "the limit per node over all groups",
                 )
             announced.add((entry.group, entry.pid))
 

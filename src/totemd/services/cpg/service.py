@@ -126,21 +126,21 @@ class Cpg:
             raise ServiceError(Code.INVALID_PARAM, f"invalid process id {pid}: expected 0 to {_PID_MAX}")
         match self.state(endpoint):
             case EndpointState.LEAVE_STARTED:
-                raise ServiceError(Code.BUSY, "this client is still leaving its previous group; try again")
+                raise ServiceError(Code.BUSY, "this client is still leaving its previous CPG group; try again")
             case EndpointState.JOIN_STARTED | EndpointState.JOIN_COMPLETED:
-                raise ServiceError(Code.EXIST, "this client is in a group already")
+                raise ServiceError(Code.EXIST, "this client is already in a CPG group")
         other = self._local.find(group, pid)
         if other is not None and other.state is not EndpointState.LEAVE_STARTED:
-            raise ServiceError(Code.EXIST, f"process {pid} of this node is in the group already")
+            raise ServiceError(Code.EXIST, f"process {pid} of this node is already in this CPG group")
         if other is not None or (group, self._host.nodeid, pid) in self._table:
-            raise ServiceError(Code.TRY_AGAIN, f"process {pid} of this node is still leaving the group")
+            raise ServiceError(Code.TRY_AGAIN, f"process {pid} of this node is still leaving this CPG group; try again")
         if self._on_all_left is not None:
             raise ServiceError(Code.TRY_AGAIN, "cannot join the group: the daemon is stopping")
         if len(self._local) >= CPG_PROCESSES_PER_NODE_MAX or len(self._table) >= CPG_PROCESSES_MAX:
             raise ServiceError(
                 Code.NO_RESOURCES,
-                f"cannot join the group: the limit of {CPG_PROCESSES_PER_NODE_MAX} group members per node "
-                f"or {CPG_PROCESSES_MAX} per cluster is reached",
+                f"cannot join the group: the limit of {CPG_PROCESSES_PER_NODE_MAX} CPG members per node "
+                f"or {CPG_PROCESSES_MAX} per cluster, counted over all groups, is reached",
             )
         self._multicast(wire.encode_proc_join(wire.ProcChange(group, pid, CpgReason.JOIN)))
         self._local.add(LocalProcess(endpoint, group, pid, initial_configuration))
@@ -155,7 +155,7 @@ class Cpg:
         """
         process = self._local.of(endpoint)
         if process is None or process.state is EndpointState.LEAVE_STARTED:
-            raise ServiceError(Code.NOT_EXIST, "this client is not in a group")
+            raise ServiceError(Code.NOT_EXIST, "this client is not in a CPG group")
         if process.state is EndpointState.JOIN_STARTED and not while_joining:
             raise ServiceError(Code.BUSY, "cannot leave the group yet: the join is still in progress")
         self._begin_leave(process, CpgReason.LEAVE)
@@ -269,7 +269,7 @@ class Cpg:
     def _sending_process(self, endpoint: Listener) -> LocalProcess:
         process = self._local.of(endpoint)
         if process is None or process.state not in _SENDING_STATES:
-            raise ServiceError(Code.NOT_EXIST, "this client is not in a group")
+            raise ServiceError(Code.NOT_EXIST, "this client is not in a CPG group")
         return process
 
     def _multicast(self, message: bytes, *, safe: bool = False) -> None:

@@ -97,7 +97,9 @@ class QuorumDevice:
         self._check_name(name)
         if self.registered:
             if name != self.name:
-                raise ServiceError(Code.EXIST, "a quorum device with a different name is registered")
+                raise ServiceError(
+                    Code.EXIST, "cannot register the quorum device: one with a different name is already registered"
+                )
             answer(None)
             return
         if self._pending is not None:
@@ -197,7 +199,12 @@ class QuorumDevice:
         answer = self._pending[1]
         self._pending = None
         if self.name not in (b"", name):
-            answer(ServiceError(Code.EXIST, "a quorum device with a different name is registered on another node"))
+            answer(
+                ServiceError(
+                    Code.EXIST,
+                    "cannot register the quorum device: another node has registered one with a different name",
+                )
+            )
             return
         self.name = name
         self._owner.change_own_flags(set_=NODE_QDEVICE_REGISTERED)

@@ -197,7 +197,7 @@ class ForcedExpectation:
         whenever the expected votes may have changed, at run time or in corosync.conf.
         """
         if self._until is not None and _is_redundant(self._owner.electorate, lowered=self._lowered):
-            self._end("the override is no longer needed, given the expected votes in corosync.conf")
+            self._end("the expected votes in corosync.conf now make the forced value unnecessary")
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:

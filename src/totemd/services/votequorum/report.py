@@ -28,7 +28,9 @@ def node_info(electorate: Electorate, nodeid: NodeId, device_name: bytes, *, quo
     """
     voter = electorate.voter(nodeid or electorate.own_nodeid)
     if voter is None:
-        raise ServiceError(Code.NOT_EXIST, f"node {nodeid} was never seen in this node's ring")
+        raise ServiceError(
+            Code.NOT_EXIST, f"node {nodeid} is unknown to votequorum: it was never seen in this node's ring"
+        )
     present = electorate.present()
     total = sum(member.votes for member in present) + electorate.witness_votes
     if voter.flags & NODE_QDEVICE_CAST_VOTE:

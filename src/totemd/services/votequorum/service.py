@@ -361,7 +361,9 @@ class VoteQuorum:
             raise ServiceError(Code.NOT_SUPPORTED, text)
         voter = self._electorate.voter(nodeid)
         if voter is None:
-            raise ServiceError(Code.NAME_NOT_FOUND, f"node {nodeid} was never seen in this node's ring")
+            raise ServiceError(
+                Code.NAME_NOT_FOUND, f"node {nodeid} is unknown to votequorum: it was never seen in this node's ring"
+            )
         if not 0 <= votes <= U32_MAX or not may_have_votes(self._electorate, replace(voter, votes=votes)):
             raise ServiceError(
                 Code.INVALID_PARAM,
