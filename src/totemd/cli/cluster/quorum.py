@@ -67,7 +67,7 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
             yield "  (none: all nodes are present, so the risk arises only if nodes become unreachable later)"
         elif status.witness is not None:
             yield "Forcing quorum bypasses the witness, and does not make the shared files writable."
-            yield "If the witness is reachable, ask for its vote instead: totemctl cluster witness takeover --help"
+            yield "If the witness is reachable, force its vote instead: totemctl cluster witness takeover --help"
     yield f"The override ends after {_duration(seconds)}, when enough nodes return for quorum, or if a daemon restarts."
     yield f"Expected votes then revert to {configured}. To remove a node permanently: totemctl cluster remove NODE."
 
