@@ -10,7 +10,9 @@ from argparse import Namespace
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -26,6 +28,7 @@ from totemd.client.records import LastChange, Member, NodeLink, Status, decode_s
 from totemd.config import load
 from totemd.config.model import Configuration
 from totemd.diagnosis.doctor import host as doctor_machine
+from totemd.diagnosis.doctor import network as doctor_network
 from totemd.diagnosis.doctor.exchange import MAGIC, SMALL_BYTES, Exchange, Peer
 from totemd.diagnosis.doctor.host import IFF_MULTICAST, IFF_RUNNING, bridge_of, snooping
 from totemd.diagnosis.doctor.report import Finding, duration
@@ -490,7 +493,58 @@ def test_snooping_check_depends_on_the_probe_duration(
     status: Status | None, heard: bool, lasted_s: float, verdict: str
 ) -> None:
     members = {2} if status is not None else set()
-    assert cluster_doctor._check_snooping(status, members, heard, lasted_s).verdict == verdict
+    peer = Peer(2, NODES[2])
+    peer.last_multicast_s = lasted_s
+    assert cluster_doctor._check_snooping(status, members, [peer] if heard else [], lasted_s).verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("status", "multicast_s", "unicast_s", "multicast", "igmp"),
+    [
+        pytest.param(None, 300, 300, "works both ways", "ok", id="healthy"),
+        pytest.param(None, 298, 300, "works both ways", "ok", id="last packets lost"),
+        pytest.param(None, 280, 280, "works both ways", "ok", id="peer ends after the timeout"),
+        pytest.param(None, 10, 10, "works both ways", "unknown", id="peer ends before the timeout"),
+        pytest.param(None, 0, 300, "is lost", "unknown", id="unicast only"),
+        pytest.param(None, 120, 300, "from n2 (2) stopped 2 min into", None, id="stops before the timeout"),
+        pytest.param(None, 270, 300, "stopped 4 min 30 s into", None, id="stops after the timeout"),
+        pytest.param(ring_of(900.0), 260, 300, "stopped", None, id="stops in a stable ring"),
+    ],
+)
+def test_multicast_must_outlast_the_snooping_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+    status: Status | None,
+    multicast_s: int,
+    unicast_s: int,
+    multicast: str,
+    igmp: str | None,
+) -> None:
+    began = now = 1000.0
+    other = Exchange(2, {1: NODES[1]}, FULL_BYTES)
+    sockets = Mock(multicast_target=("group", 5415))
+    sockets.sender.sendto = lambda data, _: other.receive(data, NODES[1], now)
+
+    def next_second(*_: object) -> tuple[list[Mock], list[Mock], list[Mock]]:
+        nonlocal now
+        now += 1
+        arrived = [
+            (other.probe(now, to_all=to_all, full=True), [], 0, (NODES[2], 5415))
+            for to_all, until_s in ((True, multicast_s), (False, unicast_s))
+            if now - began <= until_s
+        ]
+        sockets.token_receiver.recvmsg.side_effect = [*arrived, BlockingIOError]
+        return [sockets.token_receiver], [], []
+
+    for module in (cluster_doctor, doctor_network):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now, time=lambda: now))
+    monkeypatch.setattr(doctor_network, "RingSockets", lambda _: sockets)
+    monkeypatch.setattr(doctor_network, "select", SimpleNamespace(select=next_second))
+    monkeypatch.setattr(cluster_doctor, "echo", lambda *_: {})
+    found = {one.check: one for one in cluster_doctor.check_network(configuration(nodes=2), status, None, 300.0)}
+    assert multicast in found["multicast"].text
+    assert found["multicast"].verdict == ("ok" if multicast == "works both ways" else "PROBLEM")
+    assert (found["igmp"].verdict if "igmp" in found else None) == igmp
+    assert any("multicast keeps working" in one.text for one in found.values()) == (igmp == "ok")
 
 
 # --- the command

@@ -2,7 +2,7 @@
 
 import time
 from argparse import Namespace
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 
 from totemd.cli import render
@@ -47,6 +47,9 @@ from totemd.record import record
 
 CLOCK_ADVICE_S = 0.5
 CLOCK_PROBLEM_S = 10.0
+MULTICAST_GAP_S = 5.0
+"""Multicast from a node counts as stopped if its unicast test packets kept arriving for this much longer."""
+_MULTICAST_REMEDY = "enable an IGMP querier or disable snooping on the switches, or use transport: udpu"
 
 
 @record
@@ -240,8 +243,17 @@ def check_network(
             "compare the two nodes' configurations; if they are different clusters, give them different names or ports",
         )
     if multicast and not configuration.transport.broadcast and not is_loopback(configuration.local.address):
-        heard = any(peer.here for peer in exchange.peers.values())
-        yield _check_snooping(status, in_ring & others.keys(), heard, lasted_s, ipv6=configuration.transport.ipv6)
+        peers = [peer for peer in exchange.peers.values() if peer.here]
+        # A peer whose multicast stopped has been reported above, and a stable ring must not contradict that.
+        if all(_multicast_stopped_at(peer) is None for peer in peers):
+            yield _check_snooping(status, in_ring & others.keys(), peers, lasted_s, ipv6=configuration.transport.ipv6)
+
+
+def _multicast_stopped_at(peer: Peer) -> float | None:
+    """Return how many seconds into the test the peer's multicasts stopped while its unicasts went on, or None."""
+    if peer.last_multicast_s is None or peer.last_unicast_s is None:
+        return None
+    return peer.last_multicast_s if peer.last_unicast_s - peer.last_multicast_s > MULTICAST_GAP_S else None
 
 
 def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterator[Finding]:
@@ -258,12 +270,17 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
         return
     if multicast:
         lost = [way for way, passes in (("from", to_all_here), ("to", to_all_there)) if not passes]
+        usual = snooping_warning(ipv6=":" in peer.address)
         if lost:
-            usual = snooping_warning(ipv6=":" in peer.address)
             text = f"multicast {' and '.join(lost)} {name} is lost, but unicast works. Usual cause: {usual}"
-            remedy = "enable an IGMP querier or disable snooping on the switches, or use transport: udpu"
-            yield problem("multicast", text, remedy)
-        else:
+            yield problem("multicast", text, _MULTICAST_REMEDY)
+        if (stopped_s := _multicast_stopped_at(peer)) is not None:
+            text = (
+                f"multicast from {name} stopped {duration(stopped_s)} into the test, but unicast kept arriving. "
+                f"Usual cause: {usual}"
+            )
+            yield problem("multicast", text, _MULTICAST_REMEDY)
+        elif not lost:
             yield ok("multicast", f"multicast works both ways between this node and {name}")
     else:
         yield ok("network", f"unicast works both ways between this node and {name}")
@@ -317,12 +334,12 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
 
 
 def _check_snooping(
-    status: Status | None, members: set[int], heard: bool, lasted_s: float, *, ipv6: bool = False
+    status: Status | None, members: set[int], peers: Collection[Peer], lasted_s: float, *, ipv6: bool = False
 ) -> Finding:
     """Check that multicast still works after the IGMP snooping timeout, when a switch may stop forwarding.
 
-    The check passes if the ring has been stable for longer than that timeout, or if a network test has run for longer
-    and received packets. `lasted_s` is the test's duration, and `heard` says whether it received any packets.
+    The check passes if the ring has been stable for longer than that timeout, or if multicast test packets still
+    arrived after it. `peers` are the nodes that took part in the test, and `lasted_s` is the test's duration.
     """
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s
@@ -337,15 +354,21 @@ def _check_snooping(
                 f"whether multicast keeps working: {snooping_warning(ipv6=ipv6)}"
             )
             return unknown("igmp", text, f"check again after {duration(IGMP_TIMEOUT_S)}")
-    if heard and lasted_s > IGMP_TIMEOUT_S:
+    arrivals_s = [peer.last_multicast_s for peer in peers if peer.last_multicast_s is not None]
+    if len(arrivals_s) < len(peers):
+        return unknown(
+            "igmp", "long-term multicast delivery was not checked, because only unicast arrived from some nodes"
+        )
+    latest_s = max(arrivals_s, default=0.0)
+    if latest_s > IGMP_TIMEOUT_S:
         return ok(
             "igmp",
-            f"multicast keeps working: test packets arrived for {duration(lasted_s)}, "
+            f"multicast keeps working: multicast test packets still arrived after {duration(latest_s)}, "
             "longer than a switch's multicast snooping timeout",
         )
     text = (
-        f"long-term multicast delivery was not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: "
-        f"{snooping_warning(ipv6=ipv6)}"
+        "long-term multicast delivery was not checked, because that takes test packets from another node for more "
+        f"than {duration(IGMP_TIMEOUT_S)}: {snooping_warning(ipv6=ipv6)}"
     )
     return unknown(
         "igmp",

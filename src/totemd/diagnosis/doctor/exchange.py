@@ -53,6 +53,10 @@ class Peer:
         """How many of this node's test packets the peer reports having received, by kind; None before its first
         report.
         """
+        self.last_multicast_s: float | None = None
+        """Seconds into the test at which the latest multicast from this peer arrived; None if none has."""
+        self.last_unicast_s: float | None = None
+        """Seconds into the test at which the latest unicast from this peer arrived; None if none has."""
         self.offset: Offset | None = None
         self.last: tuple[float, float] = 0.0, 0.0
         """The timestamps of the peer's latest test packet: when it was sent (peer's clock) and received (local
@@ -108,10 +112,11 @@ class Exchange:
             for peer in self.peers.values()
         )
 
-    def receive(self, data: bytes, source: str, now: float) -> None:
+    def receive(self, data: bytes, source: str, now: float, elapsed_s: float = 0.0) -> None:
         """Update a peer's probe counts and clock offset from a datagram received from the address `source`.
 
-        `now` is the wall-clock time. Probes from senders outside the nodelist are counted separately.
+        `now` is the wall-clock time, and `elapsed_s` is the monotonic time since the test began.
+        Probes from senders outside the nodelist are counted separately.
         """
         probe = _decode(data)
         if probe is None or probe["id"] == self.own:
@@ -124,6 +129,10 @@ class Exchange:
         kind = (probe["all"], probe["full"])
         peer.heard[kind] = peer.heard.get(kind, 0) + 1
         peer.last = probe["at"], now
+        if probe["all"]:
+            peer.last_multicast_s = elapsed_s
+        else:
+            peer.last_unicast_s = elapsed_s
         report = probe["heard"].get(self.own)
         if report is not None:
             counts = {kind: count for kind, count in zip(_KINDS, report[:4], strict=True) if count}

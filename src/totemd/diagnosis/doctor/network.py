@@ -42,7 +42,8 @@ def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: f
         receivers = [sockets.token_receiver]
         if sockets.multicast_receiver is not None:
             receivers.append(sockets.multicast_receiver)
-        end = time.monotonic() + seconds
+        began = time.monotonic()
+        end = began + seconds
         next_probe, full = 0.0, False
         multicast, enough = settings.kind is TransportKind.UDP, False
         while (now := time.monotonic()) < end:
@@ -51,7 +52,7 @@ def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: f
                 _send(sockets, settings, exchange, port, full, refused)
             readable, _, _ = select.select(receivers, (), (), max(0.0, min(next_probe, end) - time.monotonic()))
             for receiver in readable:
-                _receive(receiver, exchange)
+                _receive(receiver, exchange, time.monotonic() - began)
             if not enough and seconds <= BRIEF_S and exchange.complete(multicast=multicast):
                 enough, end = True, min(end, time.monotonic() + LINGER_S)
     finally:
@@ -82,11 +83,11 @@ def _send(
                 refused[f"{size}to {address}: {error.strerror}"] = None
 
 
-def _receive(receiver: socket.socket, exchange: Exchange) -> None:
+def _receive(receiver: socket.socket, exchange: Exchange, elapsed_s: float) -> None:
     for _ in range(1000):
         try:
             data, control, _, source = receiver.recvmsg(65536, CONTROL_SIZE)
         except OSError:
             return
         for datagram in split(data, control):
-            exchange.receive(datagram, str(source[0]).partition("%")[0], time.time())
+            exchange.receive(datagram, str(source[0]).partition("%")[0], time.time(), elapsed_s)
