@@ -318,7 +318,7 @@ def test_the_failover_time_of_a_file(nodes: int, totem: str, verdict: str, text:
     assert text in finding.text
 
 
-@pytest.mark.parametrize(("nodes", "text"), [(3, "any 1 node may fail"), (5, "any 2 nodes"), (2, "two nodes")])
+@pytest.mark.parametrize(("nodes", "text"), [(3, "any 1 node may fail"), (5, "any 2 nodes"), (2, "only two")])
 def test_failure_tolerance_is_reported(nodes: int, text: str) -> None:
     (finding,) = doctor_checks.check_quorum(configuration(nodes=nodes))
     assert text in finding.text
@@ -446,7 +446,11 @@ def test_rules_that_cannot_be_read(output: str, tmp_path: Path, monkeypatch: pyt
 
 @pytest.mark.parametrize(
     ("filters", "verdict", "said"),
-    [(None, "unknown", "nft list ruleset"), ([], "ok", "no local rule drops"), (["inet f i"], "advice", "insert rule")],
+    [
+        (None, "unknown", "nft list ruleset"),
+        ([], "ok", "no local firewall rule drops"),
+        (["inet f i"], "advice", "insert rule"),
+    ],
 )
 def test_the_firewall(filters: list[str] | None, verdict: str, said: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_checks, "input_filters", lambda: filters)
@@ -633,7 +637,7 @@ def test_a_broken_file_falls_back_to_the_active_configuration(
         assert "uses the running daemon's configuration" in findings[0]["remedy"]
         assert {"time-outs", "ports", "network"} <= {finding["check"] for finding in findings}
         assert ctl.main(words) == 1
-        assert "sending and receiving probes" in capsys.readouterr().err
+        assert "exchanging test packets" in capsys.readouterr().err
 
 
 def way(number: int, nodeid: int, **figures: float) -> dict[str, object]:

@@ -160,7 +160,7 @@ def test_a_move_that_ends_elsewhere_fails(site):
 
 def test_a_request_stands_after_a_timeout(site):
     site.hake.faults.add("slow")
-    assert "request is stored" in site.ctl(f"{ADD} --no-wait").out
+    assert "request was submitted" in site.ctl(f"{ADD} --no-wait").out
     site.wait_for('"starting"')
     assert "the nodes will keep trying: web is starting on hake" in site.ctl("service start web --timeout 0", 1).err
     site.hake.faults.clear()

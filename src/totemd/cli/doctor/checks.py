@@ -54,7 +54,8 @@ def snooping_warning(*, ipv6: bool) -> str:
     """
     return (
         f"a switch with {'MLD' if ipv6 else 'IGMP'} snooping stops forwarding multicast about "
-        f"{duration(IGMP_TIMEOUT_S)} after the last query, so a cluster without a querier works at first and splits "
+        f"{duration(IGMP_TIMEOUT_S)} after the last membership query, "
+        "so a cluster without a querier works at first and splits "
         "after a few minutes"
     )
 
@@ -157,11 +158,14 @@ def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
     # A packet that does not fit is sent in IP fragments. The network test checks separately that those arrive.
     netmtu, mtu = configuration.totem.netmtu_bytes, interface.mtu_bytes
     needed = full_datagram_bytes(configuration) + IP_UDP_HEADERS[configuration.transport.ipv6]
-    text = f"{interface.name} has MTU {mtu}; a full packet needs {needed} bytes"
+    text = f"{interface.name} has MTU {mtu}; the ring's largest packet needs {needed} bytes"
     if mtu >= needed:
         return ok("mtu", text)
     remedy = f"set totem.netmtu: {mtu - (needed - netmtu)} on all nodes, or raise their interfaces' MTU to {needed}"
-    text = f"{text}. Packets are fragmented, which is slower, and full packets from nodes with a larger MTU are lost"
+    text = (
+        f"{text}. This node must fragment such packets, which is slower, "
+        "and cannot receive them from nodes with a larger MTU"
+    )
     # A raised netmtu implies a jumbo-frame network, so an interface with a smaller MTU is misconfigured.
     return problem("mtu", text, remedy) if mtu < netmtu > NET_MTU_DEFAULT else advice("mtu", text, remedy)
 
@@ -207,9 +211,16 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
             "restart the daemon",
         )
     elif timeout.ring_seconds is None:
-        yield advice("time-outs", text, "run this version of totemd on all nodes, and do not set totem.silence to 0")
+        yield advice(
+            "time-outs",
+            text,
+            "for fast failure detection, run this version of totemd on all nodes, and do not set totem.silence to 0",
+        )
     elif timeout.failover_seconds > FAILOVER_LONG_S:
-        remedy = "if that is too slow, set totem.silence (failure timeout, ms) on all nodes; adjust watchdogs to match"
+        remedy = (
+            "for faster failover, set totem.silence (the failure timeout, in ms) on all nodes, "
+            "and adjust watchdog timeouts to match"
+        )
         yield advice("time-outs", text, remedy)
     else:
         yield ok("time-outs", text)
@@ -224,12 +235,16 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
     votes = [node.quorum_votes for node in configuration.nodes if node.quorum_votes]
     if quorum.witness is not None:
         if len(votes) == 2:
-            yield ok("quorum", "two nodes and a witness: any one of the three may fail, provided that all were healthy")
+            yield ok(
+                "quorum",
+                "two nodes and a witness: any one of the three may fail without loss of quorum, "
+                "provided that all three were healthy until then",
+            )
         else:
             yield advice(
                 "quorum",
                 "a witness is meant for two voting nodes, but this cluster has only one",
-                "add a node: totemctl cluster invite",
+                "add a second voting node: totemctl cluster invite",
             )
         return
     any_of_them = may_fail(votes, sum(votes) + quorum.device_votes - quorum.expected_votes // 2 - 1)
@@ -241,7 +256,7 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
             f"add a third node or a witness ({commands}). If you do not use the shared files or locks, a quorum "
             "device or two_node with fencing is enough"
         )
-        yield advice("quorum", "two nodes: if one fails, the other loses quorum", remedy)
+        yield advice("quorum", "the cluster has only two voting nodes: if one fails, the other loses quorum", remedy)
         return
     text = f"{counted(quorum.expected_votes, 'vote')} expected; any {counted(any_of_them, 'node')} may fail"
     if quorum.two_node:
@@ -257,7 +272,9 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
             "down, the files are read-only and lock holders are stopped, even with quorum"
         )
         if len(votes) == 2:
-            remedy = f"if you use the shared files or cluster locks, replace the device with a witness ({commands})"
+            remedy = (
+                f"if you use the shared files or cluster locks, replace the quorum device with a witness ({commands})"
+            )
         else:
             remedy = "if you use the shared files or cluster locks, keep a majority of the nodes running"
         yield advice("quorum", text, remedy)
@@ -282,7 +299,7 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
     for port in ports:
         free = port_is_free(transport.local_address, port)
         if free is None:
-            yield unknown("ports", f"UDP {port} on {transport.local_address} cannot be tested")
+            yield unknown("ports", f"cannot determine whether UDP {port} on {transport.local_address} is free")
         elif free == (status is None):
             yield ok("ports", f"UDP {port} is free" if free else f"UDP {port} is used by the daemon")
         elif refused:
@@ -318,7 +335,7 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     if filters is None:
         return unknown("firewall", "; ".join(filter(None, (text, f"{needed}, which was not tested"))), SEE_RULES)
     if not filters:
-        return ok("firewall", "; ".join(filter(None, (text, f"no local rule drops traffic to {wanted}"))))
+        return ok("firewall", "; ".join(filter(None, (text, f"no local firewall rule drops traffic to {wanted}"))))
     rules = [f"udp dport {{ {ports.replace(' and ', ', ')} }}"] if not whole else []
     rules += [f"tcp dport {configuration.join_port}"] if join else []
     remedy = "; ".join(f"nft insert rule {filters[0]} {rule} accept" for rule in rules)
@@ -361,7 +378,7 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
     if stat.S_IMODE(status.st_mode) & 0o077:
         yield problem("key", f"the key file {path} is accessible to users other than its owner", f"chmod 600 {path}")
     elif not os.access(path, os.R_OK):
-        yield unknown("key", f"{path} cannot be read by this user", "run as root")
+        yield unknown("key", f"the key file {path} cannot be read by this user", "run as root")
     else:
         yield _check_key_content(path, configuration, protection_mode)
 
@@ -396,7 +413,9 @@ def check_disk(directory: Path) -> Iterator[Finding]:
         yield unknown("disk", f"{directory} does not exist: no daemon has used it as its state directory")
         return
     except PermissionError as error:
-        yield unknown("disk", f"{directory} cannot be written by this user: {error.strerror}", "run as root")
+        yield unknown(
+            "disk", f"the state directory {directory} cannot be written by this user: {error.strerror}", "run as root"
+        )
         return
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):

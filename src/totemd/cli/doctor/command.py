@@ -142,7 +142,7 @@ def examine(
         yield from named(configuration, number, check_ports(on_link, seen, refused=told.refused))
     for number, on_link, seen in links if sends else ():
         where = f" on link {number}" if len(links) > 1 else ""
-        progress(arguments, f"sending and receiving probes{where}, for up to {arguments.seconds:g} s")
+        progress(arguments, f"exchanging test packets with the other nodes{where}, for up to {arguments.seconds:g} s")
         port = arguments.port and link_port(arguments.port, number)
         yield from named(configuration, number, check_network(on_link, seen, port, arguments.seconds))
 
@@ -230,7 +230,7 @@ def check_network(
                 "network",
                 f"{names[peer.nodeid]} is not in the ring, and no probes arrived from it: doctor is not running "
                 f"there, or the probe port UDP {where} is blocked",
-                "run `totemctl cluster doctor` on that node at the same time",
+                f"run `totemctl cluster doctor` on this node and on {names[peer.nodeid]} at the same time",
             )
     for source, count in exchange.strangers.items():
         text = (
@@ -373,5 +373,6 @@ def _check_snooping(
     return unknown(
         "igmp",
         text,
-        "run `totemctl cluster doctor --seconds 300` on two nodes at once, or check again when the ring is older",
+        "run `totemctl cluster doctor --seconds 300` on two nodes at once, "
+        "or check again when the ring has been stable for 5 minutes",
     )

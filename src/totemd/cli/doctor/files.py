@@ -79,7 +79,8 @@ def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> F
     if may_fail > 0:
         return ok(
             "files",
-            f"the shared files are writable; {present_replicas}, of which {may_fail} may fail without blocking writes",
+            f"the shared files are writable with {present_replicas}, "
+            f"of which {may_fail} may fail without blocking writes",
         )
     if absent:
         remedy = start_hint

@@ -41,7 +41,7 @@ or may differ, and exits with status 1. Try another node then.
 {EXIT}
 
 example:
-  totemctl files restore --at 10m /web      after `rm -r` of the wrong directory""",
+  totemctl files restore --at 10m /web      restore /web as of 10 minutes ago""",
     )
     restore.add_argument(
         "--at",
@@ -91,7 +91,7 @@ example:
         "Import a backup, a directory, or the database of Proxmox's pmxcfs, with modes, owners and times. Nothing is\n"
         "changed unless all names and links are valid and the files are within the limits. Requires root.",
         f"""\
-Other clients see all imported files appear at once, unless the command reports that they arrive in parts. If the
+Other clients see all imported files appear at once, unless the command warns that the upload is not atomic. If the
 import is interrupted, run the same command again.
 
 Files in private/ become secrets. In a pmxcfs database, priv/ becomes private/, and nodes/N/priv/ becomes
@@ -100,7 +100,7 @@ private/nodes/N/.
 {EXIT}
 
 examples:
-  totemctl files import files.tar.gz         on a new cluster
+  totemctl files import files.tar.gz         restore a backup on a new cluster
   totemctl files import /srv/configuration
   totemctl files import /var/lib/pve-cluster/config.db""",
     )

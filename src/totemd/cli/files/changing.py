@@ -207,14 +207,14 @@ def _forget_lost(arguments: Namespace) -> int:
         sentences.append(f"These replicas would be forgotten, and writes that only they have would be lost: {names}.")
     damaged_names = printable(", ".join(damaged))
     if damaged and arguments.yes:
-        sentences.append(f"Writes missing from these damaged replicas are given up as lost: {damaged_names}.")
+        sentences.append(f"Writes that these damaged replicas lost may now be gone permanently: {damaged_names}.")
     elif damaged:
-        sentences.append(f"Writes missing from these damaged replicas would be given up as lost: {damaged_names}.")
+        sentences.append(f"Writes that these damaged replicas lost could become unrecoverable: {damaged_names}.")
     if status["reason"] == "stale":
         sentences.append(
-            "Recent writes missing from all online replicas are given up as lost."
+            "Recent writes that no online replica has are now permanently lost."
             if arguments.yes
-            else "Recent writes missing from all online replicas would be given up as lost."
+            else "Recent writes that no online replica has would be permanently lost."
         )
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")

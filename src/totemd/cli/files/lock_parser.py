@@ -30,7 +30,7 @@ def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
         metavar="SECONDS",
         type=time_up_to(3600, 1),
         default=20.0 if default else argparse.SUPPRESS,
-        help="seconds after which the lock is released if its holder fails (default: 20)",
+        help="if the lock's holder fails, release the lock after this many seconds (default: 20)",
     )
     lock.add_argument(
         "--wait",

@@ -71,7 +71,8 @@ example:
         "cli.files.reading:get",
         "print a shared file, or save it to a local file",
         epilog=f"""\
-With --json, the content is in `data` if it is text, else in `base64`; FILE is written too.
+With --json, the content is printed under the key `data` if it is text, else under `base64`. FILE, if given, is still
+written.
 
 With -r, the contents of PATH are copied into the local directory FILE. If PATH is a file or a link, PATH itself is
 copied. Existing symbolic links below FILE are replaced, not followed. Directories that you may not read are skipped
@@ -100,8 +101,9 @@ def _add_watch(commands: Commands) -> None:
         "cli.files.watch:watch",
         "print changes, or run a command after them, until Ctrl-C",
         epilog=f"""\
-Each line has the change's version, its kind (put, directory, link, removed, renamed or rights) and its path. `all`
-means that the details are lost: read everything again. The watch continues across restarts of totemd-files.
+Each line has the change's version, its kind (put, directory, link, removed, renamed or rights) and its path. The kind
+`all` means that the individual changes are unknown: reread all watched files. The watch continues across
+restarts of totemd-files.
 
 With --exec, /bin/sh runs COMMAND after each burst of changes, one run at a time. Changes during a run cause another
 run, and so does a restart of totemd-files during a run. COMMAND gets the version in $TOTEMD_FILES_VERSION, and the
@@ -191,7 +193,7 @@ examples:
   totemctl files put -r /web /srv/web""",
     )
     put.add_argument("-r", "--recursive", action="store_true", help="upload a local directory's contents recursively")
-    _add_if_version(put, "write only if the file has version V; 0: only if it does not exist")
+    _add_if_version(put, "write only if the file's current version is V; with 0, only if the file does not exist")
     put.add_argument(
         "--mode",
         metavar="MODE",
@@ -202,7 +204,7 @@ examples:
     put.add_argument("file", metavar="FILE", nargs="?", help="the local file (default: standard input)")
     rm = commands.add("rm", "cli.files.changing:rm", "remove files, links or directories atomically", epilog=EXIT)
     rm.add_argument("-r", "--recursive", action="store_true", help="remove directories and their contents")
-    _add_if_version(rm, "remove only if the file has version V")
+    _add_if_version(rm, "remove the file only if its current version is V")
     rm.add_argument("paths", metavar="PATH", nargs="+", type=shared_path, help="absolute path in the shared files")
     mv = commands.add("mv", "cli.files.changing:mv", "rename or move a file or a directory", epilog=EXIT)
     mv.add_argument("-n", "--no-clobber", action="store_true", help="do not overwrite the destination if it exists")
@@ -221,8 +223,8 @@ examples:
         "cli.files.changing:ln",
         "create a symbolic link",
         epilog=f"""\
-TO is relative to the link's directory, and must point inside the shared files. The mount follows links, but
-`totemctl files` does not.
+TO is relative to the link's directory, and must point inside the shared files. Links are followed in the mounted
+file system, but not by `totemctl files` commands.
 
 {EXIT}
 

@@ -27,7 +27,7 @@ _LETTERS: Final = {"file": "-", "directory": "d", "link": "l"}
 
 _WITNESS_STATES: Final = {
     "ready": "ready; both replicas are up to date, and the files will stay writable if one node fails",
-    "alone": "in use; the witness lets this node write alone, so new writes may be on this node's disk only",
+    "alone": "in use; this node may write without the other replica, so new writes may be on this node's disk only",
     "pending": "not ready; the witness has not yet recorded that both replicas are up to date",
     "upgrade": "not used for the shared files until totemd-files is upgraded and restarted on all nodes",
 }
@@ -178,8 +178,8 @@ _STATES: Final = {
     "done": "The change was applied in version {version}.",
     "refused": "The change was rejected: {code}.",
     "not_done": "The change was not applied, and will not be.",
-    "unknown": "The outcome is unknown on this node: the change is still in progress, or several thousand changes have "
-    "followed it.",
+    "unknown": "This node cannot tell whether the change was applied: it is still in progress, or too old to look up "
+    "(several thousand changes ago).",
 }
 
 
@@ -241,7 +241,11 @@ def verify(arguments: Namespace) -> int:
 def _comparison_text(replica: VerifiedCopy, digest: str, version: int) -> str:
     if replica.digest == digest:
         return "equal"
-    return "differs from the majority" if replica.version == version else "not caught up yet: verify again later"
+    return (
+        "differs from the majority"
+        if replica.version == version
+        else "not caught up yet: run `totemctl files verify` again later"
+    )
 
 
 def log(arguments: Namespace) -> int:

@@ -117,10 +117,13 @@ def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
     `owners` holds two pairs: (uid, user name) and (gid, group name).
     """
     if stat.S_IMODE(mode) > MODE_MAX:
-        return "the setuid, setgid and sticky bits are not supported"
+        return "the setuid, setgid and sticky bits are not supported, so they were left out"
     # Callers substitute "root" for an id without a name, so a nonzero id called "root" is such an id.
     if any(number and name == "root" for number, name in owners):
-        return "owners are stored by name, so users and groups without a name are not kept"
+        return (
+            "the owner or group has only a numeric id, but the shared files need a name; root or the uploading user "
+            "is used instead"
+        )
     if not 0 <= mtime_s <= NUMBER_MAX / 10**9:
         return "modification times before 1970 or after 2262 are not supported"
     return ""

@@ -107,7 +107,8 @@ class _TreeUpload:
         self._leftovers = [one for one in staged if _name(one).startswith(self._prefix)]
         for other in sorted(set(staged) - set(self._leftovers)):
             uploader.progress.note(
-                f"the temporary directory {other} belongs to another import; remove it if that import was interrupted"
+                f"the temporary directory {other} belongs to another import; "
+                "if that import is no longer running, remove the directory with `totemctl files rm -r`"
             )
         self._replaces = False
 
@@ -162,7 +163,7 @@ class _TreeUpload:
         if not (growth + replaced + Usage(len(staging_paths))).fits(status):
             obstacle = "a temporary copy of the upload would exceed the size limits (see totemctl files limits)"
         elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
-            obstacle = "the uploaded paths would be too long inside a temporary directory"
+            obstacle = "an atomic upload uses a temporary directory, in which some paths would be too long"
         elif PRIVATE_PATH in self._top_level or (len(staged) > RECURSIVE_ENTRIES_MAX and not self._uploader.is_root):
             obstacle = "the uploaded directory cannot be moved to its destination in one rename"
         else:
@@ -196,7 +197,7 @@ class _TreeUpload:
             renames.append(Group(steps))
         changes = list(batches([*renames, self._last_steps(staging_paths.values())]))
         if len(changes) > 1:
-            self._warn_not_atomic(f"one transaction cannot move {len(self._top_level)} top-level entries into place")
+            self._warn_not_atomic(f"its {len(self._top_level)} top-level entries are too many for one transaction")
         is_partly_there = bool(self._conflicts) and not self._replaces
         try:
             self._begin(staging_paths.values())

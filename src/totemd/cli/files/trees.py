@@ -87,7 +87,9 @@ def write_tree(files: Files, path: str, target: Path) -> tuple[int, list[str]]:
     for entry in entries:
         if parent(entry.path) not in directories:
             # A link can become a directory between two pages of the listing.
-            raise CommandError(f"{printable(parent(entry.path))} changed during the copy: try again")
+            raise CommandError(
+                f"the copy is incomplete, because {printable(parent(entry.path))} changed during the copy: try again"
+            )
         destination = directories[parent(entry.path)] / split(entry.path)[-1]
         if destination.is_symlink():
             destination.unlink()

@@ -159,6 +159,6 @@ def _run(arguments: Namespace, paths: list[str], version: int) -> int:
     if arguments.json:
         print_json({"version": version, "paths": paths, "exit_status": status})
     elif status:
-        text = f"the command failed with exit status {status}; it runs again after the next change"
+        text = f"the --exec command failed with exit status {status}; it runs again after the next change"
         print(f"totemctl: {text}", file=sys.stderr, flush=True)
     return status

@@ -102,7 +102,10 @@ def takeover(arguments: Namespace) -> int:
     with open_admin(arguments) as admin:
         view = admin.view()
         service = find_service(view, arguments.name)
-        risk = f"if {service.name} still runs on {service.node}, it will run twice, which can destroy shared data"
+        risk = (
+            f"if {service.name} still runs on {service.node}, "
+            "a takeover makes it run on two nodes, which can destroy shared data"
+        )
         question = f"Warning: {risk}. Is {service.node} powered off? [y/N] "
         if service.nodeid and not (arguments.yes or ask_yes_no(question)):
             raise CommandError(f"nothing was changed: {risk}. Make sure that {service.node} is off, then add --yes")
@@ -164,7 +167,7 @@ def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterato
             except Refused as error:
                 if node is None:
                     raise CommandError(
-                        f"this node cannot leave before its services have moved: {error.message}"
+                        f"this node cannot leave the cluster before its services have moved: {error.message}"
                     ) from None
         yield
     label = view.label(nodeid)
@@ -202,6 +205,6 @@ def _finish(arguments: Namespace, admin: Admin, operation: Operation, names: Seq
     if not operation.changed:
         text = f"Nothing changed. {text}"
     elif arguments.no_wait:
-        text = "The request is stored. `totemctl service status` shows its progress."
+        text = "The request was submitted. `totemctl service status` shows its progress."
     print_result(arguments, text, **jsonable(overview), changed=operation.changed)
     return view

@@ -8,8 +8,8 @@ from totemd.cli.command_line import Commands, number, seconds
 _CHANGE_HELP: Final = """\
 With --json, the output is that of `totemctl service status --json`, plus the boolean `changed`.
 
-Exit status: 0 success, 1 refused, failed or timed out, 2 no quorum, 4 outcome of the write not known yet, 64 usage
-error, 130 interrupted. After a timeout or an interrupt, the nodes continue with the request."""
+Exit status: 0 success, 1 refused, failed or timed out, 2 no quorum, 4 not yet known whether the request was stored,
+64 usage error, 130 interrupted. After a timeout or an interrupt, the nodes continue with the request."""
 
 _JSON_HELP: Final = """\
 With --json: services [{name, state, reason, nodeid, node, token, no_takeover, definition, nodes [{nodeid, name,
@@ -39,7 +39,7 @@ def add_commands(commands: Commands) -> None:
     status = commands.add(
         "status",
         "cli.services.showing:status",
-        "show why a service is where it is, or what it waits for",
+        "show a service's state and the reason for it",
         "Show a service's state and the reason for it, its settings, and which nodes can run it.",
         f"""\
 {_JSON_HELP}
@@ -62,7 +62,7 @@ example:
     stop = _add_change_command(
         commands,
         "stop",
-        "stop a service on all nodes",
+        "stop a service and keep it stopped",
         "Stop a service. It stays stopped, also after a reboot, until `totemctl service start`.",
         "service stop web",
     )
@@ -105,7 +105,7 @@ example:
     maintenance = _add_change_command(
         commands,
         "maintenance",
-        "freeze all services where they are, or resume",
+        "suspend or resume the management of all services",
         "While maintenance is on, no service is started, stopped, restarted or moved, even if quorum is lost, and "
         "watchdogs are disarmed. Use it for work on the cluster's network.",
         "service maintenance on",
@@ -185,7 +185,8 @@ def _add_settings(parser: ArgumentParser) -> None:
         "--stop-timeout",
         metavar="TIME",
         type=seconds,
-        help="time allowed for stopping once --grace has expired; the service is then killed (default: 2s)",
+        help="how long the service may take to stop after quorum is lost and --grace has expired, "
+        "before it is killed (default: 2s)",
     )
     parser.add_argument(
         "--watchdog",
