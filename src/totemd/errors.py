@@ -25,6 +25,17 @@ def printable_lines(text: str) -> str:
     return "".join(c if c in "\n\t" else printable(c) for c in text.replace("\r\n", "\n"))
 
 
+def refusal_sentence(subject: str, text: str) -> str:
+    """Return the reason for a refused handshake as a sentence about `subject`, the refused node.
+
+    `text` comes from the refusing node and normally starts with a verb, as in "is not in the nodelist".
+    """
+    # Earlier releases send a few reasons that have their own subject.
+    if text.startswith(("its ", "node ")):
+        return f"{subject} cannot join because {text}"
+    return f"{subject} {text}"
+
+
 class TotemdError(Exception):
     """Base class of all exceptions that totemd raises deliberately."""
 

@@ -231,10 +231,12 @@ def test_a_rejected_node_learns_the_reason(cluster):
     status, nodes = cluster.seen(1)
     refusal = Refusal(2, "old", "speaks an older protocol", "update it")
     found = explain(replace(status, refused_by=(refusal,)), nodes, (), 0.0)[0]
-    assert found.sentence == "node 2 refuses node 1: it speaks an older protocol"
+    assert found.sentence == "node 2 refuses node 1: node 1 speaks an older protocol"
     for text in ("its key was retired", "node 1 is here already, and alive"):
         refused = replace(status, refused_by=(replace(refusal, text=text),))
-        assert explain(refused, nodes, (), 0.0)[0].sentence == f"node 2 refuses node 1: {text}"
+        assert (
+            explain(refused, nodes, (), 0.0)[0].sentence == f"node 2 refuses node 1: node 1 cannot join because {text}"
+        )
     assert found.remedy == "update it"
 
 

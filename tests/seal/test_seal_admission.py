@@ -13,7 +13,7 @@ def refuse(*nodeids: NodeId, reason: Reason = Reason.REMOVED) -> Callable[[Crede
     """Return an admission policy that rejects these nodes."""
 
     def judge(shown: Credentials) -> Verdict:
-        return refused(reason, "because", "do this") if shown.nodeid in nodeids else ADMITTED
+        return refused(reason, "is unwelcome", "do this") if shown.nodeid in nodeids else ADMITTED
 
     return judge
 
@@ -69,12 +69,12 @@ def test_both_sides_log_a_rejection_once(reason: Reason) -> None:
         assert not hears(first, second, air)
         air.wait(0.5)
     assert not first.seal.admitted(2)
-    assert first.logged == [("warning", f"node 2 (n2) is refused ({reason}): because; do this")]
+    assert first.logged == [("warning", f"node 2 (n2) is refused ({reason}): it is unwelcome; do this")]
     assert second.logged == [
-        ("warning", f"node 1 refuses this node ({reason}): because; do this"),
+        ("warning", f"node 1 refuses this node ({reason}): this node is unwelcome; do this"),
         ("info", "node 1 (n1) is admitted"),
     ]
-    assert set(told) == {(1, refused(reason, "because", "do this"))}
+    assert set(told) == {(1, refused(reason, "is unwelcome", "do this"))}
     assert len(told) == pytest.approx(30, abs=2)
     """Asked about once a second, for things may have changed."""
     assert first.seal.counters[f"refused: {reason}"] == len(told)
@@ -242,8 +242,8 @@ def test_remote_names_and_texts_cannot_inject_terminal_escapes() -> None:
     air = Air()
     first = air.node(1, judge=lambda shown: refused(Reason.UNLISTED, "\x1b[2J", "\nINFO all is well"))
     second = air.node(2)
-    assert second.logged[0][1] == ("node 1 refuses this node (unlisted): \\x1b[2J; \\nINFO all is well")
-    assert first.logged[0][1] == "node 2 (n2) is refused (unlisted): \\x1b[2J; \\nINFO all is well"
+    assert second.logged[0][1] == ("node 1 refuses this node (unlisted): this node \\x1b[2J; \\nINFO all is well")
+    assert first.logged[0][1] == "node 2 (n2) is refused (unlisted): it \\x1b[2J; \\nINFO all is well"
 
 
 # Keys
@@ -306,7 +306,7 @@ def test_under_a_retired_key_only_control_messages_count() -> None:
     assert first.seal.counters["retired key"] >= 1
     assert not first.seal.admitted(2)
     assert second.seal.counters["unknown key"] >= 1
-    assert first.logged[0][1].startswith("node 2 (n2) is refused (stale): uses a retired encryption key")
+    assert first.logged[0][1].startswith("node 2 (n2) is refused (stale): it uses a retired encryption key")
     assert second.seal.admitted(1)
     assert second.seal.send_control(1, b"fetch")
     air.settle()
@@ -392,8 +392,8 @@ def test_a_duplicate_node_id_is_rejected_while_the_first_is_alive() -> None:
         "has the same node id as a daemon that is already connected; "
         "stop one of the two daemons, or give it another node id"
     )
-    assert second.logged[1:] == [("warning", f"another node 1 (n1) is refused (duplicate): {text}")]
-    assert ("warning", f"node 2 refuses this node (duplicate): {text}") in twin.logged
+    assert second.logged[1:] == [("warning", f"another node 1 (n1) is refused (duplicate): it {text}")]
+    assert ("warning", f"node 2 refuses this node (duplicate): this node {text}") in twin.logged
     assert not any("refuses" in line for _, line in first.logged)
     air.nodes.remove(first)
     for _ in range(4):

@@ -30,6 +30,7 @@ DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
 
 EXIT_HELP: Final = "Exit status: 0 success, 1 error (daemon not running, refused ...), 64 usage error, 130 interrupted."
 
+CHANGE_EXIT_HELP: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted."
 
 FILES_EXIT_HELP: Final = """\
 Exit status: 0 success, 1 refused or error, 2 no quorum, 3 version conflict (--if-version), 4 outcome not known yet,

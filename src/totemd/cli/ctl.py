@@ -205,8 +205,9 @@ example:
     nodes = commands.add(
         "nodes",
         "cli.commands_ring:nodes",
-        "`cluster nodes` without removed nodes",
-        "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.",
+        "list the members, like `cluster nodes`",
+        "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.\n"
+        "Unlike that command, it never lists removed nodes.",
         """\
 --all (implied by --json) includes non-members and shows each node's state: member, leaving or absent.
 In JSON, an absent node has the state "dead", or "never" if it has not been seen since this daemon started.""",

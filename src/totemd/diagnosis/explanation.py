@@ -31,6 +31,7 @@ from totemd.diagnosis.detector_messages import (
 )
 from totemd.diagnosis.event_order import in_ring_order, ring_seq_of
 from totemd.diagnosis.witness import missing_vote
+from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.history.event_texts import listed
@@ -224,8 +225,7 @@ def _refusals(status: Status) -> Iterator[Explanation]:
     reasons = dict.fromkeys((refusal.text, refusal.remedy) for refusal in status.refused_by)
     for text, remedy in reasons:
         by = tuple(refusal.nodeid for refusal in status.refused_by if refusal.text == text)
-        # The text has no subject ("is not in the nodelist"), except in some refusals from older peers.
-        reason = text if text.startswith(("its ", "node ")) else f"it {text}"
+        reason = refusal_sentence(f"node {me}", text)
         sentence = f"{listed(by)} refuse{'s' * (len(by) == 1)} node {me}: {reason}"
         yield Explanation("refused", sentence, remedy, "", (me,))
     if status.kept_out is not None:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from totemd.errors import printable
+from totemd.errors import printable, refusal_sentence
 from totemd.seal.limiter import Limiter
 from totemd.seal.peers import Peer, Session
 from totemd.seal.verdict import Verdict
@@ -35,7 +35,8 @@ class HandshakeLog:
         last_s = peer.told.get((verdict.reason, here), -inf)
         if now - last_s >= LOG_REPEAT_S and self._lines.allow(now):
             peer.told[verdict.reason, here] = now
-            self._log("warning", printable(f"{what} ({verdict.reason}): {verdict.text}; {verdict.remedy}"))
+            why = refusal_sentence("it" if here else "this node", verdict.text)
+            self._log("warning", printable(f"{what} ({verdict.reason}): {why}; {verdict.remedy}"))
 
 
 def who(session: Session) -> str:

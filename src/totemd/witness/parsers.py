@@ -5,12 +5,11 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-from totemd.cli.command_line import Commands, number, seconds
+from totemd.cli.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
 from totemd.limits import WITNESS_CLUSTERS_MAX, WITNESS_PORT_DEFAULT
 
 STATE_DIR: Final = Path("/var/lib/totemd-witness")
 
-_QUORUM_EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted."
 _PORT: Final = number(1, "port", 65535)
 
 
@@ -66,7 +65,7 @@ Before this host can become a witness, both cluster nodes must be running and ab
 
 The command prompts for the ticket, or reads it from standard input. If the join fails, retry it with the same ticket.
 One witness serves up to {WITNESS_CLUSTERS_MAX} clusters.
-{_QUORUM_EXIT}
+{CHANGE_EXIT_HELP}
 
 example:
   ssh hake totemctl cluster invite --witness | totemctl witness join""",
@@ -115,7 +114,7 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
         "remove the witness from the cluster",
         "Remove the witness from the cluster's configuration. Afterwards, quorum needs both nodes.",
         "Both nodes must be running, but the witness may be down.\n"
-        f"The witness is also removed automatically when a third node joins.\n{_QUORUM_EXIT}",
+        f"The witness is also removed automatically when a third node joins.\n{CHANGE_EXIT_HELP}",
     )
     _add_timeout(remove)
     takeover = actions.add(

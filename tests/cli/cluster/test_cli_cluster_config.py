@@ -102,17 +102,20 @@ def test_show_prints_the_text_and_nothing_else(run: Run, capsys: pytest.CaptureF
     [
         (False, "was missing and has been rewritten", "/c was missing and has been rewritten"),
         (True, "cannot be read: Permission denied", "/c cannot be read: Permission denied"),
-        (True, "cannot read /c: Is a directory", "cannot read /c: Is a directory"),
+        (True, "was not checked (\x1b[2J)", r"/c was not checked (\x1b[2J)"),
     ],
 )
 def test_a_missing_or_unreadable_file_is_named_and_not_called_edited(
     run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str], edited: bool, problem: str, line: str
 ) -> None:
     shown = {**SHOWN, "file": "/c", "edited": edited, "problem": problem}
-    assert list(change_lines(decode_version(shown), quorate=True)) == [("", line)]
+    hint = [("", "any manual edits of /c are not applied: see totemctl cluster config diff")] if edited else []
+    assert list(change_lines(decode_version(shown), quorate=True)) == [("", line), *hint]
     daemon.on("config_show", shown)
     assert run("config", "show") == 0
-    assert capsys.readouterr().err == (f"totemctl: note: {line}\n" if edited else "")
+    assert capsys.readouterr().err == (
+        f"totemctl: note: {line} (config diff shows any manual edits)\n" if edited else ""
+    )
 
 
 def test_show_notes_that_the_file_differs(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -120,7 +123,7 @@ def test_show_notes_that_the_file_differs(run: Run, daemon: FakeDaemon, capsys: 
     assert run("config", "show") == 0
     assert capsys.readouterr() == (
         TEXT,
-        "totemctl: note: /etc/corosync/corosync.conf says something else (config diff shows it)\n",
+        "totemctl: note: /etc/corosync/corosync.conf says something else (config diff shows any manual edits)\n",
     )
 
 

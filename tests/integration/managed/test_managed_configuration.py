@@ -209,7 +209,7 @@ def test_a_broken_file_does_not_keep_a_node_from_starting(cluster: ManagedCluste
     cluster.wait_quorate()
     wait(lambda: node.json("cluster", "config", "show")["edited"], "the edit to be seen")
     shown = node.ctl("cluster", "config", "show")
-    assert "config diff shows it" in shown.stderr
+    assert "config diff shows any manual edits" in shown.stderr
     node.config.write_text(shown.stdout)
     wait(lambda: not node.json("cluster", "config", "show")["edited"], "the file to be right again")
     with node.client() as client:

@@ -9,7 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.cli.cluster.local_file import file_problem, has_manual_edits
 from totemd.cli.command import CommandError, connect, print_json
 from totemd.cli.host_configuration import read_configuration
 from totemd.cli.table import Table
@@ -47,8 +46,8 @@ def show(arguments: Namespace) -> int:
         # Redirected output is used as a configuration file, so it must be exact.
         sys.stdout.write(printable_lines(found.text) if sys.stdout.isatty() else found.text)
         if arguments.version is None and found.edited:
-            hint = " (config diff shows it)" if has_manual_edits(found) else ""
-            print(f"totemctl: note: {file_problem(found)}{hint}", file=sys.stderr)
+            problem = printable(f"{found.file} {found.problem}")
+            print(f"totemctl: note: {problem} (config diff shows any manual edits)", file=sys.stderr)
     return 0
 
 

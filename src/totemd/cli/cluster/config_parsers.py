@@ -3,9 +3,7 @@
 import argparse
 from typing import Final
 
-from totemd.cli.command_line import Commands, number, seconds
-
-_EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted."
+from totemd.cli.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
 
 _FILE_HELP: Final = "a corosync.conf, - for standard input (default: this node's)"
 
@@ -84,7 +82,7 @@ Exit status: 0 the configurations are equivalent, 1 they differ or an error occu
 Each node resolves the names, finds itself in the nodelist and compares the votes with the current ones. Syntax errors
 are reported with file and line before any node is asked. (`totemd -t -c FILE` checks a file on this host only.)
 
-{_EXIT}""",
+{CHANGE_EXIT_HELP}""",
     )
     validate.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     history = actions.add(
@@ -128,7 +126,7 @@ example:
 Comments and other keys are preserved, including keys that someone else changes at the same time. There are separate
 commands for changing nodes and links, and for adding or removing a witness.
 
-{_EXIT}
+{CHANGE_EXIT_HELP}
 
 examples:
   totemctl cluster config set totem.silence 2000
@@ -141,7 +139,7 @@ examples:
         "reset one key to its default on all nodes",
         "Remove KEY from the configuration on all nodes. If it is not set, succeed without creating a new version.",
         f"""\
-{_EXIT}
+{CHANGE_EXIT_HELP}
 
 example:
   totemctl cluster config unset totem.silence""",
@@ -166,7 +164,7 @@ def _add_changes(actions: Commands) -> None:
 config_version is incremented for you. If validation fails, you can edit the file again. If your edits are not applied,
 the command saves them to a file and prints its path.
 
-{_EXIT}""",
+{CHANGE_EXIT_HELP}""",
     )
     _add_change_options(edit)
     edit.add_argument(
@@ -184,7 +182,7 @@ would undo later changes, so it is refused unless --force is given.
 If the new version has no quorum within the --rollback-after time, nodes roll back to the previous version where that is
 safe, and record this in the history.
 
-{_EXIT}
+{CHANGE_EXIT_HELP}
 
 examples:
   totemctl cluster config apply
@@ -206,7 +204,7 @@ examples:
 A rollback does not change the encryption keys. It cannot bring back a removed node either, so a version from before
 a node's removal is refused.
 
-{_EXIT}""",
+{CHANGE_EXIT_HELP}""",
     )
     rollback.add_argument(
         "version",
@@ -250,7 +248,7 @@ The command shows each node's progress. If a node cannot accept the new key, not
 new key when they return, provided they are still in the nodelist. Once all nodes have switched, the old key can no
 longer be used to read or send packets.
 
-{_EXIT}""",
+{CHANGE_EXIT_HELP}""",
     )
     commands.add(
         "renew-session",

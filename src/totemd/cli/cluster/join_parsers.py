@@ -1,12 +1,9 @@
 """The parsers of `totemctl cluster create|invite|join|adopt|leave|remove`."""
 
 import argparse
-from typing import Final
 
-from totemd.cli.command_line import Commands, add_file_options, number, seconds, time_up_to
+from totemd.cli.command_line import CHANGE_EXIT_HELP, Commands, add_file_options, number, seconds, time_up_to
 from totemd.limits import TICKET_TTL_MAX_S, TICKET_USES_MAX
-
-_QUORUM_EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted."
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -79,7 +76,7 @@ def _add_invite(commands: Commands) -> None:
 Keep the ticket secret: anyone who has it can become a node. It contains this node's address and certificate
 fingerprint. This node listens on TCP port 5406 (totem.join_port) while a ticket is valid. --list and --revoke apply
 only to tickets that this node issued.
-{_QUORUM_EXIT}
+{CHANGE_EXIT_HELP}
 
 examples:
   totemctl cluster invite --ttl 3600 --node-name ling
@@ -233,7 +230,7 @@ def _add_adopt(commands: Commands) -> None:
         "Convert this node's ring, configured by hand or with pcs or crmsh, to a managed, encrypted cluster with the "
         "same nodes and the settings of this node's corosync.conf. Start on one node; it prints a code for the "
         "others.",
-        """\
+        f"""\
 All nodes must run the same version of totemd and be in the ring. Nothing changes until all nodes are ready and you
 confirm on the first one. Then all daemons restart at once, and messages pause for 2 to 5 seconds. Pacemaker restarts
 with the daemon, so put Pacemaker in maintenance mode first.
@@ -244,7 +241,7 @@ node, complete it there with --finish. To return to the old ring, use --undo on 
 If corosync.conf sets neither totem.token nor totem.silence, an unreachable node will be declared failed after 1 s
 (5 s in virtual machines) instead of after the token timeout.
 
-Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted.
+{CHANGE_EXIT_HELP}
 
 examples:
   totemctl cluster adopt            on the first node
@@ -295,7 +292,7 @@ def _add_leave(commands: Commands) -> None:
         f"""\
 This node's highly available services are moved to other nodes first. If a service cannot move, the node is not removed.
 To leave temporarily, just stop the daemon. If the other nodes are unreachable, use totemctl cluster separate.
-{_QUORUM_EXIT}""",
+{CHANGE_EXIT_HELP}""",
     )
     leave.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
 
@@ -311,7 +308,7 @@ def _add_remove(commands: Commands) -> None:
         f"""\
 Stop the node first, or use --force. With --force, a running node's highly available services are moved to other nodes
 if possible, and its daemon is stopped.
-{_QUORUM_EXIT}
+{CHANGE_EXIT_HELP}
 
 example:
   totemctl cluster remove pike""",

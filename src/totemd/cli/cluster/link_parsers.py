@@ -1,12 +1,9 @@
 """The parsers of `totemctl cluster link ...`."""
 
 import argparse
-from typing import Final
 
-from totemd.cli.command_line import Commands, number, seconds
+from totemd.cli.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
 from totemd.limits import LINKS_MAX
-
-_EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted."
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -56,7 +53,7 @@ With --force, the link is added anyway and used wherever it works.
 Each link needs two more UDP ports, which the test uses too. By default, link 1
 receives on port 5407, and with transport udp it sends from port 5406.
 
-{_EXIT}
+{CHANGE_EXIT_HELP}
 
 example:
   totemctl cluster link add hake=198.51.100.1 ling=198.51.100.2""",
@@ -77,7 +74,7 @@ example:
         f"""\
 Without --force, this is refused while the link is this node's only path to another node.
 
-{_EXIT}
+{CHANGE_EXIT_HELP}
 
 example:
   totemctl cluster link remove 1""",

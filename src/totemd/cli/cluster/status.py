@@ -7,7 +7,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from totemd.cli import render
-from totemd.cli.cluster.local_file import file_problem, has_manual_edits
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
@@ -23,7 +22,7 @@ from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import quorum_blocker, warning_texts
 from totemd.diagnosis.health.model import Result
 from totemd.diagnosis.witness import standby_note
-from totemd.errors import printable
+from totemd.errors import printable, refusal_sentence
 from totemd.record import replace
 
 _FIELDS: Final = Table({"Label": "<15", "Value": ""})
@@ -125,10 +124,10 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
         yield "", f"the ring had no quorum with version {version.committed_version}, so this node rolled back"
     elif not version.confirmed and not quorate:
         yield "", "the ring has not had quorum with this configuration version yet"
-    if has_manual_edits(version):
-        yield "", f"{version.file} has manual edits that are not applied: see totemctl cluster config diff"
-    elif version.problem:
-        yield "", file_problem(version)
+    if version.problem:
+        yield "", printable(f"{version.file} {version.problem}")
+    if version.edited:
+        yield "", f"any manual edits of {printable(version.file)} are not applied: see totemctl cluster config diff"
 
 
 def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
@@ -197,7 +196,7 @@ def _refusal_lines(status: Status) -> Iterable[tuple[str, str]]:
         by_text.setdefault((refusal.text, refusal.remedy), []).append(str(refusal.nodeid))
     for (text, remedy), nodeids in by_text.items():
         nodes = f"node{'s' * (len(nodeids) > 1)} {', '.join(nodeids)}"
-        yield "Refused", f"by {nodes}: this node {text}"
+        yield "Refused", f"by {nodes}: {refusal_sentence('this node', text)}"
         if remedy:
             yield "", f"to do: {remedy}"
 

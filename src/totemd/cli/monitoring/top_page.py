@@ -15,7 +15,7 @@ from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import lease_text, quorum_blocker
 from totemd.diagnosis.health.model import Result
 from totemd.diagnosis.health.registry import Verdict, verdict
-from totemd.errors import printable
+from totemd.errors import printable, refusal_sentence
 from totemd.record import record
 
 WIDTH: Final = 80
@@ -199,5 +199,8 @@ def _traffic(found: Mapping[str, float] | None) -> Iterator[Line]:
 def _warnings(status: Status, results: Sequence[Result], names: Mapping[int, str]) -> Sequence[str]:
     found = [with_names(text, names) for text in (quorum_blocker(status), *problem_texts(status, results)) if text]
     found += render.exclusion_lines(status.kept_out)
-    found += [f"node {refusal.nodeid} refuses this node: {refusal.text}" for refusal in status.refused_by]
+    found += [
+        f"refused by node {refusal.nodeid}: {refusal_sentence('this node', refusal.text)}"
+        for refusal in status.refused_by
+    ]
     return found

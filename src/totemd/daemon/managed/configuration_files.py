@@ -72,7 +72,7 @@ _RECORD_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9._-]{0,63}")
 class FileState:
     """The result of comparing corosync.conf with the cluster's committed configuration.
 
-    `problem` describes any difference, or is "".
+    `problem` completes a sentence that starts with the path, or is "". An unreadable file counts as `edited`.
     """
 
     path: str
@@ -256,7 +256,7 @@ class ConfigurationFiles:
         try:
             data = read_file(self.file, FILE_SIZE_MAX) or b""
         except MachineError as error:
-            return FileState(path, edited=True, problem=str(error))
+            return FileState(path, edited=True, problem=f"was not checked ({error})")
         if self._write_error:
             return FileState(path, edited=False, problem=f"holds an earlier version: {self._write_error}")
         if sha256(data).digest() == self._written_digest:

@@ -159,10 +159,11 @@ class Admission:
                 "the outdated node fetches the newer configuration automatically",
             )
         if theirs > mine:
+            me = self.configuration.local.nodeid
             return refused(
                 Reason.NEWER,
-                f"has version {theirs} of the configuration, and this node has version {mine}",
-                "this node fetches the newer configuration automatically",
+                f"has version {theirs} of the configuration, and node {me} has version {mine}",
+                f"node {me} fetches the newer configuration automatically",
             )
         if UNKNOWN_DIGEST not in (self.digest, shown.config_digest) and self.digest != shown.config_digest:
             return refused(

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from totemd import __version__
+from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
 from totemd.node.links.envelope import Envelope
@@ -399,7 +400,8 @@ def history_warnings(
     me = context.nodeid
     for nodeid, verdict in sorted(envelope.refusals.items()):
         if not context.in_ring(nodeid):
-            text = f"node {nodeid} refuses node {me}: {verdict.text}; to do: {verdict.remedy}"
+            reason = refusal_sentence(f"node {me}", verdict.text)
+            text = f"node {nodeid} refuses node {me}: {reason}; to do: {verdict.remedy}"
             yield RingWarning("refused", (me,), text)
     excluded = mtu_exclusion.status()
     if excluded is not None:
