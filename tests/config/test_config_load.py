@@ -386,7 +386,7 @@ WARNINGS = [
     (
         "ringnumber: 1",
         "totem.interface.0.ringnumber",
-        "which link the section is about",
+        "use linknumber instead",
         {"interface": "ringnumber: 1"},
     ),
     (

@@ -170,7 +170,7 @@ async def test_failure_to_store_the_ring_number_stops_the_daemon(
     monkeypatch.setattr(StateDirectory, "store_ring_seq", fail)
     nursery.start_soon(running.run)
     assert await running.wait() == 1
-    assert "stopping: cannot write the ring sequence number to disk: disk full" in world.log()
+    assert "stopping: the ring sequence number cannot be stored on disk: disk full" in world.log()
 
 
 def fail(state: StateDirectory, seq: int) -> None:

@@ -179,7 +179,7 @@ def test_failure_to_store_the_ring_number_exits_at_once() -> None:
     lone.node.start(lone.now)
     lone.run(10)
     lone.node.persist_failed("disk full", lone.now)
-    assert lone.effects[-1] == Exit(1, "cannot write the ring sequence number to disk: disk full")
+    assert lone.effects[-1] == Exit(1, "the ring sequence number cannot be stored on disk: disk full")
     count = len(lone.effects)
     lone.run(10)
     assert len(lone.effects) == count

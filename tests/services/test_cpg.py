@@ -444,11 +444,11 @@ def test_a_peer_cannot_exhaust_memory(monkeypatch: pytest.MonkeyPatch) -> None:
         join(2, 4)
     join(2, 3)  # known, so no harm
     join(3, 1)
-    with pytest.raises(BadPacket, match="in the cluster"):
+    with pytest.raises(BadPacket, match="the cluster has reached the limit of 5"):
         join(3, 2)
     late = Recorder()
     cpg.join(late, b"g", 9)
-    with pytest.raises(BadPacket, match="in the cluster"):
+    with pytest.raises(BadPacket, match="the cluster has reached the limit of 5"):
         join(1, 9)
     assert cpg.state(late) is EndpointState.UNJOINED
     assert changes(late)[0][2] == [CpgChange(1, 9, PROC_DOWN)]

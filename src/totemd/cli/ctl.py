@@ -205,7 +205,7 @@ example:
     nodes = commands.add(
         "nodes",
         "cli.commands_ring:nodes",
-        "list the members, like `cluster nodes`",
+        "`cluster nodes` in corosync-quorumtool's layout",
         "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.\n"
         "Unlike that command, it never lists removed nodes.",
         """\
@@ -256,7 +256,7 @@ one object per line unless --once is given, or {time, error} while the daemon do
     expected = commands.add(
         "expected",
         "cli.commands_ring:expected",
-        "set expected votes without confirmation or time limit",
+        "`cluster expected` without confirmation or time limit",
         "Alias of `totemctl cluster expected`: set the expected votes on all members. This form does not ask for\n"
         "confirmation, and the new value does not expire.",
         """\

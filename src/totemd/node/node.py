@@ -761,7 +761,7 @@ class Node:
         reuse a ring id after a restart.
         """
         self.context.now = now
-        self._shutdown.end(f"cannot write the ring sequence number to disk: {reason}", 1, leave=True)
+        self._shutdown.end(f"the ring sequence number cannot be stored on disk: {reason}", 1, leave=True)
 
     def leave(self, now: float, reason: str = "asked to stop") -> None:
         """Begin a clean shutdown. When it is complete, the node emits `Exit` to end the process."""

@@ -274,7 +274,7 @@ def test_expected_with_a_yes(run: Run, daemon: FakeDaemon, capsys: pytest.Captur
 def test_suggested_command_keeps_the_requested_duration(run, daemon, capsys):
     assert run("expected", "4", "--for", "1h") == 0
     out = capsys.readouterr().out
-    assert "or 1 hour." in out
+    assert "The override ends after 1 hour," in out
     assert "totemctl cluster expected 4 --for 3600 --yes" in out
     # The daemon would treat this duration as zero.
     assert run("expected", "4", "--for", "0.5") == 64

@@ -477,7 +477,7 @@ def test_secrets_require_an_encrypted_ring(files, tmp_path):
 def test_changes_over_the_limits_get_a_clear_error(files):
     with pytest.raises(Refused, match="at most 1000 steps, not 1001"):
         files.change([{"do": "directory", "path": f"/d{number}"} for number in range(1001)])
-    with pytest.raises(Refused, match=r"too large: at most 1114112 bytes"):
+    with pytest.raises(Refused, match=r"too large: the limit is 1114112 bytes"):
         files.change([{"do": "put", "path": path, "data": bytes(600_000)} for path in "ab"])
     assert files.list() == ()
 

@@ -222,7 +222,7 @@ def test_edit_and_rollback(cluster: ManagedCluster, nodes: list[ManagedNode], tm
     editor = f"{sys.executable} -c \"import sys; p = sys.argv[1]; t = open(p).read(); open(p, 'w').write({{}})\""
     change = "t.replace('token: 5', 'join: 40' + chr(10) + '    token: 5')"
     edit = editor.format(change)
-    assert "nothing to do" in nodes[0].ctl("cluster", "config", "edit", EDITOR="true", VISUAL="").stdout
+    assert "You made no edits" in nodes[0].ctl("cluster", "config", "edit", EDITOR="true", VISUAL="").stdout
     unasked = nodes[0].ctl("cluster", "config", "edit", check=1, VISUAL=edit)
     assert "not changed: to confirm without a terminal, use --yes; your edits are saved in" in unasked.stderr
     wrong = nodes[0].ctl("cluster", "config", "edit", "--yes", check=1, VISUAL=editor.format("t + '}'"))
