@@ -13,7 +13,7 @@ import inherited
 import lanes
 import suites
 from file_times import FileTimes
-from totemd_lab import copies
+from totemd_lab import fork_server
 from totemd_lab.network.reservations import release_ports
 
 # No deadline: a busy host must not fail a test. Speed is measured in bench/.
@@ -29,8 +29,14 @@ sys.dont_write_bytecode = False
 # collection and in every simulation, which took a quarter of the time.
 gc.set_threshold(50_000)
 
-COPYING = ("tests/integration/test_copies.py", "tests/integration/managed/test_managed_configuration.py")
-"""Tests that start programs by fork server (tests/lab/totemd_lab/copies.py). The others also test startup."""
+FORKED = ("tests/integration/", "tests/management/", "tests/promise/", "tests/witness/", "tests/cli/services/")
+"""Tests that start totemd's programs through the fork server (tests/lab/totemd_lab/fork_server.py)."""
+
+NOT_FORKED = tuple(
+    f"tests/integration/test_{name}.py"
+    for name in ("bad_machine", "cold_start", "flood", "lab", "loopback", "one_order", "sealed_wire", "start")
+)
+"""Exceptions to FORKED: tests of startup, of memory use, and of agreement between nodes with different hash seeds."""
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -89,4 +95,4 @@ def pytest_collection_finish() -> None:
 def pytest_runtest_protocol(item: pytest.Item) -> None:
     """This hook runs before the test's fixtures, which also start daemons."""
     lanes.set_priority(item)
-    copies.enabled = item.nodeid.startswith(COPYING)
+    fork_server.enabled = item.nodeid.startswith(FORKED) and not item.nodeid.startswith(NOT_FORKED)

@@ -1,6 +1,6 @@
 """The plugin behind `pytest --file-times N`: wall and CPU seconds of the N test files that use the most CPU.
 
-A child process counts once it has been waited for. Orphans, such as daemons that detach, are not counted.
+A child process counts once it has been waited for. Orphans and the fork server's children are not counted.
 """
 
 import os

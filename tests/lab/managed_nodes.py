@@ -16,7 +16,7 @@ from totemd.client.errors import TotemdClientError
 from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster
 from totemd.managed.identity import Identity, new_identity
 from totemd.seal.keys import KeyRing, new_key
-from totemd_lab import copies
+from totemd_lab import fork_server
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.ring import wait_until
 
@@ -40,7 +40,7 @@ class ManagedNode:
         self.has_own_keyfile = True
         """False: the daemon's key file is the one that the configuration names."""
         self.identity: Identity = new_identity(os.urandom)
-        self.process: copies.Running | None = None
+        self.process: fork_server.Running | None = None
         for part in ("state", "run"):
             (self.directory / part).mkdir(parents=True)
         (self.state / "identity").write_bytes(self.identity.to_bytes())
@@ -62,11 +62,7 @@ class ManagedNode:
         command += ["--state-dir", str(self.state), "--run-dir", str(self.socket.parent)]
         if self.has_own_keyfile:
             command += ["--keyfile", str(self.keyfile)]
-        environment = {**os.environ, "CRASH_AT": crash_at}
-        with self.log.open("ab") as log, open(os.devnull) as nothing:
-            self.process = copies.start(command, (nothing, log, log), environment) or subprocess.Popen(
-                command, stdin=nothing, stdout=log, stderr=log, env=environment
-            )
+        self.process = fork_server.start(command, self.log, {**os.environ, "CRASH_AT": crash_at})
 
     @property
     def running(self) -> bool:
@@ -110,9 +106,7 @@ class ManagedNode:
         """Run `totemctl` with the daemon's socket; unless `check` is None it must end with that status."""
         command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(self.socket), *words]
         environment = {**os.environ, **environment}
-        ended = copies.run(command, timeout_s=120, environment=environment) or subprocess.run(
-            command, capture_output=True, text=True, timeout=120, check=False, env=environment
-        )
+        ended = fork_server.run(command, timeout_s=120, environment=environment)
         assert check is None or ended.returncode == check, f"{words}: {ended.returncode}\n{ended.stdout}{ended.stderr}"
         return ended
 

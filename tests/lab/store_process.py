@@ -1,11 +1,11 @@
 """Runs a shared-file store process for each daemon."""
 
-import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
 
 from totemd.client import open_files
 from totemd.client.errors import TotemdClientError
+from totemd_lab import fork_server
 from totemd_lab.ring import wait_until
 
 
@@ -22,11 +22,8 @@ class StoreProcess:
 
     def start(self):
         places = ("--state-dir", self._directory / "state", "--run-dir", self.socket.parent)
-        with (self._directory / "log").open("a") as log:
-            self.process = subprocess.Popen(
-                [self.python, "-m", "totemd.cli.files_daemon", "serve", "--socket", self._daemon, *places],
-                stderr=log,
-            )
+        command = [self.python, "-m", "totemd.cli.files_daemon", "serve", "--socket", self._daemon, *places]
+        self.process = fork_server.start(command, self._directory / "log")
 
     def close(self):
         """Terminate the store and wait for it to exit."""

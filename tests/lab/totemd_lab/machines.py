@@ -4,12 +4,11 @@ import json
 import os
 import random
 import shlex
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from totemd_lab import native, ring
+from totemd_lab import fork_server, native, ring
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.places import PYTHON, SLOWNESS
 
@@ -31,7 +30,7 @@ class Machine:
         self.key = self.directory / "authkey"
         self.socket = self.directory / "run" / "totemd.sock"
         self.log = self.directory / "log"
-        self.daemon: subprocess.Popen[bytes] | None = None
+        self.daemon: fork_server.Running | None = None
         (self.directory / "run").mkdir(parents=True)
 
     @property
@@ -52,10 +51,7 @@ class Machine:
 
     def start(self) -> None:
         """Start the daemon."""
-        with self.log.open("ab") as log:
-            self.daemon = subprocess.Popen(
-                self.daemon_command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
+        self.daemon = fork_server.start(self.daemon_command, self.log)
 
     def command(self, *words: str) -> list[str]:
         """Return the argv of `totemctl cluster WORDS` for this host."""
@@ -63,9 +59,7 @@ class Machine:
 
     def run(self, *words: str, status: int | None = 0, text: str | None = None) -> str:
         """Run `totemctl cluster WORDS`, assert the exit status, and return stdout and stderr."""
-        done = subprocess.run(
-            self.command(*words), capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False, input=text
-        )
+        done = fork_server.run(self.command(*words), timeout_s=COMMAND_TIMEOUT_S, text_in=text or "")
         output = done.stdout + done.stderr
         assert status is None or done.returncode == status, f"{words}: {done.returncode}: {output}\n{self.log_tail()}"
         assert "Traceback" not in output, output
@@ -78,7 +72,7 @@ class Machine:
     def ctl(self, *words: str) -> Any:
         """Run `totemctl WORDS` and return its JSON output, or None if there is none."""
         command = [self.python, "-m", "totemd.cli.ctl", "--socket", str(self.socket), *words, "--json"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
+        done = fork_server.run(command, timeout_s=COMMAND_TIMEOUT_S)
         return json.loads(done.stdout) if done.stdout else None
 
     def join_words(self, ticket: str, *more: str) -> list[str]:

@@ -11,7 +11,9 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import IO, Protocol
+from typing import Protocol
+
+from totemd_lab import fork_server
 
 BOUND_TO_US = ("setpriv", "--pdeathsig", "KILL")
 """A command prefix: the command is killed when the thread that started it ends."""
@@ -130,12 +132,22 @@ class Bridge:
         self._place.close()
 
 
+def _namespaces_to_fork_in(place: Place) -> list[str] | None:
+    """Return the namespaces that a forked program must enter to run in `place`, or None if that is not enough."""
+    if isinstance(place, Namespace):
+        return [f"/proc/{place.pid}/ns/{kind}" for kind in ("net", "mnt")]
+    return [] if isinstance(place, Machine) else None
+
+
 def run(
     place: Place, argv: Sequence[str], *, text_in: str = "", timeout_s: float = 20.0, check: bool = True
 ) -> subprocess.CompletedProcess[str]:
     """Run a command in `place` and wait for it. With `check`, raise LabError with its output if it fails."""
-    result = subprocess.run(
-        place.command(argv), input=text_in, capture_output=True, text=True, timeout=timeout_s * SLOWNESS, check=False
+    result, limit_s = None, timeout_s * SLOWNESS
+    if (namespaces := _namespaces_to_fork_in(place)) is not None:
+        result = fork_server.run_forked(argv, limit_s, text_in, os.environ, namespaces)
+    result = result or subprocess.run(
+        place.command(argv), input=text_in, capture_output=True, text=True, timeout=limit_s, check=False
     )
     if check and result.returncode != 0:
         raise LabError(f"{' '.join(argv)}: status {result.returncode}: {result.stderr.strip()}{result.stdout.strip()}")
@@ -147,14 +159,13 @@ class Process:
 
     def __init__(self, place: Place, argv: Sequence[str], output: Path, env: dict[str, str] | None = None) -> None:
         self.output = output
-        self._file: IO[bytes] = output.open("ab")
-        self._popen = subprocess.Popen(
-            place.command(argv),
-            stdin=subprocess.DEVNULL,
-            stdout=self._file,
-            stderr=subprocess.STDOUT,
-            env={**os.environ, **(env or {})},
-        )
+        forked, environment = None, {**os.environ, **(env or {})}
+        with open(os.devnull) as nothing, output.open("ab") as log:
+            if (namespaces := _namespaces_to_fork_in(place)) is not None:
+                forked = fork_server.fork(argv, (nothing, log, log), environment, namespaces)
+            self._popen: fork_server.Running = forked or subprocess.Popen(
+                place.command(argv), stdin=nothing, stdout=log, stderr=log, env=environment
+            )
         self.pid = self._popen.pid
 
     def running(self) -> bool:
@@ -177,4 +188,3 @@ class Process:
         """Kill the process. Idempotent."""
         self.signal(signal.SIGKILL)
         self._popen.wait()
-        self._file.close()

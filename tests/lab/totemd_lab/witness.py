@@ -15,6 +15,7 @@ from typing import Any, Self
 from totemd.client import blocking
 from totemd.errors import TotemdError
 from totemd.witness.control import ask_server
+from totemd_lab import fork_server
 from totemd_lab.machines import COMMAND_TIMEOUT_S, wait_until
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.places import PYTHON
@@ -76,14 +77,7 @@ class Witness:
 
     def ctl(self, *words: str, status: int = 0, text: str = "") -> str:
         """Run `totemctl witness WORDS` with `text` as input, check the exit status, and return all output."""
-        done = subprocess.run(
-            self._command(*words),
-            input=text,
-            capture_output=True,
-            text=True,
-            timeout=2 * COMMAND_TIMEOUT_S,
-            check=False,
-        )
+        done = fork_server.run(self._command(*words), timeout_s=2 * COMMAND_TIMEOUT_S, text_in=text)
         output = done.stdout + done.stderr
         assert done.returncode == status, output
         assert "Traceback" not in output, output

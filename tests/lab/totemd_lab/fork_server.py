@@ -1,11 +1,11 @@
 """A fork server that starts totemd's programs without importing them each time.
 
 Imports dominate startup time, and tests start thousands of programs. So a server process imports each program once and
-forks a copy for each start. The copy has its own process id, environment, directory and priority, and exits with the
-process that requested it.
+forks a copy for each start. The copy has its own process id, environment, directory, priority and namespaces,
+and exits with the process that requested it.
 
-Only tests that start many programs and do not test startup use this (`enabled`, tests/conftest.py). Other tests and the
-benchmark start programs normally.
+Copies share their server's hash seed and memory, and skip the lazy imports. So only the tests that tests/conftest.py
+lists use them (`enabled`). For all others, and for the benchmarks, `start` and `run` start an ordinary process.
 """
 
 import ctypes
@@ -23,14 +23,22 @@ import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
+from pathlib import Path
 from threading import Lock
 from typing import IO, Any, Final, Protocol
 
 PROGRAMS: Final = {
-    "totemd.cli.daemon": ("totemd.cli.running", "totemd.daemon.last_will", "totemd.daemon.managed.tasks"),
-    "totemd.cli.ctl": ("totemd.cli.commands_ring", "totemd.cli.cluster.status", "totemd.cli.cluster.change"),
+    "totemd.cli.daemon": (
+        "cli.running daemon.main daemon.last_will daemon.managed.tasks daemon.net.encryption daemon.net.knet "
+        "daemon.net.knet_transport shell.main"
+    ),
+    "totemd.cli.ctl": (
+        "cli.commands_ring cli.cluster.status cli.cluster.change cli.cluster.create cli.cluster.join "
+        "cli.cluster.members cli.cluster.parsers"
+    ),
+    "totemd.cli.files_daemon": "files.store.server files.store.store",
 }
-"""The supported programs, each with the modules that it imports lazily."""
+"""The supported programs, each with the modules below `totemd` that it imports lazily in some release."""
 
 SETTINGS: Final = ("PYTHON", "LANG", "LC_")
 """Prefixes of the environment variables that Python reads only at startup."""
@@ -72,16 +80,16 @@ class Copy:
 
     def poll(self) -> int | None:
         """Return the exit status as `subprocess` does, or None if still running."""
-        return self._look(0)
+        return self._read_status(0)
 
     def wait(self, timeout: float | None = None) -> int:
         """Wait for the exit status. Raises TimeoutExpired."""
-        status = self._look(None if timeout is None else int(timeout * 1000))
+        status = self._read_status(None if timeout is None else int(timeout * 1000))
         if status is None:
             raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0)
         return status
 
-    def _look(self, timeout_ms: int | None) -> int | None:
+    def _read_status(self, timeout_ms: int | None) -> int | None:
         if self._status is None:
             watched = select.poll()
             watched.register(self._end, select.POLLIN)
@@ -105,7 +113,7 @@ class Copy:
         self.send_signal(signal.SIGKILL)
 
 
-class Original:
+class ForkServer:
     """The fork server for one program."""
 
     def __init__(self, python: str, program: str) -> None:
@@ -120,7 +128,6 @@ class Original:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                start_new_session=True,
             )
 
     def copy(self, request: dict[str, object], streams: Sequence[int]) -> Copy:
@@ -131,7 +138,7 @@ class Original:
                 socket.send_fds(self._channel, [json.dumps(request).encode()], [*streams, theirs])
                 pid = self._channel.recv(16)
                 if not pid:
-                    raise RuntimeError("the process that programs are copied from has ended; its errors tell why")
+                    raise RuntimeError("the fork server has exited; see its standard error")
         except BaseException:
             os.close(end)
             raise
@@ -140,7 +147,7 @@ class Original:
         return Copy(int(pid), end)
 
 
-_originals: dict[tuple[str, str], Original] = {}
+_servers: dict[tuple[str, str], ForkServer] = {}
 _making = Lock()
 
 
@@ -149,40 +156,62 @@ def settings_of(environment: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environment.items() if name.startswith(SETTINGS)}
 
 
-def start(
-    command: Sequence[str],
-    streams: Sequence[IO[Any]],
-    environment: Mapping[str, str] = os.environ,
-) -> Copy | None:
-    """Start `command` with these files as standard input, output and error.
-
-    Return None, without starting anything, if the command must be started normally.
-    """
-    if not enabled or len(command) < 3 or command[1] != "-m" or command[2] not in PROGRAMS:
-        return None
-    with _making:
-        original = _originals.get((command[0], command[2]))
-        if original is None:
-            original = _originals[command[0], command[2]] = Original(command[0], command[2])
-    if original.settings != settings_of(environment):
-        return None
-    request = {
-        "arguments": list(command[2:]),
-        "environment": dict(environment),
-        "directory": os.getcwd(),
-        "priority": os.getpriority(os.PRIO_PROCESS, 0),
-    }
-    return original.copy(request, [stream.fileno() for stream in streams])
+def start(command: Sequence[str], log: Path, environment: Mapping[str, str] = os.environ) -> Running:
+    """Start `command` with its output appended to `log`."""
+    with open(os.devnull) as nothing, log.open("ab") as output:
+        return fork(command, (nothing, output, output), environment) or subprocess.Popen(
+            command, stdin=nothing, stdout=output, stderr=output, env=environment
+        )
 
 
 def run(
+    command: Sequence[str], *, timeout_s: float, text_in: str = "", environment: Mapping[str, str] = os.environ
+) -> subprocess.CompletedProcess[str]:
+    """Run `command` to completion and capture its output. Raises TimeoutExpired."""
+    return run_forked(command, timeout_s, text_in, environment) or subprocess.run(
+        command, input=text_in, capture_output=True, text=True, timeout=timeout_s, check=False, env=environment
+    )
+
+
+def _is_supported(command: Sequence[str]) -> bool:
+    return enabled and len(command) >= 3 and command[1] == "-m" and command[2] in PROGRAMS
+
+
+def fork(
+    command: Sequence[str], streams: Sequence[IO[Any]], environment: Mapping[str, str], namespaces: Sequence[str] = ()
+) -> Copy | None:
+    """Fork `command` with these files as standard input, output and error. `namespaces` are paths in /proc to enter.
+
+    Return None, without starting anything, if the command must be started normally.
+    """
+    if not _is_supported(command):
+        return None
+    with _making:
+        server = _servers.get((command[0], command[2]))
+        if server is None:
+            server = _servers[command[0], command[2]] = ForkServer(command[0], command[2])
+    if server.settings != settings_of(environment):
+        return None
+    request = {
+        "arguments": list(map(str, command[2:])),
+        "environment": dict(environment),
+        "directory": os.getcwd(),
+        "priority": os.getpriority(os.PRIO_PROCESS, 0),
+        "namespaces": namespaces,
+    }
+    return server.copy(request, [stream.fileno() for stream in streams])
+
+
+def run_forked(
     command: Sequence[str],
-    *,
     timeout_s: float,
-    text_in: str = "",
-    environment: Mapping[str, str] = os.environ,
+    text_in: str,
+    environment: Mapping[str, str],
+    namespaces: Sequence[str] = (),
 ) -> subprocess.CompletedProcess[str] | None:
-    """Run a command to completion. Return None if `start` does. Raises TimeoutExpired."""
+    """Fork `command` and run it to completion. Return None if `fork` does. Raises TimeoutExpired."""
+    if not _is_supported(command):
+        return None
     with (
         tempfile.TemporaryFile("w+") as given,
         tempfile.TemporaryFile("w+") as out,
@@ -190,7 +219,7 @@ def run(
     ):
         given.write(text_in)
         given.seek(0)
-        copy = start(command, (given, out, errors), environment)
+        copy = fork(command, (given, out, errors), environment, namespaces)
         if copy is None:
             return None
         try:
@@ -199,28 +228,23 @@ def run(
             copy.kill()
             copy.wait()
             raise
-        # The copy has advanced the file offsets that we share with it.
+        # The file offsets are shared with the copy.
         out.seek(0)
         errors.seek(0)
         return subprocess.CompletedProcess(command, status, out.read(), errors.read())
 
 
-# The fork server
+# The server process
 
 
 def main() -> int:
     """Run the fork server. In a forked copy, run the program and return its exit status."""
     channel, name = socket.socket(fileno=int(sys.argv[1])), sys.argv[2]
-    if name != "totemd.cli.ctl":
-        # Like the daemon, do this before anything imports trio.
-        from totemd.cli.deferred import defer
-
-        defer("ssl", "hmac")
     program = import_module(name)
-    for further in PROGRAMS[name]:
+    for further in PROGRAMS[name].split():
         # A released totemd may lack the module.
         with suppress(ModuleNotFoundError):
-            import_module(further)
+            import_module(f"totemd.{further}")
     gc.freeze()
     request = _serve(channel)
     if request is None:
@@ -283,7 +307,10 @@ def _become(request: dict[str, Any]) -> None:
     """Adopt the requested directory, priority, environment and arguments, in a new session."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     os.chdir(request["directory"])
-    os.setsid()
+    for path in request["namespaces"]:
+        with open(path) as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
+                raise OSError(ctypes.get_errno(), "setns", path)
     if os.getpriority(os.PRIO_PROCESS, 0) != request["priority"]:
         os.setpriority(os.PRIO_PROCESS, 0, request["priority"])
     os.environ.clear()
