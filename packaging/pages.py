@@ -408,8 +408,38 @@ def metrics_page() -> str:
     for (heading, about), found in zip(sections.items(), rows, strict=True):
         cells = [(f"`{name}`", ", ".join(f"`{label}`" for label in labels), text) for name, labels, text in found]
         lines += [f"## {heading}", "", about, "", *table(("metric", "labels", "description"), cells), ""]
-    return "\n".join(lines)
+    return "\n".join([*lines, DROP_REASONS])
 
+
+DROP_REASONS: Final = """\
+## Drop reasons
+
+The labels of `totemd_dropped_total`, `totemd_groups_dropped_total` and `totemd_sealing_total` say why a datagram or
+message was dropped. These are the less obvious ones. In a label, "sealed" means encrypted.
+
+| label | meaning |
+|---|---|
+| `bad event of the history`, `bad message about the history` | A peer sent malformed data for `totemctl history`. |
+| `changes committed before all have prepared` | A configuration change was committed before all nodes voted for it. |
+| `changes record of another version` | A peer sent a configuration version other than the agreed one. |
+| `changes sender is no member` | A configuration change message came from a node outside the ring. |
+| `commit token members not ascending` | A commit token's members are not sorted by node id, or one is repeated. |
+| `compressed by NAME, which this node cannot read` | This node lacks the sender's knet compression library. |
+| `compressed, and damaged or too long` | A knet packet could not be decompressed. |
+| `contents are not what was announced` | State transferred from a peer does not match its SHA-256 digest. |
+| `cpg old down list truncated` | A list of departed nodes, in the CPG format of corosync before 3.0, is too short. |
+| `loan with an unknown wish` | A packet that passes the token out of turn has an invalid rotation mode. |
+| `node does not have this address` | A knet packet came from an address or link not configured for its sender. |
+| `nodelist of an unknown form` | A peer's nodelist is truncated or has an unknown format version. |
+| `ruling for an unknown reason` | A peer rejected this node's handshake with an unknown rejection code. |
+| `sealed by a node that is not in the nodelist` | The datagram was decrypted, but its sender is not in the nodelist. |
+| `sealed, but the ring is open here (secauth, crypto_cipher)` | The sender has encryption on; this node has it off. |
+| `too long to be sent` | An outgoing packet needs more fragments than knet allows. |
+| `transfer: piece beyond the contents` | A chunk of a state transfer has an invalid offset or size. |
+| `unknown kind of sealed datagram` | An encrypted datagram has an unknown type in its header. |
+| `votequorum nodeinfo for another node` | A node reported another node's votes instead of its own. |
+| `votequorum sender is no member` | A votequorum message came from a node outside the ring. |
+"""
 
 COMMANDS_HEAD: Final = """\
 # Commands

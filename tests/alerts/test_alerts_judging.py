@@ -142,7 +142,7 @@ def test_an_announced_pause_raises_no_alert(cluster):
             cluster.run(0.5)
         HOST_ACTIONS["stall"](cluster, cluster.hosts[3], 4.0)
         cluster.watch(4.5)
-        cluster.lives[3].node.stood_still(4.0, "was not scheduled", {}, cluster.hosts[3].clock(cluster.now))
+        cluster.lives[3].node.stood_still(4.0, "the process was not scheduled", {}, cluster.hosts[3].clock(cluster.now))
         cluster.watch(15.0)
         assert bool(cluster.take()) is not announced
 
@@ -196,7 +196,7 @@ def test_a_late_joiner_does_not_repeat_old_alerts():
 
 def test_each_stall_alerts_once(cluster):
     def stall():
-        cluster.lives[2].node.stood_still(2.5, "was not scheduled", {"cpu": 97.0}, cluster.now)
+        cluster.lives[2].node.stood_still(2.5, "the process was not scheduled", {"cpu": 97.0}, cluster.now)
 
     stall()
     cluster.watch(120.0)

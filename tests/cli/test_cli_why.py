@@ -61,7 +61,7 @@ n4 (4) is unreachable (no reply from daemon or host).
 Evidence:
   {when}  n1: n4 (4) is silent
 
-Not known yet: whether the node lost power, stalled or was disconnected; that will be known when it is back.
+Still uncertain: the node may have lost power, stalled or been disconnected; the cause will be known when it is back.
 
 To do: check that host's console and power, then its cable and switch port.
 

@@ -79,7 +79,7 @@ def test_cable_fault_and_power_loss_look_the_same_at_first(cluster):
     found = first(cluster)
     assert found.sentence == "node 3 is unreachable (no reply from daemon or host)"
     assert found.undecided == (
-        "whether the node lost power, stalled or was disconnected; that will be known when it is back"
+        "the node may have lost power, stalled or been disconnected; the cause will be known when it is back"
     )
     alone = first(cluster, 3)
     assert (alone.cause, alone.nodes) == ("isolated", (3,))
@@ -141,26 +141,29 @@ def test_a_frozen_guest(cluster):
     cluster.run(5.0)
     assert first(cluster).cause == "silence"
     cluster.run(2.0)
-    cluster.lives[3].node.stood_still(6.0, "was not scheduled", {"cpu": 1.0}, cluster.hosts[3].clock(cluster.now))
+    cluster.lives[3].node.stood_still(
+        6.0, "the process was not scheduled", {"cpu": 1.0}, cluster.hosts[3].clock(cluster.now)
+    )
     cluster.settle()
     found = first(cluster)
     assert found.sentence == (
-        "all is well again: node 3 is back; it had stalled: the daemon of node 3 was not scheduled for 6.0 s"
+        "all is well again: node 3 is back; it had stalled: the daemon of node 3 was unresponsive for 6.0 s "
+        "(the process was not scheduled)"
     )
     assert "totemctl pause" in found.remedy
 
 
 def test_an_overloaded_machine(cluster):
     pressure = {"cpu": 97.0, "io": 50.0, "memory": 0.0}
-    cluster.lives[2].node.stood_still(0.5, "was not scheduled", pressure, cluster.now)
+    cluster.lives[2].node.stood_still(0.5, "the process was not scheduled", pressure, cluster.now)
     cluster.run(1.0)
     assert [found.cause for found in cluster.explained(1)] == ["quorum_gained"]
-    cluster.lives[2].node.stood_still(2.5, "was not scheduled", pressure, cluster.now)
+    cluster.lives[2].node.stood_still(2.5, "the process was not scheduled", pressure, cluster.now)
     cluster.run(1.0)
     found, last = cluster.explained(1)
     assert found.sentence == (
         "the host of node 2 was overloaded (processes waited for the CPU): "
-        "the daemon of node 2 was not scheduled for 2.5 s"
+        "the daemon of node 2 was unresponsive for 2.5 s (the process was not scheduled)"
     )
     assert last.cause == "quorum_gained"
 
@@ -253,7 +256,11 @@ def test_a_link_failure_between_two_other_nodes_is_reported(cluster):
     words = [event(2, 1, "link_down", nodes=(2, 3), text="link 1 from node 2 to node 3 does not work", link=1, to=[3])]
     words.append(event(3, 1, "link_down", nodes=(2, 3), link=1, to=[2]))
     (found,) = explain(status, nodes, words, 0.0)
-    assert (found.cause, found.nodes, found.undecided) == ("link_down", (2, 3), "which end of the link is at fault")
+    assert (found.cause, found.nodes, found.undecided) == (
+        "link_down",
+        (2, 3),
+        "the fault may be at either end of the link",
+    )
     assert found.sentence == "link 1 from node 2 to node 3 does not work"
     assert found.remedy.startswith("check the cables")
     words += [event(node, 2, "link_up", nodes=(2, 3), link=1, to=[5 - node]) for node in (2, 3)]

@@ -263,7 +263,7 @@ async def test_stalls_are_counted_and_logged_with_a_rate_limit(bare: Bare) -> No
     assert isinstance(counted, int)
     assert counted >= 3
     (line,) = bare.stall_lines
-    assert "ms, which delayed ring traffic" in line
+    assert "an event loop stall delayed ring traffic for" in line
 
 
 def test_watching_epoll_finds_the_epoll_of_a_descriptor() -> None:

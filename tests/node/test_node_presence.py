@@ -208,7 +208,7 @@ def test_status_names_an_option_that_lets_quorum_overlap(option):
 @pytest.mark.parametrize(
     ("lines", "reason"),
     [
-        ("totem silence 0", "no quorum lease"),
+        ("totem silence 0", "totem.silence set to 0"),
         ("at 1 force 1 1 60 1", "expected votes"),
         ("at 1 expect 1 1", "expected votes"),
         ("at 1 vote 1 1 3", "more votes"),

@@ -73,14 +73,14 @@ def test_configuration_and_host_events(cluster):
     cluster.set_totem(2, "token", "1100")
     node.configuration_read(cluster.configuration(2), cluster.now)
     node.configuration_read("line 3 is wrong", cluster.now)
-    node.stood_still(2.5, "was not scheduled", {"cpu": 99.0}, cluster.now)
+    node.stood_still(2.5, "the process was not scheduled", {"cpu": 99.0}, cluster.now)
     for problem in ("no space left", "no space left", None, None):
         node.disk_looked_at(problem, cluster.now)
     cluster.run(1.0)
     told = {event.kind: event for event in cluster.events(1) if event.node == 2}
     assert told["configuration"].details["keys"] == ["totem.token"]
     assert told["configuration_refused"].details["why"] == "line 3 is wrong"
-    assert told["stalled"].text == "the daemon of node 2 was not scheduled for 2.5 s"
+    assert told["stalled"].text == "the daemon of node 2 was unresponsive for 2.5 s (the process was not scheduled)"
     assert told["stalled"].details["pressure"] == {"cpu": 99.0}
     assert len(cluster.events(1, "disk_failed", "disk_works")) == 2
 

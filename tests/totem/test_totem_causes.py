@@ -19,10 +19,10 @@ SENTENCES = {
     "node 3 lost the token": Cause(CauseKind.MEMBER_LOST_TOKEN, (3,)),
     "this node started": Cause(CauseKind.OWN_JOIN, (1,)),
     "the daemon started": Cause(CauseKind.STARTED),
-    "received a merge detect from node 3 in ring 3.2c": Cause(
+    "discovered another ring (3.2c) through a merge detect packet from node 3": Cause(
         CauseKind.OTHER_RING, (3,), ("merge detect", RingId(3, 44))
     ),
-    "received a message from node 3": Cause(CauseKind.NODE_HEARD, (3,), ("message",)),
+    "discovered node 3 through a message packet": Cause(CauseKind.NODE_HEARD, (3,), ("message",)),
     "the token was lost (not seen for 3000 ms)": Cause(CauseKind.TOKEN_LOST, (), (3000,)),
     "the token was lost in the COMMIT state": Cause(CauseKind.TOKEN_LOST_IN_COMMIT),
     "the token was lost in recovery": Cause(CauseKind.TOKEN_LOST_IN_RECOVERY),

@@ -132,7 +132,7 @@ def test_a_stale_node_takes_writes_only_after_a_takeover(site):
         with files.lock("service") as new:
             assert new.token > old_token
     shown = site.nodes[1].ctl("files", "status", "--socket", str(site.stores[1].socket)).stdout
-    assert "Witness:  in use" in shown
+    assert "Witness:  the witness lets this node write" in shown
     site.boot(0)
     site.wait_ready()
     assert site.paths(0) == site.paths(1) == {"/kept", "/private"}

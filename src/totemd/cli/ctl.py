@@ -76,12 +76,13 @@ examples:
 LOCK_EPILOG: Final = """\
 The command receives a fencing token in TOTEMD_LOCK_TOKEN: a number larger than that of any previous holder.
 
-To keep the lock while other nodes fail or pause, set --lease to more than twice the failover time shown by
-`totemctl status`. With two nodes and no witness, the lock is still lost if the other node is gone.
+The lock is lost if it cannot be renewed within the --lease time, and a failure or pause of another node can delay
+the renewal. To be safe, set --lease to more than twice the failover time shown by `totemctl status`. In a two-node
+cluster without a witness, losing the other node always loses the lock.
 
 A shorter --lease is enough if all of these are true:
   - all nodes run totemd 0.2.0 or later,
-  - `totemctl status` does not report "no quorum lease" (unrelated to --lease),
+  - heartbeat failure detection is on (no node has totem.silence set to 0),
   - this node reaches a majority of the votes, not counting a quorum device,
   - this node reaches half of the replicas of the shared files, and
   - no message is lost just before the failure.
@@ -128,7 +129,7 @@ _COMMAND_GROUPS: Final = {
     "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
-    "aliases of `cluster` commands (options and output differ)": ("status", "nodes", "expected"),
+    "membership and quorum (`cluster` has similar commands)": ("status", "nodes", "expected"),
     "developer tools": ("demo", "simulate", "decode"),
 }
 """The headings under which `totemctl --help` lists the commands."""
@@ -718,25 +719,25 @@ def _add_simulate(commands: Commands) -> None:
 Runs are deterministic: they depend only on the seed, --nodes and --faults. After a violation, the fault schedule is
 minimized, printed and saved; you can edit it and replay it with --schedule.
 
-FAULTS names one or more fault sets, separated by commas. Incompatible sets are refused. In the descriptions,
-"all" means the set of that name.
+FAULTS names one or more fault sets, separated by commas. Incompatible sets are refused.
 
 Runs of seconds, mostly with short timeouts:
   none, loss, partitions, crashes, pauses, interfaces
                        no faults, or only the named kind of fault
-  all                  the faults above together
-  wills, wills-sealed  all, with crash notices sent for killed daemons
+  all                  the basic faults: the five kinds above together
+  wills, wills-sealed  basic faults; a killed daemon's host reports the crash
   links                single knet links fail
-  knet, knet-keys      all, with failing knet links; knet-keys adds key changes
-  sealed               all, with an attacker on the wire
-  managed              all, while the configuration changes
+  knet, knet-keys      basic faults and failing knet links; knet-keys also
+                       changes keys
+  sealed               basic faults, with an attacker on the wire
+  managed              basic faults, while the configuration changes
   cluster              sealed and managed together
   nodelists, nodelists-sealed
-                       all, while the nodelists differ
+                       basic faults, while the nodelists differ
   device, files, history, programs
-                       all, with a quorum device, shared files, event history,
-                       busy clients
-  lies                 all, with failure detectors that accuse healthy nodes
+                       basic faults, with a quorum device, shared files,
+                       event history or busy clients, respectively
+  lies                 basic faults; failure detectors accuse healthy nodes
   locks                a lock's holder and other nodes fail (cannot be combined)
   cuts                 links stay cut (a long run if combined)
   machines             hosts lose power or stall (a long run if combined)
@@ -753,7 +754,7 @@ Runs of minutes with production timeouts:
                        single nodes
   blackhole, stolen, firewall
                        an MTU black hole, a stolen address, a rejecting firewall
-  restarts, announced  restarts and announced pauses, while nodes move from one
+  restarts, announced  restarts or `totemctl pause`, while nodes move from one
                        partition to another
   overlap              firewall, restarts and announced
   everything           the sets from lossy to overlap, with all, wills, cuts,

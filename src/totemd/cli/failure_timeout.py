@@ -54,7 +54,8 @@ def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"
     if timeout.ring_seconds is None:
         yield (
-            "failover waits for the token and consensus timeouts, and there is no quorum lease or quarantine: "
+            "failover waits for the token and consensus timeouts, a node that is cut off keeps quorum until they "
+            "expire (no quorum lease), and nodes with bad links are not quarantined: "
             f"{_why_no_lease(timeout)}"
         )
 

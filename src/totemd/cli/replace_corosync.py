@@ -54,7 +54,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     """
     if arguments.undo != replaces_corosync():
         raise CommandError(
-            f"{REPLACING_UNIT} does not run totemd: there is nothing to do"
+            f"there is nothing to undo: {REPLACING_UNIT} has not been switched to totemd"
             if arguments.undo
             else f"{REPLACING_UNIT} already runs totemd: there is nothing to do"
         )

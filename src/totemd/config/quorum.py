@@ -82,13 +82,11 @@ def _device_problem(document: Document, nodes: Sequence[NodeEntry]) -> ConfigErr
             return quorum.error(key, "this option cannot be used together with a quorum device; remove one of the two")
     expected, votes = quorum.number("expected_votes") or None, device.number("votes")
     if expected is not None and votes is None:
-        return device.error(
-            "votes", "the quorum device's votes are missing; they are required if quorum.expected_votes is set"
-        )
+        return device.error("votes", "the quorum device's 'votes' option must be set if quorum.expected_votes is set")
     if votes is None and any(node.quorum_votes != 1 for node in nodes):
         return device.error(
             "votes",
-            "the quorum device's votes are missing; they are required if any node has quorum_votes other than 1",
+            "the quorum device's 'votes' option must be set if any node has quorum_votes other than 1",
         )
     if votes and expected is not None and expected - votes < 2:
         left = expected - votes

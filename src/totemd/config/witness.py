@@ -89,6 +89,5 @@ def check_witness_ring(document: Document, totem: TotemParameters) -> None:
     if not totem.silence_s:
         raise section.error(
             "silence",
-            f"a witness requires heartbeat failure detection and the quorum lease, but silence: 0 turns both off; "
-            f"{_REMOVE}",
+            f"a witness requires heartbeat failure detection, which is off because totem.silence is 0; {_REMOVE}",
         )

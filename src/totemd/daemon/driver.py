@@ -92,7 +92,7 @@ class Driver:
         self.trio_wanted = False
         now = clock()
         if now - self._yielded_at > stalls.bound_s:
-            stalls.add(now - self._yielded_at, "was busy with other work, or not scheduled,")
+            stalls.add(now - self._yielded_at, "the process was busy with background tasks or was not scheduled")
         yield_at = now + timeout
         while True:
             if qb.listen_at <= now:
@@ -107,13 +107,13 @@ class Driver:
                 ready = poll(0.0, EVENTS_MAX)
             now = clock()
             if sleeps and now - until > stalls.bound_s:
-                stalls.add(now - until, "was not scheduled")
+                stalls.add(now - until, "the process was not scheduled")
             if ready:
                 self._spin_until = now + self._busy_poll_s
             trio_ready = self._handle(ready, timer_due=deadline <= now)
             woken, now = now, clock()
             if now - woken > stalls.bound_s:
-                stalls.add(now - woken, "was busy with incoming data, or not scheduled,")
+                stalls.add(now - woken, "the process was busy with incoming data or was not scheduled")
             if now >= stalls.sample_at:
                 stalls.look(now)
             if trio_ready or self.trio_wanted or now >= yield_at:

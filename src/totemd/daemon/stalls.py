@@ -18,8 +18,7 @@ class Stalls:
     def __init__(self, log: Callable[[str], None]) -> None:
         self._log = log
         self.on_stall: Callable[[float, str], None] = _ignore
-        """A callback for each logged stall. It receives the length in seconds and a description such as "was not
-        scheduled"."""
+        """A callback for each logged stall. It receives the length in seconds and a sentence that gives the cause."""
         # Called only when the event loop is awake anyway, so sampling never wakes an idle daemon.
         self.on_sample: Callable[[], None] = _do_nothing
         """A periodic callback that samples how long the daemon has waited for CPU, memory and disk."""
@@ -33,7 +32,7 @@ class Stalls:
     def add(self, length_s: float, what: str) -> None:
         """Count an event loop stall of `length_s` seconds, and log it unless another was logged recently.
 
-        `what` describes the stall in the log, for example "was not scheduled".
+        `what` gives the cause for the log, for example "the process was not scheduled".
         """
         self.count += 1
         self.longest_s = max(self.longest_s, length_s)
@@ -44,7 +43,7 @@ class Stalls:
         self._quiet_until = now + QUIET_S
         more = f"; {self._unlogged} other stalls since the last warning were not logged" if self._unlogged else ""
         self._unlogged = 0
-        self._log(f"event loop stall: the daemon {what} for {length_s * 1000:.0f} ms, which delayed ring traffic{more}")
+        self._log(f"an event loop stall delayed ring traffic for {length_s * 1000:.0f} ms: {what}{more}")
         self.on_stall(length_s, what)
 
     def look(self, now: float) -> None:

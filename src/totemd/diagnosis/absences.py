@@ -28,7 +28,7 @@ class AbsenceTexts:
     - `of_one`: the sentence for one node, in which `{nodes}` becomes, for example, "node 3".
     - `of_several`: the same sentence in the plural.
     - `remedy`: what the operator should do.
-    - `undecided`: an open question about the cause, printed after "Not known yet:".
+    - `undecided`: a sentence that says what is not yet known about the cause.
     """
 
     of_one: str
@@ -55,13 +55,13 @@ ABSENT: Final = {
         "{nodes} has an unresponsive daemon, though its host answers",
         "{nodes} have unresponsive daemons, though their hosts answer",
         "check that host's load and the daemon's log: top; journalctl -u totemd",
-        "whether the daemon is suspended or the host is overloaded; the node will report that when it is back",
+        "the daemon may be suspended, or its host may be overloaded; the node will report the cause when it is back",
     ),
     "silence": AbsenceTexts(
         "{nodes} is unreachable (no reply from daemon or host)",
         "{nodes} are unreachable (no reply from daemons or hosts)",
         "check that host's console and power, then its cable and switch port",
-        "whether the node lost power, stalled or was disconnected; that will be known when it is back",
+        "the node may have lost power, stalled or been disconnected; the cause will be known when it is back",
     ),
     "cut": AbsenceTexts("{nodes} is cut off by a broken link", "{nodes} are cut off by broken links", _CABLE),
     "quarantined": AbsenceTexts(
@@ -89,7 +89,7 @@ ABSENT: Final = {
         "{nodes} has not been seen since the daemon here started",
         "{nodes} have not been seen since the daemon here started",
         "run `systemctl start totemd` on the absent nodes; if a daemon is already running there, run: totemctl why",
-        "whether the absent nodes are stopped, or running but unreachable",
+        "the absent nodes may be stopped, or they may be running but unreachable",
     ),
 }
 """The message texts that describe an absent node, keyed by the cause of its absence, such as "crash"."""

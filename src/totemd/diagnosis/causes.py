@@ -84,7 +84,7 @@ RULES: Final = (
         "packets of {who} come from {path.other_address}, which is not its address in the nodelist",
         "remove the address translation (NAT) between the nodes, or correct the nodelist "
         "(in a managed cluster: totemctl cluster node set NODE --address ADDRESS)",
-        "whether NAT rewrites the node's address, or its daemon runs at another address",
+        "NAT may be rewriting the node's address, or its daemon may be running at another address",
     ),
     Rule(
         "encryption",
@@ -112,7 +112,7 @@ RULES: Final = (
         lambda path: path.stall_ms,
         "the daemon of {who} stalls repeatedly, most recently for {path.stall_ms} ms",
         "check the load and swapping on that host and its hypervisor: top; vmstat 1",
-        "whether the host is overloaded or is being paused",
+        "the host may be overloaded, or something may be pausing it",
         members=True,
     ),
     Rule(
@@ -143,7 +143,7 @@ RULES: Final = (
         lambda path: path.prohibited or (_is_one_way(path) and path.port_closed),
         "packets to the ring's port of {who} are rejected by a firewall",
         _OPEN_PORT,
-        "whether the rejection comes from that host, from a router, or from another host with the same address",
+        "the firewall may be on the node's host, on a router, or on another host with the same address",
     ),
     Rule(
         "multicast",
@@ -181,7 +181,7 @@ RULES: Final = (
         lambda path: path.departure == "left" and path.host is False and not _is_running(path),
         "{who} left cleanly, and the host no longer answers: it is rebooting or was shut down",
         "wait for the reboot; if it takes too long, check that host's console",
-        "whether the host is down, or a firewall or rate limit suppresses its replies",
+        "the host may be down, or a firewall or rate limit may be suppressing its replies",
         refines="left",
     ),
 )

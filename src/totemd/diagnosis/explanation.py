@@ -260,7 +260,7 @@ def _with_cause_details(found: Explanation, status: Status) -> Explanation:
         # The failure detector's round trips include the time for which a daemon stalls. The fastest probe does not.
         fastest_ms = [path_to(nodeid, status).round_trip_ms for nodeid in found.nodes]
         if "delay" in known and not any(each is not None and each >= FAST_ROUND_TRIP_MS for each in fastest_ms):
-            known, found = [], replace(found, undecided="whether the network is slow or the node's daemon stalls")
+            known, found = [], replace(found, undecided="the network may be slow, or the node's daemon may be stalling")
         found = replace(found, root_cause=known[0] if known else "unknown")
     if "unknown" not in (found.cause, found.root_cause):
         return found
@@ -310,7 +310,7 @@ def _partition(status: Status, absences: Sequence[Absence]) -> Explanation:
         f"most likely a network partition separates them from {listed(near)}"
     )
     remedy = "check the switches and links between the two groups; do not force quorum, as the others may be running"
-    undecided = "whether the absent nodes run in a ring of their own, or lost power together"
+    undecided = "the absent nodes may have formed a ring of their own, or they may have lost power together"
     return Explanation("silence", sentence, remedy, undecided, far, _departure_events(absences), "partition")
 
 
@@ -361,7 +361,7 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
             f"most likely the firewall on node {me} drops the ring's packets"
         )
         remedy = "allow the ring's UDP port and multicast in this host's firewall (see `nft list ruleset`)"
-    undecided = f"whether the other nodes are still running without node {me}; check on one of them"
+    undecided = f"the other nodes may still be running without node {me}; check on one of them"
     return Explanation("isolated", sentence, remedy, undecided, (me,), evidence)
 
 
@@ -402,7 +402,7 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
         sentence = f"there is no quorum ({quorum_blocker(status) or 'although enough votes are present'})"
         return [replace(found[0], sentence=f"{sentence}: {found[0].sentence}"), *found[1:]]
     if lease := lease_text(status):
-        remedy = "wait: quorum returns by itself when enough members confirm their votes again, or a new ring forms"
+        remedy = "wait: quorum returns by itself when this node hears from enough members again, or a new ring forms"
         lost = Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy)
         # A withheld vote is a cause. A lapsed lease is only a symptom.
         return [lost if status.lease and status.lease.withheld_by else _unexplained(lost, status), *found]
@@ -495,7 +495,7 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
     remedy = ABSENT["cut"].remedy
     for warning in status.warnings:
         if warning.kind == _LINK:
-            undecided = "which end of the link is at fault" if len(warning.nodes) == 2 else ""
+            undecided = "the fault may be at either end of the link" if len(warning.nodes) == 2 else ""
             yield Explanation("link_down", warning.text, remedy, undecided, warning.nodes)
     members = {member.nodeid for member in status.members}
     # Assume that a node unreachable from here on a link is unreachable for the others too, and report it once.
@@ -505,7 +505,7 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
         if status.nodeid in ends or not ends <= members or any((number, end) in known for end in ends):
             continue
         known |= {(number, end) for end in ends}
-        undecided = "which end of the link is at fault" if len(ends) == 2 else ""
+        undecided = "the fault may be at either end of the link" if len(ends) == 2 else ""
         yield Explanation("link_down", event.text, remedy, undecided, tuple(sorted(ends)), (event,))
 
 
@@ -542,7 +542,7 @@ def _losses(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanat
         sentence, _, remedy = warning.text.rpartition(": ")
         between_two = len(warning.nodes) == 2
         nodes = warning.nodes if between_two else warning.nodes[:1]
-        undecided = "which end of the link loses the packets" if between_two else ""
+        undecided = "either end of the link may be losing the packets" if between_two else ""
         yield Explanation("loss", sentence, remedy, undecided, nodes, _warning_evidence(warning, events))
 
 
@@ -629,7 +629,15 @@ def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
     if count >= LOST_RINGS:
         sentence = f"the ring re-formed {count} times in ten minutes with no node joining or leaving: cause unknown"
         remedy = "test the network: run `totemctl cluster doctor` on two nodes at once"
-        yield Explanation("loss", sentence, remedy, "whether packets are lost or daemons stall", (), lost, "unknown")
+        yield Explanation(
+            "loss",
+            sentence,
+            remedy,
+            "the network may be losing packets, or daemons may be stalling",
+            (),
+            lost,
+            "unknown",
+        )
 
 
 def times(event: HistoryEvent) -> int:

@@ -27,7 +27,7 @@ def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
     # Only each node's latest failure is reported, and only if the other nodes learned of it within the last ten
     # minutes.
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
-    remedy = "compare the saved content with the shared file, and copy it back if it is still wanted"
+    remedy = "on that node, compare the local rescue copy with the shared file, and restore the copy if you need it"
     return tuple(
         Explanation("file_rescued", event.text, remedy, "", (node,), (event,))
         for node, event in latest.items()

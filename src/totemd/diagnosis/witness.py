@@ -20,22 +20,26 @@ def spare_votes(status: Status) -> int:
 
 def standby_note(status: Status) -> str:
     """Return the text to append to a vote count if the witness is ready to break a tie; otherwise ""."""
-    return "; the witness's vote is on standby" if status.witness and status.witness.state == "ready" else ""
+    return (
+        "; the witness adds its vote only if a node fails" if status.witness and status.witness.state == "ready" else ""
+    )
 
 
 def witness_fault(witness: WitnessStatus) -> tuple[str, str] | None:
     """Return the reason why the witness cannot give its vote to any node, and the remedy; None if there is no fault."""
-    subject = f"the witness at {witness.address}"
     if witness.error:
         remedy = f"on the witness, check `systemctl status totemd-witness` and that TCP port {witness.port} is open"
-        return f"{subject} is unreachable ({witness.error})", remedy
+        return f"the witness at {witness.address} is unreachable ({witness.error})", remedy
     return {
-        "unknown": (f"{subject} has no record of this node", _ADD_AGAIN),
+        "unknown": (f"the witness at {witness.address} has no record of this node", _ADD_AGAIN),
         "enrolling": (
-            f"{subject} is still being added to the cluster",
+            f"the witness at {witness.address} is still being added to the cluster",
             "keep both nodes running until the witness is ready",
         ),
-        "retiring": (f"{subject} is being removed", "keep both nodes running until the witness is removed"),
+        "retiring": (
+            f"the witness at {witness.address} is being removed",
+            "keep both nodes running until the witness is removed",
+        ),
     }.get(witness.state)
 
 

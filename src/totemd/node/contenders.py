@@ -109,9 +109,9 @@ class Contenders:
             "auto_tie_breaker is set": settings.breaks_ties,
             "the cluster uses a quorum device": settings.device_model is not None,
             "the configuration has no nodelist": not votes,
-            "a member has no quorum lease (corosync, totemd 0.1.0 or silence: 0)": without_lease(self._core),
+            "a member runs corosync or totemd 0.1.0, or has totem.silence set to 0": without_lease(self._core),
             "the nodes' nodelists may differ": unmanaged and (self._nodelists.waits_for or not electorate.agreed),
-            "the expected votes are forced": self._votequorum.forced.reported is not None,
+            "an operator has overridden the expected votes": self._votequorum.forced.reported is not None,
             "the expected votes are below the sum of all votes": settings.expected_votes < total
             or 0 < 2 * electorate.quorum <= total,
             "a node currently has more votes than the nodelist gives it": changed,

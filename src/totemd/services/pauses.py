@@ -82,7 +82,8 @@ class Pauses:
         if self._host.sync_in_progress or not self._host.multicast(header + _SECONDS.pack(seconds), safe=True):
             raise ServiceError(
                 Code.TRY_AGAIN,
-                "cannot announce the pause now: the ring is synchronizing, or the send queue is full; try again",
+                "cannot ask the other nodes to tolerate a pause of this node now: "
+                "the ring is synchronizing, or the send queue is full; try again",
             )
         self._callers.append(done)
 

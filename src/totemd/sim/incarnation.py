@@ -369,7 +369,7 @@ class Incarnation(Daemon):
         if not self._held.holding:
             self._perform(effect)
         elif not self._held.add(effect):
-            self.end(End.EXIT, "too much output is waiting for a stalled disk write")
+            self.end(End.EXIT, "a disk write stalled, and the queue of packets and other I/O behind it overflowed")
         self._die_if_due()
         return self._held.writing
 

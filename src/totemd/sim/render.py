@@ -151,7 +151,8 @@ def effect_line(effect: NodeEffect) -> str:
     if isinstance(effect, WriteConfiguration):
         return f"write the configuration, {len(effect.text)} characters"
     if isinstance(effect, AskWitness):
-        return f"to the witness: {effect.request.action.name.lower()} at record number {effect.request.number}"
+        action = effect.request.action.name.lower()
+        return f"to the witness: {action}, based on revision {effect.request.number} of its state"
     assert isinstance(effect, Exit)
     return f"exit {effect.status}: {effect.reason}"
 

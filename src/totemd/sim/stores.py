@@ -303,7 +303,7 @@ class FileChecker:
             own = store.replica.notes.values().get(store.nodeid, {})
             others = [other.nodeid for other in stores if other.replica.notes.values().get(store.nodeid, {}) != own]
             if others:
-                text = f"nodes {others} have missing or outdated status values of node {store.nodeid}"
+                text = f"nodes {others} lack the latest key-value status data that node {store.nodeid} published"
                 self._sim.violated("notes are everywhere", "FIL-16", text)
 
 

@@ -67,7 +67,11 @@ def kill_each(world: Cluster) -> None:
         for number in range(int(within_s / COPY_S)):
             world.at(world.now + number * COPY_S, _send_will, world, victim, victim.wills[-1][0])
         if not world.run_until(world.now + back_s, world.whole):
-            _violated(world, f"node {victim.nodeid} restarted, but delayed crash notices kept it out of the ring")
+            _violated(
+                world,
+                f"node {victim.nodeid} could not rejoin after a restart, "
+                "while delayed packets that report its earlier crash were still arriving",
+            )
         world.run_until(world.now + 2 * within_s, world.settled)
     world.note(Calm(world.now, tuple(life.nodeid for life in world.living)))
 

@@ -324,9 +324,10 @@ class Ring:
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return roughly how many seconds other nodes could keep counting this node's vote after a crash at `now`.
+        """Return the time bound to save on disk: about how long peers could count this node's vote after a crash.
 
-        The caller must save the value to disk, and pass it to `assume_previous_grants` after a restart.
+        After a restart, pass the saved seconds to `assume_previous_grants`. The node then waits before it votes in
+        another partition, so that its vote is never counted twice.
         """
         self._core.now = now
         return grants.needed_bound_s(self._core)

@@ -90,7 +90,8 @@ _CLUSTER_ACTIONS: Final = (
     Offer(
         "Edit the configuration",
         "Change corosync.conf for the whole cluster. You can also do this on the Configuration page.",
-        "The change takes effect on all nodes at once. If quorum is then lost, the nodes roll back where that is safe.",
+        "The change takes effect on all nodes at once. If quorum is then lost, the change is rolled back, "
+        "unless it affects votes, quorum options or keys.",
         "totemctl cluster config edit",
     ),
     Offer(

@@ -687,13 +687,13 @@ def _decode_loan(data: bytes) -> TokenLoan:
     if len(data) < _LOAN_SIZE:
         raise BadPacket(
             "loan truncated",
-            text=f"a token loan packet has {len(data)} bytes, expected at least {_LOAN.size}",
+            text=f"a packet that passes the token out of turn has {len(data)} bytes, expected at least {_LOAN.size}",
         )
     (_, _, _, _, sender, _, rep, ring_seq, token_seq, seq, base, age_us, lap) = _LOAN.unpack_from(data)
     if lap > Lap.BUSY:
         raise BadPacket(
             "loan with an unknown wish",
-            text=f"a token loan packet has the invalid value {lap} in its 'lap' field, expected 0 to 2",
+            text=f"a packet that passes the token out of turn has the invalid rotation mode {lap}, expected 0 to 2",
         )
     count = min((len(data) - _LOAN_SIZE) // 4, LOAN_WAITING_MAX)
     waiting = unpack_from(f"<{count}I", data, _LOAN_SIZE) if count else ()

@@ -42,8 +42,11 @@ def forget(arguments: Namespace) -> int:
     label = _label(cluster)
     if any(node["connected_from"] for node in cluster["nodes"]):
         raise CommandError(f"{label} still uses this witness; first run `totemctl cluster witness remove` on a node")
-    warning = f"If {label} still needs this witness, deleting the record disables failover between its nodes."
-    if not arguments.yes and not ask_yes_no(f"{warning}\nDelete its record? [y/N] "):
+    warning = (
+        f"This deletes the witness's record of {label}. "
+        "If that cluster still needs the witness, failover between its nodes will stop working."
+    )
+    if not arguments.yes and not ask_yes_no(f"{warning}\nDelete the record? [y/N] "):
         raise CommandError(f"the record of {label} was not deleted; confirm with --yes")
     ask_server(arguments.state_dir, "forget", bytes.fromhex(cluster["id"]))
     print_result(arguments, f"Deleted the record of {label}.", id=cluster["id"], cluster_name=cluster["name"])

@@ -95,7 +95,7 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
     witness = commands.add(
         "witness",
         "witness.node_commands:status",
-        "show or remove the witness, or take its vote",
+        "show or remove the witness, or force it to vote for this node",
         "A witness is a third host that lets one of two nodes continue alone, with quorum, shared files and locks. "
         "To add one, run `totemctl cluster invite --witness`.",
         status_exit,
@@ -120,7 +120,7 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
     takeover = actions.add(
         "takeover",
         "witness.node_commands:takeover",
-        "take the witness's vote despite stale data",
+        "force the witness to vote for this node, even if this node's data is stale",
         "Give this node the witness's vote although the other node has newer data. Everything that the other node "
         "wrote while it ran alone is lost.",
         "Use this only if the other node is powered off and cannot be recovered. If it is still running, both nodes "

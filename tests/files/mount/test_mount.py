@@ -497,7 +497,7 @@ def test_a_damaged_journal_does_not_lose_acknowledged_writes(nodes, capsys):
         assert main(["files", "status", "--socket", str(damaged.socket)]) == 2
         assert "This node's replica has lost writes" in capsys.readouterr().out
         assert main(["files", "forget", "--lost", "--socket", str(away.socket)]) == 0
-        assert "could become unrecoverable" in capsys.readouterr().out
+        assert "continuing could make that permanent" in capsys.readouterr().out
     finally:
         intact.start_store()
     assert wait_until(lambda: all(node.is_writable() for node in nodes), 60)

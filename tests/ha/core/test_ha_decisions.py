@@ -132,7 +132,7 @@ def test_a_new_runner_adopts_a_frozen_service_and_sets_a_deadline_before_it_ends
     assert owner.deadline_at_write < inf
 
 
-@pytest.mark.parametrize("overlap", ["", "the expected votes are forced"])
+@pytest.mark.parametrize("overlap", ["", "an operator has overridden the expected votes"])
 def test_a_new_runner_stops_what_its_predecessor_left_and_starts_it_with_a_new_token(overlap):
     cluster = Cluster()
     cluster.run()

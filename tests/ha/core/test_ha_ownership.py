@@ -102,7 +102,7 @@ def test_only_a_conclusive_poll_starts_the_wait_for_a_takeover(lease, sent_at, c
     view.polled(LeaseState(), 2.0, 2.1)
     assert not view.may_claim(7.59)
     assert view.may_claim(7.61) == counts
-    view.polled(LeaseState("t", True, "the expected votes are forced", {}), 8.0, 8.0)
+    view.polled(LeaseState("t", True, "an operator has overridden the expected votes", {}), 8.0, 8.0)
     assert not view.may_claim(100.0)
 
 

@@ -221,7 +221,7 @@ def test_adoption_can_be_undone(machines: Machines) -> None:
 def test_a_rejected_adoption_changes_nothing(machines: Machines) -> None:
     hake, ling, tope = nodes = ring_by_hand(machines, "udpu")
     before = [machine.config.read_bytes() for machine in nodes]
-    assert "no other node of this ring is leading" in end(begin(ling, code_of(bytes(16))), 1)["error"]
+    assert "is not waiting on any other node" in end(begin(ling, code_of(bytes(16))), 1)["error"]
     assert "cannot ask for confirmation" in end(begin(ling), 1)["error"]
     first = Asked(hake)
     assert "hake is already leading" in end(begin(ling, "--yes"), 1)["error"]

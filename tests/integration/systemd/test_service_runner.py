@@ -76,7 +76,7 @@ def cluster(request):
         for number, host in enumerate(hosts[:2], 1):
             sh(host, f"ip address add fd00:7::{number}/64 dev eth0 nodad; totemctl files wait --no-mount --timeout 80")
             assert host.property(RUNNER, "ActiveState") == "inactive"
-        assert "srv-data.mount may stay active after being killed" in add(hosts[0])
+        assert "srv-data.mount is a mount or has RemainAfterExit=yes" in add(hosts[0])
         yield hosts
 
 

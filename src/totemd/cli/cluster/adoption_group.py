@@ -174,8 +174,8 @@ class AdoptionFollower(_Participant):
                 self.send(self.machine.card)
                 return event.nodeid, message.digest
         raise CommandError(
-            "no other node of this ring is leading an adoption. Run totemctl cluster adopt without a code on one "
-            "node and leave it running, then run it on the others with the code that it prints"
+            "`totemctl cluster adopt` is not waiting on any other node of this ring. Start it without a code on one "
+            "node and leave it running, then run it on the other nodes with the code that the first one prints"
         )
 
 

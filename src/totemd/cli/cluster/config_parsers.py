@@ -179,8 +179,8 @@ the command saves them to a file and prints its path.
 The file must be based on the current version, as shown by its totem.config_version. A file based on an older version
 would undo later changes, so it is refused unless --force is given.
 
-If the new version has no quorum within the --rollback-after time, nodes roll back to the previous version where that is
-safe, and record this in the history.
+If the cluster has no quorum within the --rollback-after time, the nodes roll back to the previous version and record
+that in the history. Changes to votes, quorum options or keys are never rolled back automatically.
 
 {CHANGE_EXIT_HELP}
 

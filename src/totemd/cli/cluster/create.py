@@ -195,8 +195,9 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     if last not in (0, 0xFF):
         return []
     text = (
-        f"the cluster name {name} maps to the multicast address {group}, which has twice the usual risk of a "
-        "collision. If this network has other clusters, check with `totemctl cluster mcast-addr`"
+        f"the cluster name {name} maps to the multicast address {group}. Twice as many names map to this address "
+        "as to most others, so another cluster is more likely to use it too. If this network has other clusters, "
+        "compare their addresses with `totemctl cluster mcast-addr`"
     )
     return [text]
 

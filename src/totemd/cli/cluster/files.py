@@ -168,11 +168,15 @@ class NodeFiles:
         if configuration.seal is not None and self.keyfile_setting is None:
             keyfile = configuration.seal.keyfile
             if keyfile != DEFAULT_KEYFILE:
-                found.append(f"The cluster key would be stored in {keyfile}; to allow that, use --keyfile {keyfile}")
+                found.append(
+                    f"The cluster key would be stored in {keyfile}, which is not the default path; "
+                    f"to allow that, use --keyfile {keyfile}"
+                )
         state_dir = configuration.system.state_dir
         if state_dir is not None and Path(state_dir) != self.state_dir and not state_dir_given:
             found.append(
-                f"This node's state would be stored in {state_dir}; to allow that, use --state-dir {state_dir}"
+                f"This node's state would be stored in {state_dir} instead of {self.state_dir}; "
+                f"to allow that, use --state-dir {state_dir}"
             )
         found += [
             f"The daemon would write its log in {path}, but log files must be under {LOG_DIRECTORY}"

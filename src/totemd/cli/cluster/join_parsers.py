@@ -52,8 +52,8 @@ examples:
         "--token-ms",
         metavar="M",
         type=number(100, "timeout"),
-        help="token timeout (totem.token) in ms, which also determines when an unreachable node is declared failed "
-        "(by default, a node is declared failed after 1 s, or 5 s in virtual machines)",
+        help="token timeout (totem.token) in ms. With this option, an unreachable node is declared failed after the "
+        "token timeout; without it, after 1 s (5 s in virtual machines)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")

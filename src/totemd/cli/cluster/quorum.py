@@ -21,8 +21,7 @@ def expected(arguments: Namespace) -> int:
             raise CommandError("votes are not counted: the configuration has no quorum.provider")
         present = status.votes.total
         if votes < max(present, 1):
-            # Released scripts may match this text (tests/promise).
-            # This text is part of the released --json output.
+            # This text is part of the released --json output, so scripts may match it (tests/promise).
             raise CommandError(f"{counted(present, 'vote')} present: fewer cannot be expected, not {votes}")
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.
@@ -64,7 +63,7 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
         for node in absent:
             yield f"  {render.node_label(node.nodeid, names)}, {counted(node.votes, 'vote')}, {node.address}"
         if not absent:
-            yield "  (none: all nodes are present, so the risk arises only if nodes become unreachable later)"
+            yield "  No node is absent now. Split brain becomes possible if the network is partitioned later."
         elif status.witness is not None:
             yield "Forcing quorum bypasses the witness, and does not make the shared files writable."
             yield "If the witness is reachable, force its vote instead: totemctl cluster witness takeover --help"

@@ -207,9 +207,13 @@ def _forget_lost(arguments: Namespace) -> int:
         sentences.append(f"These replicas would be forgotten, and writes that only they have would be lost: {names}.")
     damaged_names = printable(", ".join(damaged))
     if damaged and arguments.yes:
-        sentences.append(f"Writes that these damaged replicas lost may now be gone permanently: {damaged_names}.")
+        sentences.append(
+            f"These damaged replicas are missing writes, which may no longer be recoverable: {damaged_names}."
+        )
     elif damaged:
-        sentences.append(f"Writes that these damaged replicas lost could become unrecoverable: {damaged_names}.")
+        sentences.append(
+            f"These damaged replicas are missing writes, and continuing could make that permanent: {damaged_names}."
+        )
     if status["reason"] == "stale":
         sentences.append(
             "Recent writes that no online replica has are now permanently lost."

@@ -26,10 +26,10 @@ READ_ONLY: Final = 2
 _LETTERS: Final = {"file": "-", "directory": "d", "link": "l"}
 
 _WITNESS_STATES: Final = {
-    "ready": "ready; both replicas are up to date, and the files will stay writable if one node fails",
-    "alone": "in use; this node may write without the other replica, so new writes may be on this node's disk only",
-    "pending": "not ready; the witness has not yet recorded that both replicas are up to date",
-    "upgrade": "not used for the shared files until totemd-files is upgraded and restarted on all nodes",
+    "ready": "the witness is ready: both replicas are up to date, and the files will stay writable if one node fails",
+    "alone": "the witness lets this node write without the other node, so new writes may be on this node's disk only",
+    "pending": "the witness is not ready: it has not yet recorded that both replicas are up to date",
+    "upgrade": "the shared files cannot use the witness until totemd-files is upgraded and restarted on all nodes",
 }
 
 
@@ -67,7 +67,10 @@ def status_text(found: dict[str, Any]) -> str:
     if witness := found.get("witness"):
         lines.append(f"Witness:  {_WITNESS_STATES.get(witness, printable(witness))}")
     if witness == "pending" and len(found["copies"]) != 2:
-        lines.append("A witness needs exactly two replicas: run totemd-files on both voting nodes.")
+        lines.append(
+            "The witness can only break a tie between exactly two replicas of the shared files: "
+            "run totemd-files on both voting nodes."
+        )
     if found.get("damaged"):
         lines.append(
             "This node's replica has lost writes. It does not count towards a majority until it has caught up."

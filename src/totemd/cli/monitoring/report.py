@@ -61,7 +61,7 @@ def report(arguments: Namespace) -> int:
     name = f"totemd-report-{node or platform.node()}-{when}"
     path = Path(arguments.output or f"{name}.tar.gz")
     _write(path, pack(name, parts))
-    text = f"Wrote {path}. It contains node names and addresses, but no keys or tickets."
+    text = f"Wrote {path}. It contains node names and addresses, but no secrets (keys or join tickets)."
     print_result(arguments, text, file=str(path), parts=sorted(parts))
     return 0
 

@@ -96,7 +96,7 @@ def explanation_lines(found: Sequence[Explanation], names: Mapping[int, str]) ->
     if first.ruled_out:
         yield f"\nRuled out: {', '.join(first.ruled_out)}."
     if first.undecided:
-        yield f"\nNot known yet: {with_names(first.undecided, names)}."
+        yield f"\nStill uncertain: {with_names(first.undecided, names)}."
     if first.remedy:
         yield f"\nTo do: {with_names(first.remedy, names)}."
     if others:

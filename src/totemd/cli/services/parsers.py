@@ -120,7 +120,7 @@ def add_cluster_commands(commands: Commands) -> None:
         "drain",
         "move all services off a node and keep them off",
         "Move all highly available services off a node until `totemctl cluster undrain`. The node keeps its vote and "
-        "its replica. The command is refused if one of its services can run on no other node.",
+        "its replica of the shared files. The command is refused if a service on the node cannot run anywhere else.",
         "cluster drain hake",
     )
     undrain = _add_change_command(

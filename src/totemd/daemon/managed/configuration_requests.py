@@ -236,7 +236,9 @@ class ConfigurationFront:
             return []
         return [change.key for change in compare(self._node.configuration, parsed).kept]
 
-    async def _check(self, text: str, remedy: str = "Keep all entries of the 'removed' section") -> None:
+    async def _check(
+        self, text: str, remedy: str = "Copy the list of removed nodes unchanged from the current corosync.conf"
+    ) -> None:
         """Validate a proposed corosync.conf. Raises ServiceError.
 
         It must parse, keep every node of the current nodelist, and keep every entry of the "removed" section.

@@ -248,8 +248,8 @@ class NodeEditor:
                 self._node.log(
                     "warning",
                     "CONFIG",
-                    "cannot save the node addresses set with --without-quorum "
-                    f"in the cluster configuration (will retry): {error}",
+                    "node addresses were changed on this host only (--without-quorum), and copying them "
+                    f"to the cluster's configuration failed (will retry): {error}",
                 )
             with trio.move_on_after(QUORUM_POLL_S if pending else inf):
                 await changed.wait()

@@ -215,5 +215,7 @@ def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Observat
     if first.committed >= first.version or any(
         decode(StoreStatus, files.status()).committed >= first.version for _ in _polls(timeout_s)
     ):
-        return Observation(Outcome.PASSED, "no write to the shared files is stuck (no test write was sent)")
+        return Observation(
+            Outcome.PASSED, "earlier writes to the shared files are all committed (no test write was sent)"
+        )
     return _timed_out("a pending write was not committed", timeout_s)

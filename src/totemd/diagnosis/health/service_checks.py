@@ -66,8 +66,8 @@ def failover(overview: Overview) -> list[Observation]:
         text = "maintenance is on, so no highly available service is restarted or moved"
         return [*found, Observation(Outcome.FAILED, text, "to end maintenance, run totemctl service maintenance off")]
     for service in overview.services:
-        if risks := "; it ".join(_risks(service, overview)):
-            found.append(_failure(service, f"{service.name} {risks}"))
+        if risks := "; ".join(_risks(service, overview)):
+            found.append(_failure(service, risks))
     return found or [Observation(Outcome.PASSED, "nothing prevents the failover of a running service")]
 
 
@@ -78,11 +78,11 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[str]:
     allowed = [node for node in service.nodes if not allow or node.nodeid in allow]
     usable = [node for node in allowed if node.nodeid not in overview.drained]
     if service.no_takeover and len(allowed) > 1:
-        yield f"has no automatic takeover because {service.no_takeover}"
+        yield f"{service.name} has no automatic takeover because {service.no_takeover}"
     if obstacles := problems(usable):
-        yield f"cannot run on {obstacles}"
+        yield f"{service.name} cannot run on {obstacles}"
     for node in usable:
         if node.failures and not node.problem:
-            yield f"failed recently on {node.name}: {node.last_failure}"
+            yield f"{service.name} failed recently on {node.name}: {node.last_failure}"
     if warnings := problems(replace(node, problem=node.warning) for node in usable):
-        yield f"has a warning on {warnings}"
+        yield f"{service.name} has a warning on {warnings}"

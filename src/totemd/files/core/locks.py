@@ -74,7 +74,7 @@ def lock_from(data: bytes) -> Lock:
                         raise BadPacket(
                             "files lock",
                             text="malformed entry in a lock's wait queue: "
-                            "expected [store incarnation id, client number, lease in ms]",
+                            "expected [id of the totemd-files process, client connection number, lease in ms]",
                         )
             return Lock(Session(incarnation, number), token, lease_ms, renewals, tuple(waiters))
         case _:

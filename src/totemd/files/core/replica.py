@@ -440,8 +440,8 @@ class Replica:
             if self.witness.view.ident and len(self.state.copies) == WITNESSED_REPLICAS:
                 raise FileError(
                     "invalid",
-                    "cannot forget a replica in a cluster with a witness: writes continue without the absent replica, "
-                    "and a new disk on its node replaces it automatically",
+                    "cannot forget a replica in a cluster with a witness. Writes continue while one replica is "
+                    "absent. If a node returns with a new disk, its new replica replaces the old one automatically",
                 )
             if self.committed < self.state.copies_since:
                 raise FileError(

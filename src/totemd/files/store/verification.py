@@ -58,7 +58,10 @@ class Finding:
 
 
 def finding_from(value: bytes) -> Finding | None:
-    """Decode a replica's verification result, or return None if `value` is malformed."""
+    """Decode the result that a node published after checking its replica for corruption.
+
+    Return None if `value` is malformed.
+    """
     try:
         fields = msgpack.unpackb(value)
     except (ValueError, TypeError):

@@ -73,7 +73,7 @@ class Resources:
                 raise InvalidDocument(f"invalid unit {unit!r}: expected NAME.service, .mount, .socket, .timer or .path")
             if _CLUSTER_UNIT.match(unit):
                 raise InvalidDocument(
-                    f"invalid unit {unit!r}: the cluster's own units must run on every node, so they cannot fail over"
+                    f"invalid unit {unit!r}: totemd and corosync units must run on every node, so they cannot fail over"
                 )
         for address in self.addresses:
             if not _is_floating_address(address):

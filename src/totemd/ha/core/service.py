@@ -160,7 +160,7 @@ class Service:
             self._stop(
                 "the node could not confirm in time that it still has quorum"
                 if ownership.token
-                else "the service has another owner"
+                else "the service is no longer assigned to this node"
             )
             if now >= ownership.stopped_by - KILL_LEAD_S and self.workload.condition is Condition.STOPPING:
                 self.workload.kill()

@@ -64,8 +64,8 @@ class Unit:
             return f"{self.name} activates {unlisted[0]}, which is not part of the service and is not stopped with it"
         if self.survives_kill and not has_watchdog:
             return (
-                f"{self.name} may stay active after being killed, so it could run on two nodes during a failover: "
-                "use --watchdog"
+                f"{self.name} is a mount or has RemainAfterExit=yes, so killing its processes may not stop it. "
+                "It could be active on two nodes during a failover: use `totemctl service add --watchdog`"
             )
         if self["UnitFileState"] == "enabled":
             return f"{self.name} is enabled at boot, but the cluster now starts it: run systemctl disable {self.name}"

@@ -63,7 +63,7 @@ def _pause(services: Services, client: Client, ident: int, given: Arguments) -> 
 def _readmit(services: Services, client: Client, ident: int, given: Arguments) -> object:
     readmissions = services.readmissions
     if readmissions is None:
-        raise ServiceError(Code.NOT_SUPPORTED, "cannot readmit a quarantined node: this node has no failure detector")
+        raise ServiceError(Code.NOT_SUPPORTED, "this daemon does not support readmitting quarantined nodes")
     readmissions.request(given["nodeid"])
     return {}
 

@@ -57,10 +57,11 @@ def _poll(services: Services, client: Client, ident: int, given: Arguments) -> o
     if endpoint is None:
         raise ServiceError(
             Code.NOT_EXIST,
-            "lease_poll: the client must first join the process group whose name is 'prefix' followed by 'instance'",
+            "lease_poll: the client must first join the process group; "
+            "the group's name is the 'prefix' argument followed by the 'instance' argument",
         )
     if services.contenders is None:
-        raise ServiceError(Code.NOT_SUPPORTED, "cannot confirm quorum: this node has no failure detector")
+        raise ServiceError(Code.NOT_SUPPORTED, "this daemon does not support the lease_poll request")
     evict = partial(client.close, "the client missed its heartbeat deadline (no lease_poll request)")
     return services.contenders.poll(endpoint, given["prefix"], given["timeout_ms"] / 1000, evict)
 

@@ -20,17 +20,17 @@ Unprivileged requests (`Request.for_readers`) are not listed, because they need 
 """
 
 CHANGES: Final = {
-    "readmit": ("operator", "the readmission of node {nodeid}"),
-    "pause": ("operator", "a pause of {seconds} s"),
-    "reload": ("operator", "a reload of the configuration"),
-    "kill": ("admin", "that node {nodeid} be stopped"),
-    "shutdown": ("admin", "a shutdown"),
-    "cluster_invite": ("admin", "a join ticket"),
-    "cluster_revoke": ("admin", "the revocation of a join ticket"),
-    "cluster_remove": ("admin", "the removal of node {node}"),
-    "config_propose": ("admin", "a configuration change"),
-    "config_rollback": ("admin", "a configuration rollback"),
-    "config_rotate_key": ("admin", "a new cluster key"),
+    "readmit": ("operator", "token {token} requested the readmission of node {nodeid}"),
+    "pause": ("operator", "token {token} requested a pause of {seconds} s"),
+    "reload": ("operator", "token {token} requested a reload of the configuration"),
+    "kill": ("admin", "token {token} requested that node {nodeid} be stopped"),
+    "shutdown": ("admin", "token {token} requested a shutdown"),
+    "cluster_invite": ("admin", "token {token} requested a join ticket"),
+    "cluster_revoke": ("admin", "token {token} requested the revocation of a join ticket"),
+    "cluster_remove": ("admin", "token {token} requested the removal of node {node}"),
+    "config_propose": ("admin", "token {token} requested a configuration change"),
+    "config_rollback": ("admin", "token {token} requested a configuration rollback"),
+    "config_rotate_key": ("admin", "token {token} requested a new cluster key"),
 }
 """The requests with which an API token may change the cluster: {name: (lowest role, text for the history)}."""
 
@@ -58,7 +58,7 @@ def authorize(services: Services, client: Client, request: Request, given: Argum
         raise ServiceError(Code.ACCESS, denial)
     if change:
         tokens.check_quorum(token)
-        _note(services, token.name, f"token {token.name} requested {change.format_map(given)}")
+        _note(services, token.name, change.format_map({**given, "token": token.name}))
 
 
 def _note(services: Services, name: str, what: str) -> None:

@@ -43,7 +43,11 @@ def plan_replacement(
     if is_leaving(configuration, node):
         raise OperatorError(f"cannot replace {name}: it is leaving the cluster. Invite a new node instead")
     if configuration.seal is None or node.uuid is None:
-        cause = "the ring is not encrypted" if configuration.seal is None else "the node has no uuid in the nodelist"
+        cause = (
+            "the ring is not encrypted"
+            if configuration.seal is None
+            else "the node's entry in corosync.conf has no uuid to identify its host"
+        )
         raise OperatorError(
             f"cannot replace {name}: {cause}, so nothing would stop the old host from rejoining. Remove the node "
             f"(totemctl cluster remove {node.nodeid}) and invite a new node"

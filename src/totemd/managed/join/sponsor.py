@@ -254,7 +254,7 @@ class Sponsor:
                 return f"node {nodeid} ({name}) at {address} did not complete its join"
             return f"node {nodeid} ({name}) joins, from {address}"
         if self._state is _SponsorState.WITHHOLDING:
-            return f"node {nodeid} ({name}) loses a vote before it is replaced by the host at {address}"
+            return f"quorum_votes of node {nodeid} ({name}) is lowered by 1 until the host at {address} replaces it"
         return f"node {nodeid} ({name}) is replaced, from {address}"
 
     def committed(self) -> list[SponsorAction]:
@@ -268,6 +268,7 @@ class Sponsor:
             return self._propose_next()
         self._claimed = False
         if self._state is _SponsorState.DONE:
+            # `totemctl` prints each stored result after the joining host's name and address.
             self._record_use("did not complete its join, and was dropped from the nodelist")
             self._tickets.release(self._hello.uuid, aborted=True)
             self.forget()

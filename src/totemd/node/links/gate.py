@@ -191,7 +191,10 @@ class Gate:
 
     def _check(self, packet: Packet, claimed: NodeId) -> None:
         if claimed not in self._listed or (isinstance(packet, Join) and claimed not in self._may_join):
-            raise BadPacket("node is not in the nodelist", f"the packet claims to come from node {claimed}")
+            raise BadPacket(
+                "node is not in the nodelist",
+                f"the packet names node {claimed} as its sender, but that node is not allowed in the ring",
+            )
         if isinstance(packet, Mcast):
             if packet.sender != packet.system_from:
                 raise BadPacket(

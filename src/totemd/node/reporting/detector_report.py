@@ -21,7 +21,7 @@ from totemd.wire.heartbeat import Condition
 
 QUARANTINE: Final = "quarantine"
 """Identifier of the status warning that a node is quarantined: kept out of the ring because its links are bad."""
-_WHY_WITHHELD: Final = "after a restart or membership change, so that no vote counts in two partitions at once"
+_WHY_WITHHELD: Final = "after a restart or membership change, this delay keeps a vote from counting in two partitions"
 
 
 def without_lease(core: Core) -> list[NodeId]:
@@ -83,10 +83,10 @@ def missing_grants(core: Core, now: float) -> str | None:
     parts = []
     if core.me in held.withheld:
         wait_s = ceil(max(0.0, held.owes(held.members) - now))
-        parts.append(f"this node withholds its vote for another {wait_s} s {_WHY_WITHHELD}")
+        parts.append(f"this node withholds its vote for another {wait_s} s ({_WHY_WITHHELD})")
     if others := tuple(sorted(held.withheld - {core.me})):
         withhold = "withholds its vote" if len(others) == 1 else "withhold their votes"
-        parts.append(f"{listed(others)} {withhold} {_WHY_WITHHELD}")
+        parts.append(f"{listed(others)} {withhold} ({_WHY_WITHHELD})")
     if lapsed := tuple(sorted(set(held.members) - counted - held.withheld)):
         parts.append(
             f"votes from {listed(lapsed)} were not confirmed in time and do not count (the quorum lease has lapsed)"

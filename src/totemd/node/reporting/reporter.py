@@ -250,7 +250,7 @@ class Reporter:
         nothing if `nodeid` is another node, which records its own pauses.
         """
         if nodeid == self._context.nodeid:
-            text = f"node {nodeid} announced a pause of up to {seconds} s"
+            text = f"node {nodeid} announced that it may be unresponsive for up to {seconds} s (totemctl pause)"
             self._note("pause", EventKind.PAUSE, text, (nodeid,), {"seconds": seconds})
 
     # The configuration
@@ -316,11 +316,11 @@ class Reporter:
     def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
         """Record in the cluster's event log that this node's daemon stalled for `seconds`.
 
-        The entry reads "the daemon of node N <what> for <seconds> s". `pressure` is the host's pressure stall
+        `what` gives the cause, such as "the process was not scheduled". `pressure` is the host's pressure stall
         information (Linux PSI), as a percentage for each resource.
         """
         me = self._context.nodeid
-        text = f"the daemon of node {me} {what} for {seconds:.1f} s"
+        text = f"the daemon of node {me} was unresponsive for {seconds:.1f} s ({what})"
         details = {"seconds": round(seconds, 3), "what": what, "pressure": pressure}
         self._note("stalled", EventKind.STALLED, text, (me,), details)
 

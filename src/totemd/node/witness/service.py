@@ -148,7 +148,10 @@ class WitnessService:
 
         def committed(outcome: Outcome) -> None:
             why = "; ".join(filter(None, [outcome.why, *outcome.reasons.values()]))
-            error = f"this node has the witness's vote, but cannot commit the local corosync.conf ({why}); try again"
+            error = (
+                "the takeover is incomplete: this node got the witness's vote, but could not make its corosync.conf "
+                f"the cluster's newest version ({why}); try again"
+            )
             done(None if outcome.accepted else error)
 
         self._update_vote()

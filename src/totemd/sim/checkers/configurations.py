@@ -95,8 +95,8 @@ def transitional_members(chronicle: IndexedHistory, limits: Limits) -> Iterator[
                 origin = came[ring].get(nodeid, spans[0].ring)
                 if origin != spans[0].ring:
                     text = (
-                        f"node {nodeid} is a transitional member from ring {spans[0].ring} to {ring}, but its "
-                        f"previous ring was {origin}"
+                        f"node {nodeid} is in the transitional configuration between rings {spans[0].ring} "
+                        f"and {ring}, but its previous ring was {origin}"
                     )
                     yield text, transition.time
 

@@ -208,8 +208,8 @@ class _SameViews:
         strangers = sorted(process for process in view or () if process[0] not in span.configured.members)
         if strangers:
             text = (
-                f"{span.story.node_label} has synchronized ring {self.ring}, but its group still has the processes "
-                f"{strangers} of nodes outside the ring"
+                f"{span.story.node_label} finished synchronization in ring {self.ring}, but still lists CPG members "
+                f"on nodes outside the ring: {strangers}"
             )
             yield text, event.time
 

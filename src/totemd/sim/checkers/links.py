@@ -59,8 +59,8 @@ def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
         ]
         if len(inside) < size:
             text = (
-                f"ring too small: despite the cut links {_text(stay)}, {size} nodes could form a ring, but only "
-                f"{len(inside)} nodes are in a ring of that size"
+                f"ring too small: despite the cut links {_text(stay)}, a ring of {size} nodes is possible, but only "
+                f"{len(inside)} nodes report a membership of at least that size"
             )
             yield text, stay.until
             continue

@@ -122,10 +122,11 @@ class ServiceCluster:
         elif action.verb == "service_policy":
             self._admin.set_policy(first, *rest)
         elif action.verb == "service_steady":
-            self._expect_running("at the start of a period in which all services must keep running")
+            self._expect_running("all services must be running when the schedule reaches service_steady")
             self.checker.steady_until = sim.now + first
         elif action.verb == "service_leaves":
-            sim.at(sim.now + first, self._expect_running, f"{first:g} s after node {action.node} failed", action.node)
+            rule = f"services must fail over within {first:g} s after node {action.node} fails"
+            sim.at(sim.now + first, self._expect_running, rule, action.node)
         elif action.node in self._runners and not sim.is_calm:
             self._inject(action.verb, action.node, min(first, sim.schedule.calm_s - sim.now))
 
@@ -159,9 +160,9 @@ class ServiceCluster:
         known = {name for systemd in self._hosts.values() for name in systemd.units}
         return sorted((known if snapshot is None else snapshot.definitions.keys()) - running)
 
-    def _expect_running(self, when: str, without: NodeId = 0) -> None:
+    def _expect_running(self, rule: str, without: NodeId = 0) -> None:
         if missing := self._not_running(without):
-            self._sim.violated("a service fails over", "OWN-5", f"service {missing[0]} has no new owner {when}")
+            self._sim.violated("a service fails over", "OWN-5", f"service {missing[0]} has no new owner, but {rule}")
 
     def finish(self) -> None:
         """At the end of a simulation, check that all services can be started. Then stop totemd-services everywhere."""
@@ -181,6 +182,6 @@ class ServiceCluster:
                     admin.take_over(name)
             within_s = RECOVERY_S + self.checker.takeover_s
             sim.run_until(sim.now + within_s, lambda: not (admin.pending or self._not_running()))
-            self._expect_running(f"{within_s:.1f} s after the cluster has settled")
+            self._expect_running(f"all services must be running {within_s:.1f} s after the cluster has settled")
         self._is_finished, self.checker.steady_until = True, 0.0
         self._update_runners()

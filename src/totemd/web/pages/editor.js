@@ -65,7 +65,7 @@ async function editConfiguration() {
   save.onclick = async () => {
     const applied = await confirmAction({
       title: "Apply the configuration",
-      risk: "The change takes effect on all nodes at once. If quorum is then lost, the nodes roll back where that is safe.",
+      risk: "The change takes effect on all nodes at once. If quorum is then lost, the change is rolled back, unless it affects votes, quorum options or keys.",
       request: "PUT /configuration",
       headers: { "If-Match": `"${active.version}"` },
       body: { text: read() },
