@@ -45,9 +45,9 @@ if TYPE_CHECKING:
 else:
 
     def replace(one, **changes):
-        """Return a copy of a record with the fields in `changes` replaced.
+        """Return a copy of the record `one`, with the fields given as keyword arguments replaced.
 
-        Only records with at least two fields are supported.
+        The record must have at least two fields, because `attrgetter` returns no tuple for a single field.
         """
         # Three times as fast as `dataclasses.replace`.
         kind = one.__class__

@@ -279,8 +279,11 @@ class AlertPolicy:
     def _track_clearing(self, present: Collection[Key], now: float) -> None:
         """Update the timers that decide when a reported problem counts as over.
 
-        `present` holds the problems that exist now. A timer starts when its problem disappears, and is cancelled if the
-        problem returns in time. A later return fires a new alert, even if the old alert is still open.
+        `present` holds the problems that exist now. A timer starts when a problem disappears. If the problem returns
+        before the timer expires, the timer is cancelled and no new alert fires.
+
+        After expiry, a recurrence fires a new alert. The old alert may still be open then, because one alert can cover
+        several problems.
         """
         alerted = self._alerted_keys(now)
         open_alerts = Counter(key for trouble in self._open.values() for key in trouble.keys)

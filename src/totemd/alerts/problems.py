@@ -70,10 +70,10 @@ def is_local(keys: Collection[Key]) -> bool:
 
 
 def check_of(key: Key) -> str:
-    """Extract the kind of problem from an alert's deduplication key.
+    """Return the kind of problem, such as "quorum", from an alert's deduplication key.
 
-    The result is usually the id of the failed health check. For the checks in `DIAGNOSED`, it names the diagnosed
-    cause.
+    The kind is usually the id of the failed health check. Some checks can fail for several independent reasons, and
+    each of those reasons is a kind of its own.
     """
     return key[0].removeprefix(LOCAL).partition("/")[0]
 

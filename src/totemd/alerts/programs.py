@@ -54,7 +54,7 @@ class Program:
 
 @record
 class Outcome:
-    """The result of running one handler."""
+    """The result of running one alert handler, a program that passes an alert on."""
 
     program: str
     problem: str
@@ -201,7 +201,7 @@ async def _wait_for_exit(process: trio.Process, output: bytearray) -> str:
 
 
 def outcome_lines(outcomes: Collection[Outcome]) -> Iterator[str]:
-    """Yield a line of text for each handler's result."""
+    """Yield one line of text per alert handler, saying whether it succeeded and how long it ran."""
     for outcome in outcomes:
         last = next((line for line in reversed(outcome.output.splitlines()) if line.strip()), "")
         detail = f": {printable(last.strip())[:200]}" if last and outcome.problem else ""

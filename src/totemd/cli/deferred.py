@@ -20,7 +20,7 @@ class _Deferred(ModuleType):
 
 
 def defer(*names: str) -> None:
-    """Defer loading these top-level modules until first use. Modules that are already loaded are unaffected."""
+    """Make each top-level module named in the arguments load on first use, unless it is already loaded."""
     for name in names:
         if name not in sys.modules:
             sys.modules[name] = _Deferred(name)

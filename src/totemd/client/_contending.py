@@ -48,7 +48,8 @@ async def poll_lease(
     - `interval()` returns the number of seconds between polls.
     - `timeout_s` is how long totemd waits for the next poll before it closes the connection.
     - `polled(reply, sent_at, now)` is called after each poll.
-    - `failed(error)` is called after an error. `polled` is first called with an empty reply.
+    - `failed(error)` is called after each error. Just before, `polled` gets an empty reply, so that the caller stops
+      relying on the last successful poll.
     """
     while True:
         try:

@@ -81,7 +81,7 @@ class ChangeOutcome:
     """Keys whose new values take effect only when the daemons are restarted."""
 
     def explained(self) -> str:
-        """Return the reasons for the rejection as one line."""
+        """Return one line that says why the proposed corosync.conf change was rejected."""
         words = [f"{reason.name or f'node {reason.nodeid}'}: {reason.reason}" for reason in self.reasons]
         return "; ".join([self.why, *words] if self.why else words) or "it was refused"
 

@@ -45,7 +45,10 @@ def read_ident(table: Table, key: str) -> str | None:
 
 
 def read_public_key(table: Table) -> bytes | None:
-    """Return the decoded `public_key`, or None if it is absent. Raise ConfigError if it is invalid."""
+    """Decode the `public_key` option in `table`, the corosync.conf section of a node or witness server.
+
+    Return None if the option is absent. Raise ConfigError if it is invalid.
+    """
     text = table.text("public_key")
     if text is None:
         return None

@@ -145,7 +145,7 @@ def link_number(key: str) -> int | None:
 
 
 class Schema:
-    """The table of directives, with lookup methods."""
+    """The set of all known corosync.conf options, which can be looked up by section and key."""
 
     def __init__(self, directives: tuple[Directive, ...], free_sections: tuple[str, ...]) -> None:
         self.directives = directives

@@ -60,9 +60,9 @@ class CrashNotifier:
     def __init__(self) -> None:
         """Start the helper process that tells the other nodes if the daemon crashes.
 
-        If the daemon is PID 1, the helper takes over that pid, and the daemon continues in a forked child.
+        The helper must outlive the daemon, but in a container no process outlives PID 1. So a daemon that is PID 1
+        forks: the parent becomes the helper, and the child continues as the daemon.
         """
-        # In a container, no process outlives PID 1. The helper must outlive the daemon, so it takes over as PID 1.
         self.hindrance: str | None = None
         """The reason why the helper process that reports a daemon crash could not be started, or None."""
         self._pid = 0

@@ -23,7 +23,7 @@ def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Exp
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Report each node that recently saved data to a local file because a write to the shared files failed."""
+    """Report each node that recently failed to write a shared file, and kept the new content on its local disk."""
     # Only each node's latest failure is reported, and only if the other nodes learned of it within the last ten
     # minutes.
     latest = {event.node: event for event in events if event.kind == "file_rescued"}

@@ -2,24 +2,26 @@
 
     upper.message_delivered <- Reassembly <- packet_delivered        multicast -> Packer -> ring.submit
 
-A new ring goes through two phases, each with its own send queue and its own set of reassembly buffers. Until the
-services are synchronized, their messages use the transitional queue and buffers. Messages left over from the old ring
-wait in the regular ones until `synchronization_completed`.
+A new ring goes through two phases. Each has its own send queue and reassembly buffers.
 
-Senders and receivers switch phases at the same position in the total order, so packets always reach the right buffers:
+1. Synchronization: the services exchange their state. Messages left over from the old ring wait. The code calls this
+   phase's queue and buffers "transitional", which does not refer to Totem's transitional configuration.
+2. Regular operation: the waiting messages and all new ones are sent (`synchronization_completed`).
 
-- A sender enters the transitional phase when the ring is installed.
-- A receiver enters it between the old ring's last packet and the new ring's first (`switch_reassembly`).
-- Both enter the regular phase when the last synchronization barrier is delivered.
+All nodes switch phases at the same position in the message order, so packets always reach the right buffers:
+
+- A sender enters phase 1 when the ring is installed.
+- A receiver enters phase 1 between the old ring's last packet and the new ring's first (`switch_reassembly`).
+- Both enter phase 2 when the last synchronization barrier is delivered.
 
 This layer also prevents four errors that corosync has:
 
 - The sender's switch could split a message between the queues. So the packer never holds part of a message.
 - A message could be sent partly on one ring and partly on the next, whose new members never get its start. So it is
   resent whole, after a packet that makes the old members discard their part.
-- A packet could still be in the transitional queue at the last barrier, and stay there until the next synchronization.
-- A node that delivers the last barrier late could send a transitional packet after it, which the others would
-  reassemble in their regular buffers.
+- A packet could still be in the phase 1 queue at the last barrier, and stay there until the next synchronization.
+- A node that delivers the last barrier late could send a phase 1 packet after it. The other nodes would reassemble
+  that packet in their phase 2 buffers.
 
 To prevent the last two errors, ordinary messages are held back until synchronization has ended:
 `multicast(..., after_sync=True)`.
@@ -276,10 +278,13 @@ class Groups:
         return available >= size // self._per_packet + 1
 
     def _may_send(self) -> bool:
-        """Return whether a new message can be queued without overtaking messages that were held back.
+        """Return whether a new message may enter the send queue now.
 
-        Ordinary messages are held back during service synchronization, and the result is then always True. Afterwards,
-        this method first tries to queue the held messages, and returns False if some do not fit.
+        During service synchronization, ordinary messages are set aside in a backlog. Synchronization messages are meant
+        to overtake them, so the result is True.
+
+        Afterwards, the backlog must go first. This method moves it to the send queue, and returns False if it does not
+        all fit.
         """
         if self._held and self._synchronized:
             self._release()

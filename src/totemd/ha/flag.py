@@ -1,4 +1,7 @@
-"""A flag file that exists while services are defined. systemd watches it in order to start totemd-services."""
+"""Maintains the flag file that makes systemd start totemd-services.
+
+The file exists while at least one highly available service is defined.
+"""
 
 from pathlib import Path
 from typing import Final
@@ -22,7 +25,10 @@ class ServicesFlag:
         self.update()
 
     def update(self, _changes: object = None) -> None:
-        """Create the flag file if any highly available service is defined, and otherwise remove it."""
+        """Create or remove the flag file that makes systemd start totemd-services.
+
+        The file must exist exactly while at least one highly available service is defined.
+        """
         tree = self._state.tree
         directory = tree.find(DEFINITIONS)
         defined = directory is not None and tree.has_children(directory)

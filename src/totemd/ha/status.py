@@ -125,7 +125,7 @@ class View:
         return Overview(tuple(map(self.service, self.names)), policy.maintenance, drained, invalid)
 
     def service(self, name: str) -> ServiceStatus:
-        """Return the state of the service `name`, which must be in `names`."""
+        """Return the status of the highly available service `name`, which must exist."""
         definition, found = self.snapshot.definitions.get(name), self.held(name)
         nodes = self._fitness(self.placement(name)) if definition else ()
         if definition is None:

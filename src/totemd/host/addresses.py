@@ -87,7 +87,7 @@ class AddressMonitor:
     """A netlink socket that becomes readable when an interface or address is added, changed or removed."""
 
     def __init__(self) -> None:
-        """Subscribe to the kernel's notifications. Raises OSError."""
+        """Subscribe to netlink notifications of network interface and IP address changes. Raises OSError."""
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         self._socket = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
         try:

@@ -56,9 +56,9 @@ class Pressure:
     def look(self) -> float:
         """Return the daemon's average scheduling delay since the last call, in seconds.
 
-        Call this regularly, because it also resets the baseline for `Pressure.during`.
+        Call this regularly. `Pressure.during` attributes all waiting time since the last call to a stall of the daemon,
+        so rare calls would inflate its figures.
         """
-        # Without a fresh baseline, `during` would attribute old waits to a later stall.
         waits = self._cpu_waits()
         self._before = self._waited_s(waits)
         (waited_before_ns, slices_before), self._last_cpu_waits = self._last_cpu_waits, waits or (0, 0)

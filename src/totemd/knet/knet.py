@@ -157,7 +157,7 @@ class Knet:
         self._watch.take(link for peer in self.others() for link in peer.links.values())
 
     def interface_carries(self, number: int, mtu_bytes: int, now: float) -> None:
-        """Set the MTU of the local interface that link `number` uses."""
+        """Record that the local network interface used by link `number` has an MTU of `mtu_bytes`."""
         self._interfaces[number] = mtu_bytes
         for peer in self.others():
             if number in peer.links:

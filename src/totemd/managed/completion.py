@@ -47,7 +47,7 @@ class AlreadyCompleted(OperatorError):
 class Completion:
     """An edit of corosync.conf that is one step in adding or removing a node. `kind` is one of:
 
-    - "count": give a new node one more vote.
+    - "count": raise a new node's quorum_votes by one. A new node starts at 0, and gains its votes one edit at a time.
     - "abort-join": drop a new node that never entered the ring.
     - "leave": permanently remove a leaving node.
     """

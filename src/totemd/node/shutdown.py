@@ -107,10 +107,9 @@ class NodeShutdown:
     def look(self) -> None:
         """Leave the ring at once if a membership change has begun while this node is shutting down.
 
-        Without a membership change, a clean shutdown waits until the local clients' cpg leave messages are delivered.
+        A shutdown normally waits until the local clients' cpg leave messages are delivered. Skipping that wait lets
+        nodes that are stopped together leave in a single membership change.
         """
-        # Do not wait for the cpg leave messages. If several nodes are stopped together, they then all leave in the
-        # membership change that the first one started, instead of causing a second.
         if self._leave_now is not None and self._ring.state is not State.OPERATIONAL:
             self._leave_now()
 

@@ -10,7 +10,7 @@ class Upcalls:
     """
 
     def connect(self, groups: Groups) -> None:
-        """Point the callbacks at the methods of `groups`, the layer that corresponds to corosync's totempg."""
+        """Route the Totem ring's message, token and membership callbacks to `groups` (corosync's totempg)."""
         self.packet_delivered = groups.packet_delivered
         self.membership_changed = groups.membership_changed
         self.token_received = groups.token_received

@@ -657,7 +657,8 @@ class SimulatedStore:
     def ended(self, *, survives: bool) -> None:
         """Complete or discard the pending disk write when this simulated totemd-files process dies.
 
-        `survives` says whether the write reaches the disk. It has no effect if the process was already killed.
+        `survives` says whether the write reaches the disk. After `kill`, further calls do nothing, because `kill` has
+        already decided that.
         """
         if survives and not self._is_killed:
             self._disk.write(self._writing)

@@ -45,7 +45,8 @@ def _choose_endpoints(count: int) -> list[Endpoint]:
 def _bind(nodes: list[Endpoint]) -> dict[Endpoint, socket.socket]:
     """Open the UDP sockets on which the relay intercepts the nodes' traffic, and return them by (address, port).
 
-    Every combination of the nodes' addresses and ports is bound, except those on which the daemons themselves listen.
+    Each test node has a different port, but assumes that its peers use the same port as it does. So node A sends to
+    node B at (B's address, A's port), where no daemon listens. The relay binds all these mixed pairs.
     """
     sockets = {}
     with ExitStack() as opened:

@@ -1,4 +1,4 @@
-"""Keeps one hour of measurements, and lays them out as line charts."""
+"""The web UI's line charts of the last hour: member count, message rate, latency and packet loss."""
 
 from collections import deque
 from collections.abc import Sequence

@@ -34,12 +34,15 @@ class LoginSocket:
     """The web server's Unix socket listener, which answers `totemctl web login` and `totemctl web token`."""
 
     def __init__(self, directory: Path, answer: Answer) -> None:
-        """Bind the socket. Raise MachineError if it is already in use."""
+        """Bind the Unix socket in `directory` through which totemctl talks to the web server.
+
+        Raise MachineError if the socket is already in use.
+        """
         self._listener = Listener(directory / SOCKET_NAME, 0o660)
         self._answer = answer
 
     async def run(self) -> None:
-        """Accept connections until cancelled."""
+        """Accept connections from totemctl until cancelled."""
         listening = trio.socket.from_stdlib_socket(self._listener.socket)
         try:
             await trio.serve_listeners(self._serve, [trio.SocketListener(listening)])

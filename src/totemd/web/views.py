@@ -174,7 +174,10 @@ class Views:
         return time.time(), await trio.to_thread.run_sync(_diagnose, arguments)
 
     async def commands(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
-        """Build the page with the cluster-wide management actions, and this node's join tickets."""
+        """Build the web page with the cluster-wide management actions.
+
+        Administrators also see the tickets (invitations for new hosts to join) that this node has issued.
+        """
         tickets = []
         if caller.has_role("admin"):
             with suppress(TotemdClientError), trio.move_on_after(REPLY_TIMEOUT_S):

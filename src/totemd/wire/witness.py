@@ -105,10 +105,15 @@ class WitnessRecord:
 
 @record
 class Request:
-    """A node's request to the witness server, for example to obtain the witness's vote.
+    """A node's request to the witness server, for example to obtain the witness's tie-breaking vote.
 
-    `nodes`, `config_version`, `store`, `floor` and `files_alone` are values for the server to save in the cluster's
-    `WitnessRecord`.
+    These fields are values for the server to save:
+
+    - `nodes`: the public keys of the cluster's nodes.
+    - `config_version`: the lowest corosync.conf version that is not out of date.
+    - `store`: the id of the replicated file system.
+    - `floor`: the lowest version of that file system that is not out of date.
+    - `files_alone`: whether the node with the witness's vote may accept file writes without its peer.
     """
 
     witness: bytes
@@ -193,7 +198,7 @@ class PeerState:
 
 
 class StoreState(StrEnum):
-    """The state of the local replica of the shared files, relative to the other node's replica."""
+    """The state of this node's replica of the shared files, relative to its peer's in a two-node cluster."""
 
     ALONE = "alone"
     """This replica is asking for permission to accept writes without the other node's replica."""

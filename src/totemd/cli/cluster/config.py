@@ -149,7 +149,10 @@ def keygen(arguments: Namespace) -> int:
 
 
 def _write_key(file: Path, descriptor: int) -> None:
-    """Write a new key and flush it to disk. Raise OSError unless all of it was written."""
+    """Write a new random cluster key (authkey) to `file`, which is open as `descriptor`, and flush it to disk.
+
+    Raise OSError unless the whole key was written.
+    """
     if os.write(descriptor, os.urandom(KEY_SIZE)) != KEY_SIZE:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     os.fsync(descriptor)

@@ -133,7 +133,7 @@ examples:
 class _ExactTimeout(argparse.Action):
     """The argparse action for `totemctl cluster join --timeout`, which sets a fixed timeout.
 
-    Without the option, the timeout grows with the number of nodes that may join with the same ticket.
+    Without the option, the timeout grows with the number of hosts that `totemctl cluster invite` invited together.
     """
 
     def __call__(

@@ -68,7 +68,10 @@ def _options(arguments: Namespace) -> str:
 
 
 def _keyfile_hint(document: Section, keyfile: Path) -> str:
-    """Return a hint about --keyfile if the ring is encrypted and the key is not at the configured path."""
+    """Return a message that the key file is missing, with the advice to give totemctl the daemon's --keyfile.
+
+    Return "" if `keyfile` exists, or if the corosync.conf `document` does not enable encryption.
+    """
     if keyfile.is_file() or value_of(document, "totem", "crypto_cipher") in (None, "none"):
         return ""
     return (

@@ -52,19 +52,19 @@ The fencing token is a number that increases with each new holder of the lock.
 
 
 class TakenError(CommandError):
-    """Another client holds the lock."""
+    """Another client holds the cluster lock that `totemctl lock` asked for."""
 
     exit_status = TAKEN
 
 
 class LostError(CommandError):
-    """The lock was lost, and the command was stopped."""
+    """`totemctl lock NAME -- COMMAND` lost the cluster lock, and therefore stopped COMMAND."""
 
     exit_status = LOST
 
 
 class CannotRunError(CommandError):
-    """The command does not exist or cannot be executed."""
+    """The command given to `totemctl lock` does not exist or cannot be executed."""
 
     def __init__(self, command: str, error: OSError) -> None:
         super().__init__(f"cannot run {command!r}: {error.strerror}")
@@ -121,7 +121,7 @@ def _kill_leftovers() -> None:
 
 
 def _hold_lock(arguments: Namespace, command: list[str], parent: int) -> int:
-    """Hold the lock while the command runs; return its exit status."""
+    """Run the command given to `totemctl lock` while holding the cluster lock. Return the exit status."""
     descendants.become_subreaper()
     run = _SupervisorHandle(command, parent, pid_namespace=arguments.pid_namespace)
     with connected(arguments, at_once=False) as files:

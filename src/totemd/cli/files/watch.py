@@ -55,8 +55,7 @@ def watch(arguments: Namespace) -> int:
 
 
 def _warn_of_link(files: Files, path: str) -> None:
-    """Warn if the watched path, or one of its parent directories, is a symbolic link."""
-    # Programs that read the path follow the link, but the watch does not report changes of the link's target.
+    """Warn if the watched path leads through a symbolic link, because changes to its target are not reported."""
     names = split(path)
     for depth in range(1, len(names) + 1):
         above = "/" + "/".join(names[:depth])

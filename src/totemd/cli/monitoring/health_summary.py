@@ -21,9 +21,10 @@ def verdict_text(results: Sequence[Result]) -> str:
 
 
 def service_texts(results: Sequence[Result]) -> list[str]:
-    """Return the status lines that say where the highly available services run.
+    """Return the status lines that say where the highly available services run, if all are healthy.
 
-    Return an empty list if no service is defined, or if a service has a problem.
+    Failures are left out, because they are shown with the other health problems. The list is also empty if no service
+    is defined.
     """
     found = [each.observation for each in results if each.id == SERVICES.id]
     return [each.evidence for each in found if each.outcome is Outcome.PASSED]

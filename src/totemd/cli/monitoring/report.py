@@ -137,7 +137,11 @@ def _command_output(name: str, command: tuple[str, ...]) -> str:
 
 
 def pack(directory: str, parts: Mapping[str, str]) -> bytes:
-    """Return a tar.gz archive with one file for each part of a report. Keys and tickets are masked."""
+    """Return the diagnostic report as a tar.gz archive. `parts` maps file names to their texts.
+
+    The files are placed under `directory`. Secrets, such as encryption keys and tickets for joining the cluster, are
+    masked.
+    """
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for name, text in sorted(parts.items()):

@@ -179,7 +179,10 @@ class ClientDirectory:
     """
 
     def __init__(self, owner: Credentials, descriptor: int) -> None:
-        """Create the directory for the connection with socket `descriptor`. Raises OSError."""
+        """Create the directory for the shared memory files of one libqb client connection. Raises OSError.
+
+        `owner` identifies the client, and `descriptor` is the connection's socket.
+        """
         prefix = f"{DIRECTORY_PREFIX}{os.getpid()}-{owner.pid}-{descriptor}-"
         self.path = Path(tempfile.mkdtemp(prefix=prefix, dir=DIRECTORY))
         self._owner = owner

@@ -68,7 +68,10 @@ class AddressQuery:
         self._socket.close()
 
     def poll(self) -> None:
-        """Advance the query without blocking: handle the other nodes' replies, and send any requests that are due."""
+        """Continue asking the other nodes whether this node's IP address was changed while it was stopped.
+
+        Handle their replies and send any requests that are due, without blocking.
+        """
         now = time.monotonic()
         datagrams: list[tuple[bytes, str]] = []
         drain(self._socket, datagrams, BATCH_MAX, Counter())

@@ -332,12 +332,11 @@ class ClusterFront:
         return self._removal_reply(plan, outcome)
 
     async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
-        """Lower the quorum_votes of a node that is about to be removed from the cluster, until it has only one vote.
+        """Prepare to remove the node named in `plan`, by lowering its quorum_votes to 1.
 
-        `plan` identifies the node. Each vote is taken away by a separate cluster-wide change of corosync.conf.
+        Each change of corosync.conf takes away only one vote, so that the majorities before and after it always
+        overlap. The removal itself then takes away the last vote.
         """
-        # Each configuration change takes away a single vote, so that a majority before the change always overlaps a
-        # majority after it.
         while (node := self.configuration.node(plan.nodeid)) is not None and node.quorum_votes > 1:
             votes = node.quorum_votes - 1
             what = f"node {plan.nodeid} ({plan.name}) has {votes} vote{'' if votes == 1 else 's'} left"
@@ -429,7 +428,8 @@ class ClusterFront:
         The host sends test packets to each online member. Each reply contains a secret value, which the host must
         present as proof that the reply arrived.
 
-        Return the test instructions for the host, and the secret values expected for link 0.
+        Return the test instructions, and the secret values expected for link 0. The values for other links depend on
+        the host's addresses on those links, which it reports later.
         """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)

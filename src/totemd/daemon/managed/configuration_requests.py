@@ -241,7 +241,8 @@ class ConfigurationFront:
     ) -> None:
         """Validate a proposed corosync.conf. Raises ServiceError.
 
-        It must parse, keep every node of the current nodelist, and keep every entry of the "removed" section.
+        The text must parse, and must keep every node of the current nodelist. It must also keep every entry of the
+        "removed" section, which stops removed nodes from rejoining the cluster.
         """
         # Only `totemctl cluster remove` may drop a node from the nodelist. It adds an entry to the "removed" section,
         # which keeps the node out and must stay.

@@ -69,10 +69,10 @@ class KeyFile:
         self.write(key_ring if found is None else _with_new_sending_key(found, key_ring))
 
     def use(self) -> None:
-        """Mark the encryption key file in use as this daemon's own, by saving the file's SHA-256.
+        """Save the SHA-256 of the current encryption key file, so that the daemon can recognize the file later.
 
-        Key rotation checks the hash, to avoid overwriting an unrelated file if totem.keyfile is wrong. Raises
-        MachineError.
+        Key rotation checks this hash before it overwrites the file. That protects an unrelated file if totem.keyfile is
+        wrong. Raise MachineError if the key file cannot be read.
         """
         found = self._read(self.path)
         if found is None:

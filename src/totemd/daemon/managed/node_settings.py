@@ -280,9 +280,10 @@ class NodeEditor:
 
 
 def _prune(state_dir: Path, text: str) -> list[ProvisionalAddress]:
-    """Delete the obsolete address changes made with --without-quorum, and return those still pending.
+    """Delete the obsolete node address overrides from `state_dir`, and return the remaining ones.
 
-    A change is obsolete if the corosync.conf `text` no longer has the address that it replaces.
+    `totemctl cluster node set --without-quorum` stores such an override to replace a node's old IP address on this host
+    only. An override is obsolete once the corosync.conf `text` no longer has the old address.
     """
     stored = load_provisional(state_dir)
     pending = applicable(text, stored) if stored else []

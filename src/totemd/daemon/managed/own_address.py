@@ -93,7 +93,7 @@ class AddressSearch:
             self._query = AddressQuery(self._configuration, load_identity(self._state_dir))
 
     def close(self) -> None:
-        """Close the query's sockets, so that the daemon can bind the ring's port."""
+        """Stop asking the other nodes for this node's current IP address, so that the ring's port is free."""
         if self._query is not None:
             self._query.close()
             self._query = None

@@ -50,10 +50,11 @@ class PathAllowlist:
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
-        """Initialize the allowed paths from `configuration`, when the daemon starts.
+        """Record, at daemon startup, the local paths that later versions of corosync.conf may write to.
 
-        Later changes of corosync.conf must keep the same state directory. On the first start, this also saves the
-        configured log file paths that are outside /var/log, so that they stay allowed.
+        - The state directory must remain the one in `configuration`.
+        - Log files must be under /var/log. Other log paths stay allowed only if they were configured at the first
+          start, which saves them to disk.
         """
         self._state_dir = configuration.system.state_dir
         if self._allowed is None:

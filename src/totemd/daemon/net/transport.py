@@ -169,9 +169,10 @@ class Transport:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
     def wake_for_messages(self, wake: bool) -> None:
-        """Set whether a packet arriving on a message socket wakes the event loop.
+        """Set whether the sockets that receive ring messages wake the event loop.
 
-        Unless `has_token_socket` is true, tokens can arrive on those sockets too, and are affected in the same way.
+        The daemon turns wake-ups off in order to read messages in batches. If the transport has no separate socket for
+        tokens, the setting applies to tokens too.
         """
         for descriptor in (self.data_descriptor, self.further_descriptor):
             if descriptor >= 0:

@@ -30,7 +30,8 @@ async def witness_objection(node: Node, client: WitnessClient, proposed: Configu
 def _retirement_objection(node: Node, proposed: Configuration) -> str:
     """Return why a new third node cannot replace the witness of a two-node cluster yet, or "" if it can.
 
-    While this node depends on the witness's vote, removing the witness would make the shared files read-only.
+    While this node has the witness's tie-breaking vote, its replica of the shared files may be the only current one.
+    Without the witness, one replica is not a majority, so the files would become read-only.
     """
     if len(proposed.voter_keys) > 2 and node.witness is not None and node.witness.exchange.holds:
         return (

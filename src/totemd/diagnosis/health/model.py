@@ -181,7 +181,7 @@ class Result:
 
     @property
     def subject(self) -> str:
-        """The affected service or nodes, such as "service:web" or "node:2,3", or else "cluster"."""
+        """The subject of this health check result, such as "service:web", "node:2,3" or "cluster"."""
         if self.observation.service:
             return f"service:{self.observation.service}"
         nodes = self.observation.nodes

@@ -171,9 +171,9 @@ def verdict(results: Sequence[Result]) -> Verdict:
 def is_ready(results: Sequence[Result]) -> bool:
     """Return whether this node is ready to serve clients, meaning that its critical health checks have passed.
 
-    The check of the highly available services is ignored.
+    The check of the highly available services is ignored. Otherwise, one failed service would take every node out of a
+    load balancer.
     """
-    # One failed service would otherwise take every node out of a load balancer.
     return not concerns([each for each in results if each.severity is Severity.CRITICAL and each.id != SERVICES.id])
 
 

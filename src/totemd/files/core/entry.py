@@ -65,14 +65,14 @@ class Entry:
     """A file's content, or a link's target."""
 
     def digest(self) -> int:
-        """Return a 64-bit digest of the entry."""
+        """Return a 64-bit hash of the metadata and content of this file, directory or symbolic link."""
         # The version already identifies the content, so a CRC need only detect corruption. A hash takes seven times as
         # long.
         content = _CONTENT.pack(len(self.data), crc32(self.data))
         return int.from_bytes(blake2b(_pack(self, content), digest_size=8).digest(), "big")
 
     def encode(self) -> bytes:
-        """Serialize the entry for other replicas and the disk."""
+        """Serialize this file, directory or symbolic link, for other replicas and the disk."""
         return _pack(self, self.data)
 
 
@@ -99,7 +99,10 @@ _TYPES: Final = [int, int, str, int, int, int, int, str, str, bytes]
 
 
 def entry_from(fields: object) -> Entry:
-    """Build an entry from unpacked fields. Raise BadPacket if they are invalid."""
+    """Build the `Entry` of a file, directory or symbolic link from `fields`, a decoded msgpack list.
+
+    Raise BadPacket if the fields are invalid.
+    """
     # Pattern matching would take three times as long, and there may be a million entries.
     if type(fields) is not list or list(map(type, fields)) != _TYPES:
         raise BadPacket("files entry", text="the file entry has the wrong number or types of fields")

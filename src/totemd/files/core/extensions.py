@@ -84,7 +84,10 @@ class Extensions:
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget expired locks, and recompute the watchdog timeout (`timeout_s`) from the local clients' leases.
+        """Forget expired locks, and recompute how soon totemd should disconnect totemd-files if it hangs.
+
+        That timeout (`timeout_s`) follows the shortest lock lease of any local client, because the other nodes start to
+        expire this node's locks only after the disconnect.
 
         Call this each time totemd-files sends a heartbeat to totemd.
         """

@@ -105,9 +105,10 @@ class Leases:
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
-        """Return whether a totemd-files process might still be renewing locks locally, unseen by other nodes.
+        """Return whether the totemd-files process with id `incarnation` might still be renewing cluster locks.
 
-        `incarnation` is the random id that the process chose at startup.
+        Each such process can renew its own clients' locks without telling the other nodes, so that the locks survive a
+        stalled ring. A lack of renewal messages therefore does not show that a lock has expired.
         """
         # A process can do so while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member
         # that has not announced its incarnation yet could be the process in question, and so counts too.
@@ -163,9 +164,10 @@ class Leases:
     # Locks
 
     def follow(self, name: str, lock: Lock | None, now: float) -> None:
-        """Update a lock's expiry timer after the lock has changed. `lock` is None if it is free.
+        """Update this node's expiry timer for the cluster lock `name`. `lock` is its new state, or None if free.
 
-        A new holder or a renewal cancels the running timer.
+        A new holder or a renewal restarts the timer. However, no timer runs here while the holder is on another node
+        that can still renew the lock. That node keeps the timer instead.
         """
         known = self._countdowns.get(name)
         if lock is not None and known is not None and known.expire == _expiry(name, lock):

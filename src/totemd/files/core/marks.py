@@ -42,7 +42,7 @@ class Marks:
             self.raise_to(copy, version)
 
     def keep_only(self, copies: Collection[bytes]) -> None:
-        """Forget the recorded on-disk versions of all replicas except those whose ids are in `copies`."""
+        """Stop tracking every replica of the shared files whose id is not in `copies`."""
         self._versions = {copy: version for copy, version in self._versions.items() if copy in copies}
 
     def items(self) -> tuple[tuple[bytes, int], ...]:

@@ -52,7 +52,7 @@ class Notes:
 
     @property
     def log(self) -> tuple[LogEntry, ...]:
-        """The most recent log entries, oldest first."""
+        """The latest entries of the cluster log, an in-memory message log that all nodes share. Oldest first."""
         return self._log
 
     def values(self) -> dict[int, Mapping[str, bytes]]:

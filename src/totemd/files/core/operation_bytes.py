@@ -80,7 +80,7 @@ def _fields(value: object) -> list[object]:
 
 
 def decode_operation(data: bytes) -> Operation:
-    """Decode an operation. Raise BadPacket if `data` is malformed."""
+    """Decode a replicated file or lock operation. Raise BadPacket if `data` is malformed."""
     match unpack(data):
         case [0, str(user), list(groups), *steps] if (
             0 < len(steps) <= STEPS_MAX

@@ -328,7 +328,10 @@ class Replica:
         self._pending.fail("no_quorum", REASONS["apart"])
 
     def set_quorate(self, quorate: bool, now: float) -> None:
-        """Handle a change of quorum. Without quorum, this replica ignores the operations of all members."""
+        """Tell this replica of the shared files whether its node has quorum.
+
+        Without quorum, the replica applies no file or lock operations, whichever node sent them.
+        """
         self.now = now
         if quorate == self.quorate:
             return
@@ -360,7 +363,10 @@ class Replica:
         self._update_replica_set()
 
     def ask_about_witness(self, now: float) -> None:
-        """Ask the daemon whether the cluster has a witness. Call this on connecting and on configuration changes."""
+        """Ask totemd whether the cluster has a witness, the tie-breaking server for two-node clusters.
+
+        Call this after connecting to totemd, and whenever the configuration changes.
+        """
         self.now = now
         self.witness.report_soon(now)
         self._report_to_witness()

@@ -328,7 +328,10 @@ class State:
         return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
 
     def found(self, copies: Mapping[bytes, VotingReplica]) -> Stored:
-        """Initialize a new file system, with `copies` as the replicas that count towards a write majority."""
+        """Initialize a new replicated file system.
+
+        `copies` holds its initial replicas, by replica id. A write needs a majority of these replicas.
+        """
         self.copies, self.copies_since = dict(copies), 0
         return self._collect_changes(b"", 0, None, common=True)
 

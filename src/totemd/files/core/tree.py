@@ -59,7 +59,7 @@ class Limits:
 
 @record
 class Rights:
-    """The mode, owner and group of a new entry."""
+    """The mode, owner and group of a new file, directory or symbolic link."""
 
     mode: int
     owner: str = "root"
@@ -172,7 +172,7 @@ class Tree:
         return "/" + "/".join(self.names_of(entry))
 
     def entries(self) -> Iterator[Entry]:
-        """Yield all entries in arbitrary order."""
+        """Yield all files, directories and symbolic links, in arbitrary order."""
         for bucket in self.buckets:
             yield from bucket.values()
 
@@ -192,7 +192,7 @@ class Tree:
     # Primitives for all changes
 
     def _put(self, entry: Entry) -> None:
-        """Insert an entry, replacing any with the same id."""
+        """Insert a file, directory or symbolic link into the tree, replacing any with the same id."""
         self._delete(entry.ident)
         bucket = bucket_of(entry.ident)
         self.buckets[bucket][entry.ident] = entry

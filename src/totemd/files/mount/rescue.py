@@ -57,9 +57,9 @@ class Rescue:
         self._is_reporting = False
 
     def prepare(self) -> None:
-        """Get the rescue directory's path from totemd-files.
+        """Ask totemd-files for the local directory in which to save files that cannot be written to the cluster.
 
-        Call this before accepting writes, because totemd-files may be down when a file has to be rescued.
+        Call this before accepting writes, because totemd-files may be down by the time a write fails.
         """
         if self._directory is None:
             self._directory = Path(self._calls.ask(Request("files_rescue_directory", {}, as_map))["directory"])

@@ -72,9 +72,9 @@ class Snapshot:
         self._mark: Fingerprint | None = None
 
     def retain(self) -> None:
-        """Increment the reference count of this cached file content.
+        """Register one more user of this cached file content, and charge it once to the mount's memory limit.
 
-        If the content would exceed the mount's memory limit, discard the content and keep only its size and hash.
+        Content that does not fit within the limit cannot stay cached, so only its size and hash are kept.
         """
         self._users += 1
         data = self.data

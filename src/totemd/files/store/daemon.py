@@ -272,8 +272,8 @@ class Daemon:
     def share(self, data: bytes) -> None:
         """Multicast `data`, an encoded report of the time left until each cluster lock expires.
 
-        The report is dropped if the socket to totemd is full or closed. It is also dropped if totemd is an older
-        release without the "presence" feature.
+        The report is dropped if the socket to totemd is full or closed. It is also dropped with an older totemd,
+        because this process then does not join the cpg group for these reports.
         """
         if self.confirms_presence and not self._unsent and self.failure is None:
             self._post_to(LOCKS, data, safe=False)

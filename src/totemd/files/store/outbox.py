@@ -67,7 +67,7 @@ class Subscription:
 
 
 class Outbox:
-    """A client's replies and events, in the order in which they were queued."""
+    """The queue of replies and file change events that totemd-files has yet to send to one client."""
 
     def __init__(self) -> None:
         self._queue: deque[bytes | Subscription] = deque()

@@ -44,10 +44,10 @@ class Presence:
         await self._answered.wait()
 
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
-        """Poll totemd, periodically and on demand, until cancelled.
+        """Keep asking totemd whether this process is still part of a quorate cluster, until cancelled.
 
-        The polls use a separate connection to the socket `path`. If that connection fails, the process's `main`
-        connection to totemd is closed too.
+        The polls are sent periodically and on demand, over a second connection to totemd's socket `path`. A failure of
+        that connection counts as losing totemd altogether, so it also closes the `main` connection.
         """
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as connection:

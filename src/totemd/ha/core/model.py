@@ -65,7 +65,10 @@ class Resources:
     check: str = ""
 
     def validate(self) -> None:
-        """Raise InvalidDocument if a unit, address, interface or check is malformed."""
+        """Validate a service's systemd units, IP addresses, network interface and health check URL.
+
+        Raise InvalidDocument if any of them is malformed.
+        """
         if not 1 <= len(self.units) + len(self.addresses) <= SERVICE_PARTS_MAX:
             raise InvalidDocument(f"a service needs 1 to {SERVICE_PARTS_MAX} systemd units and addresses in total")
         for unit in self.units:

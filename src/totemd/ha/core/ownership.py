@@ -165,13 +165,14 @@ class Ownership:
     # Input
 
     def observe(self, found: OwnerRecord | None, version: int, terms: Terms, read_at: float, now: float) -> None:
-        """Update the known owner of the service or leader role, after reading the shared file that names the owner.
+        """Update the known owner of the service or leader role, after reading the file that names the owner.
 
-        `found` and `version` are the file's content and version, which must come from a writable replica. `read_at` is
-        when the read began.
+        - `found` and `version`: the shared file's content and version. They must come from a writable replica.
+        - `terms`: the configured failover timeouts, which limit how long an owner may take to stop.
+        - `read_at`: the time at which the read began.
 
-        If the file was deleted or overwritten, an unknown owner may still be running. Any takeover is then delayed
-        by the longest timeouts seen so far, including those in `terms`. That owner is assumed to stop within them.
+        If the file was deleted or overwritten, an unknown owner may still be running. A takeover then waits for the
+        longest failover timeouts ever seen in `terms` or in the file. The unknown owner is assumed to stop by then.
         """
         if read_at < self._written_at:
             return

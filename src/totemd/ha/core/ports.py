@@ -74,7 +74,7 @@ class Workload(Protocol):
 
 
 class Host(Protocol):
-    """The interface through which totemd-services uses systemd, the shared files, the watchdog and the history."""
+    """The interface from totemd-services to systemd, the shared files, the watchdog and the cluster event log."""
 
     def workload(self, name: str, resources: Resources) -> Workload:
         """Return a `Workload` that manages the systemd units and IP addresses (`resources`) of service `name`.
@@ -88,7 +88,8 @@ class Host(Protocol):
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         """Start writing a file in the replicated file system, and call `done` exactly once with the outcome.
 
-        Afterwards, the services' files are reread and passed to `Runner.observe`.
+        Afterwards, the files that define the highly available services and their owners are reread, so that
+        `Runner.observe` sees the result of the write.
         """
 
     def feed_watchdog(self, timeout_s: int) -> str:

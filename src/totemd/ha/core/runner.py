@@ -49,9 +49,10 @@ class Runner:
         self._watchdog_s = 0
 
     def observe(self, snapshot: Snapshot, read_at: float, now: float) -> None:
-        """Apply a new snapshot of the services' shared files.
+        """Update the definitions, owners and placement of the highly available services from `snapshot`.
 
-        The snapshot must come from a writable replica. `read_at` is the time at which the read began.
+        The snapshot must have been read from the replicated file system while that was writable on this node. `read_at`
+        is the time at which the read began.
         """
         if POLICY in snapshot.invalid and self._snapshot is not None:
             snapshot.policy = self._snapshot.policy

@@ -127,7 +127,7 @@ class FloatingAddress:
                 self._send_announcement()
 
     def remove(self) -> None:
-        """Remove the address, unless it is one of the host's own."""
+        """Remove the floating IP address from this host, but only if totemd-services added it."""
         self._index = 0
         for assignment in self._assignments() if self._marker.exists() else ():
             try:

@@ -1,4 +1,4 @@
-"""The TCP and HTTP health checks of services."""
+"""The TCP and HTTP health checks that totemd-services runs on highly available services."""
 
 import os
 import re

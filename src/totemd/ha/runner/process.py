@@ -68,9 +68,10 @@ def _log(text: str) -> None:
 
 
 def _set_kill_timer(left_s: float) -> None:
-    """Set a timer that kills this process in `left_s` seconds, replacing the previous timer.
+    """Arm or reset the watchdog timer that kills this totemd-services process in `left_s` seconds.
 
-    If the timer fires, systemd runs the scripts that kill this node's services.
+    The timer fires only if the process fails to reset it in time, as in a hang. systemd then kills this node's highly
+    available services too, so that another node can safely take them over.
     """
     left_s = max(left_s, 0.001)
     timeout_s = max(left_s - TIMER_SLACK_S, min(left_s, STEP_GAP_S))

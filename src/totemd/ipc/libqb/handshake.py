@@ -40,7 +40,10 @@ def decode_request(data: bytes) -> int:
 
 
 def accept(kind: ConnectionType, message_max: int, connection: int, *paths: str) -> bytes:
-    """Encode the handshake reply that accepts a client. `paths` locate its request, response and event channels."""
+    """Encode the libqb handshake reply that accepts a client.
+
+    The last three arguments are the paths of the client's request, response and event channels.
+    """
     request, response, event = (path.encode() for path in paths)
     return _REPLY.pack(AUTHENTICATE, REPLY_SIZE, 0, kind, message_max, connection, request, response, event)
 

@@ -103,10 +103,10 @@ class AccessPolicy:
             raise ServiceError(Code.ACCESS, "only root and the daemon's own user may send this request")
 
     def check_group(self, peer: Credentials, group: bytes, *, reads_only: bool = False) -> None:
-        """Raise ServiceError (ACCESS) if a client that wants to join a process group lacks permission.
+        """Raise ServiceError (ACCESS) if the client `peer` may not join the cpg group `group`.
 
         Read-only clients may join no group. Only root and the daemon's own user may join the groups reserved for
-        totemd. As an exception, the user that runs the alerts may always join the alerts group.
+        totemd. As an exception, the system user totemd-alerts may always join the group of totemd's alerting service.
         """
         if group == ALERTS and peer.uid == self.settings.alerts_uid:
             return

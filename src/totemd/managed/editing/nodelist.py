@@ -244,10 +244,10 @@ def drop_two_node(text: str) -> str:
 
 
 def mark_leaving(text: str, nodeid: NodeId) -> str:
-    """Return the corosync.conf `text` with the node marked as leaving and its votes set to 0.
+    """Return the corosync.conf `text` with node `nodeid` marked as leaving and its votes set to 0.
 
-    If the node had a vote, any `quorum.witness` section is removed too. Raise OperatorError if the node is not in the
-    nodelist.
+    If the node had a vote, any `quorum.witness` section is removed too, because a witness (tie-breaking server) needs
+    two voting nodes. Raise OperatorError if the node is not in the nodelist.
     """
     if setting(text, nodeid, "quorum_votes") != "0":
         text = drop_witness(text)

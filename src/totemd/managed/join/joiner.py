@@ -64,7 +64,8 @@ class Propose:
 
     - "join": add the node to the nodelist.
     - "abort-join": remove the node again.
-    - "withhold-vote": lower the votes of a dead node that is being replaced. This repeats until one vote is left.
+    - "withhold-vote": take one vote from a dead node that is being replaced, if it has several. Votes change one at a
+      time, so that the majorities before and after each change overlap.
     - "replace": give the dead node's entry to the joining host.
     """
 
@@ -180,8 +181,10 @@ class Joiner:
     def probed(self, problems: tuple[str, ...], proofs: Proofs = (), links: Links = ()) -> list[JoinerAction]:
         """Send the result of the joining node's connectivity test to the member that admits it.
 
+        In the test, this node sends datagrams to the members, and each reply contains an HMAC.
+
         - `problems`: the failures found. If there are any, the member logs them and the join fails.
-        - `proofs`: the HMACs from the members' probe replies.
+        - `proofs`: the HMACs received. They prove that the members' packets reach this node.
         - `links`: this host's addresses on the links other than link 0.
         """
         if problems:

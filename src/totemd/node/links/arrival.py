@@ -1,10 +1,13 @@
 """Decides the order in which received datagrams are read and handled (protocol/, chapter "Ordering").
 
-The token socket is read before the message socket, so that all messages sent before the token are read too. If this
-node already has those messages, it forwards the token at once. Otherwise the order of handling is:
+The token socket is read first, then the message socket. In the reverse order, a message and the token after it could
+both arrive between the two reads, and the message would look lost.
+
+If this node already has all messages sent before the token, it forwards the token at once. Otherwise the order of
+handling is:
 
 1. Messages. If the token came first, they would look missing and be requested again.
-2. Tokens, including those sent directly to a node that asked to send.
+2. Tokens. This includes the token of an idle ring, which does not rotate but is sent to a node on request.
 3. Joins and leaves. These start a membership change, which would discard an unhandled token and its messages.
 4. Commit tokens. A commit token is often valid only after an earlier join has been handled.
 

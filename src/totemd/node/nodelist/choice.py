@@ -50,10 +50,12 @@ def _best_nodelist(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the nodes in `group` whose own nodelist contains no other node of `group`.
+    """Return the nodes that cannot join a proposed ring, because their nodelists lack all its other members.
 
-    `stated` maps each node id to that node's nodelist. `best` is the nodelist chosen for the ring. A node that lists
-    the same nodes as `best` is never returned.
+    - `group`: the proposed members.
+    - `best`: the nodelist chosen for the ring. A node that lists the same nodes agrees with this choice, and so is
+      never returned.
+    - `stated`: the nodelist that each node has announced, by node id.
     """
     # Such a node would drop the others' packets, so it cannot join them. Only nodes that have announced a nodelist are
     # considered.

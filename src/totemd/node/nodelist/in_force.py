@@ -321,7 +321,11 @@ class Nodelists:
         return sum(unlisted.values())
 
     def quorum_changed(self) -> None:
-        """Update the nodelist that this node appends to its Totem join messages, after a gain or loss of quorum."""
+        """Choose again which nodelist to announce in Totem join messages, after a gain or loss of quorum.
+
+        A quorate node normally announces the list that its ring agreed on. An inquorate node announces the list in its
+        own corosync.conf.
+        """
         self._refresh_statement()
 
     def retry_pending(self) -> bool:

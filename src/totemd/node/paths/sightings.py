@@ -39,7 +39,11 @@ class Sighting:
 
 
 class Sightings:
-    """Remembers, for each node in the nodelist, its latest packets with a wrong address, session or encryption."""
+    """Tracks suspicious packets that claim to come from nodes in the nodelist.
+
+    Examples are a source address that differs from the nodelist, a wrong encryption setting, or signs of a second
+    daemon with the same node id.
+    """
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context

@@ -30,11 +30,11 @@ def link_warnings(
 ) -> Iterator[RingWarning]:
     """Yield a status warning for each node that a broken network path keeps out of the ring.
 
-    `cuts` lists the broken paths as (sender, receiver). Only paths between one of the `members` and a non-member are
-    considered.
+    `cuts` lists the broken paths as (sender, receiver). Only paths between one of this ring's `members` and an outside
+    node are considered.
 
-    `here` says whether the members form the cluster's main ring. If they do, the warnings call the non-members
-    excluded. If not, the warnings call the members excluded.
+    `here` is True if this ring is the prevailing side of the split, usually the larger one. The warnings always name
+    the nodes on the losing side as excluded.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}

@@ -67,7 +67,10 @@ class Reporter:
         warnings: Callable[[], Iterable[RingWarning]],
         boot: str,
     ) -> None:
-        """Create the reporter. `boot` is a string that changes on every host boot."""
+        """Set up the recording of this node's events, such as membership changes, in the cluster history.
+
+        `boot` is the host's boot id. It is used to tell a reboot from a mere restart of the daemon.
+        """
         self._context = context
         self._host = host
         self._ring = ring
@@ -391,11 +394,11 @@ class Reporter:
 def history_warnings(
     context: NodeContext, status_warnings: Iterable[RingWarning], envelope: Envelope, mtu_exclusion: MtuExclusion
 ) -> Iterator[RingWarning]:
-    """Yield the warnings that belong in the cluster history.
+    """Yield the warnings to record in the cluster history.
 
-    These are all status warnings except "link down", plus any reasons why this node cannot join the ring.
+    These are the status warnings, plus any reasons why this node cannot join the ring. "Link down" warnings are left
+    out, because the history already records link failures as separate events.
     """
-    # Links have their own events in the cluster history.
     yield from (warning for warning in status_warnings if warning.kind != LINK_DOWN)
     me = context.nodeid
     for nodeid, verdict in sorted(envelope.refusals.items()):

@@ -48,7 +48,7 @@ class _SelfExclusion(Protocol):
 
 
 class WarningSources(Protocol):
-    """The attributes of `Node` needed to report its warnings and any rejections by other nodes."""
+    """The attributes of `Node` needed to report its warnings, and why other nodes refuse to admit it."""
 
     @property
     def nodeid(self) -> NodeId: ...

@@ -56,10 +56,10 @@ class Exchange:
 
     @property
     def peer_revoked_at(self) -> int:
-        """A version number of the witness's state in which the other node does not have the witness's vote.
+        """The revision number of the witness server's state, as proof that the peer lacks the witness's vote.
 
-        This node sends the number to make the other node stop counting that vote. The value is 0 if the other node does
-        have the vote, or if the witness has not replied yet.
+        This node sends the number to its peer in the two-node cluster, to make the peer stop counting that vote. The
+        value is 0 if the peer does have the vote, or if the witness has not replied yet.
         """
         return 0 if self.record is None or self.peer_holds else self.record.number
 

@@ -72,10 +72,12 @@ class LocalReplica:
         return record is not None and (not record.files_alone or self._report.state is StoreState.SETTLED)
 
     def position(self, now: float) -> tuple[bytes, int]:
-        """Return the (file system id, version) of the shared files, to be reported to the witness.
+        """Return the (file system id, version) of the shared files, to report to the tie-breaking witness.
 
-        A node reports them in two cases: both nodes' replicas are in sync, or it has the witness's vote for its own
-        replica. In any other case, return (b"", 0).
+        Return (b"", 0) unless the local replica is known to be up to date. That is known in two cases:
+
+        - Both nodes' replicas are in sync.
+        - This node has the witness's vote, and is running the file system whose id the witness has on record.
         """
         settled = now < self._valid_until and self._report.state is StoreState.SETTLED
         if settled or (self._exchange.holds and self.is_registered(now)):

@@ -308,9 +308,10 @@ class WitnessService:
         return Action.CLAIM if needed or exchange.is_recorded_holder else Action.POLL
 
     def _witness_has_newer_config(self) -> bool:
-        """Return whether the witness knows of a newer config_version than this node's.
+        """Return whether the witness (tie-breaking server) has a newer config_version than this node.
 
-        Always return False while a node holds the witness's vote.
+        The versions are compared only while neither node has the witness's vote; otherwise the result is False. A True
+        result can trigger a request to release the vote, and a vote that is in use has its own release rule.
         """
         record = self.exchange.record
         return record is not None and not record.holder and record.config_version > self._changes.current().version

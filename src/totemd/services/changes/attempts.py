@@ -95,7 +95,7 @@ class Attempts:
     # messages in the total order
 
     def prepared(self, sender: NodeId, message: Prepared) -> None:
-        """Record a PREPARED message, which says that `sender` has accepted and stored the proposed change."""
+        """Record a PREPARED message: node `sender` has accepted and stored the proposed corosync.conf change."""
         if self.current is not None and self.current.number == message.number:
             self.current.prepared.add(sender)
 
@@ -105,8 +105,9 @@ class Attempts:
             self.current.reasons[sender] = clipped(message.reason) or "no reason given"
 
     def withdrawn(self, sender: NodeId, message: Withdraw) -> None:
-        """Handle a WITHDRAW message, by which the coordinator aborts the proposed change. The members then store the
-        change as rejected.
+        """Handle a WITHDRAW message, by which the coordinating node aborts a proposed corosync.conf change.
+
+        The members then store the change as rejected.
         """
         # The rejection goes through a two-phase commit of its own.
         attempt = self.current

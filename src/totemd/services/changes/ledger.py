@@ -199,7 +199,11 @@ class WriteOrder:
         self._committed_write_failed = False
 
     def objection(self, name: str) -> str:
-        """Return why the state file `name` must not be written now, or "" if it may be."""
+        """Return why the file `name` in the state directory must not be written now, or "" if it may be.
+
+        Only the version metadata (STATE_FILE) is ever blocked, after a failure to save the configuration that it
+        describes. A mismatch between the two would look like a rollback after a restart.
+        """
         return (
             "the state file cannot be written until the active configuration is saved; "
             "the last attempt to save the configuration failed"

@@ -91,10 +91,10 @@ def next_votes(rights: VotingRights, nodeid: NodeId, target: int) -> int:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most `new` votes that any set of nodes with at most `left` of the `old` votes can have.
+    """Return the most votes that a former minority of nodes could have after a configuration change.
 
-    `old` and `new` give each node's votes before and after a configuration change. The caller uses the result to check
-    whether a former minority could become a majority, which would risk split brain.
+    `old` and `new` give each node's votes before and after the change. A minority is any set of nodes that had at most
+    `left` votes before. If a minority could become a majority, the change would risk split brain.
     """
     # This is a knapsack problem.
     free = 0

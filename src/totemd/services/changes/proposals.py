@@ -92,13 +92,13 @@ class Proposals:
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """Report the outcome of a corosync.conf change to the local client that requested it, if there is one.
+        """Report the outcome of a corosync.conf change to the local client that requested it, if any.
 
-        A rejected change is reported as "undecided" if a later ring could still commit it. Two flags help to determine
-        that:
+        A rejection is not always final. If too few nodes have saved the rejection (`forgettable`), a later ring may
+        never learn of it. That ring could then commit a leftover copy of the change. So if such a copy may exist, the
+        client is told "undecided".
 
-        - `forgettable`: too few nodes have saved the rejection, so it could be lost.
-        - `remembered`: a member may still have the change on disk.
+        `remembered` says that a current member may still have a copy on disk.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

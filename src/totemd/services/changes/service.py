@@ -171,8 +171,9 @@ class ReplicatedConfiguration:
 
     @property
     def confirmed(self) -> bool:
-        """Whether a quorate ring has worked with the latest configuration. Until then, it may be rolled back
-        automatically.
+        """Whether the latest corosync.conf version is confirmed, meaning that a ring has kept quorum with it.
+
+        An unconfirmed version may be rolled back automatically.
         """
         return self._store.ledger.confirmed
 
@@ -239,11 +240,13 @@ class ReplicatedConfiguration:
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
         """Return whether to apply a downloaded corosync.conf although this node already has the same version.
 
-        The download is still useful in any of these cases:
+        The download also carries the sender's encryption keys (`key_ring`) and version status (`record`). Applying it
+        is useful in any of these cases:
 
         - This node has stored the version, but has not activated it.
-        - This node does not use the downloaded encryption keys (`key_ring`) yet.
-        - The other node's state (`record`) shows that the version need not be rolled back.
+        - This node does not use those keys yet.
+        - The sender knows that the version works. This node does not, and might roll it back automatically.
+        - This node has already rolled the version back, but the sender still uses it.
         """
         # Adopting forms a new ring, which is disruptive, so it needs a reason.
         own = self._store.ledger
@@ -315,7 +318,10 @@ class ReplicatedConfiguration:
         self._proceed()
 
     def retry_pending(self) -> bool:
-        """Send pending messages, and resume work that waited for the end of synchronization."""
+        """Resume the corosync.conf changes that were waiting to send, or for service synchronization to end.
+
+        Return whether all queued messages about such changes have now been sent.
+        """
         self._proceed()
         return not self._outbox
 

@@ -309,9 +309,10 @@ class ChangeStore:
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Apply the stored configuration (`ledger.active`) to the running daemon, and write it to corosync.conf.
+        """Apply the stored configuration that is marked active to the daemon, and write it to corosync.conf.
 
-        The configuration must already be parsed. If the new settings require a restart, the daemon shuts down.
+        This store must have the parsed configuration in its cache, for example from `parse_change`. If the new settings
+        require a restart, the daemon shuts down.
 
         `key_ring` holds new encryption keys to use and save, or is None. Without new keys, applying the same
         configuration again does nothing.

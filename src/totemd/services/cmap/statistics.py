@@ -26,10 +26,13 @@ class Source(Protocol):
     """A part of the daemon that supplies the statistics keys under one prefix, and their values."""
 
     def names(self) -> Iterable[str]:
-        """Return all keys in ASCII order. Generate them lazily: many clients may be iterating at once."""
+        """Return the names of this component's cmap statistics keys, in ASCII order.
+
+        Generate them lazily, because many clients may be iterating at once.
+        """
 
     def find(self, key: str) -> CmapEntry | None:
-        """Return a key's current value; None if there is no such key."""
+        """Return the current value of the cmap statistics key `key`, or None if there is no such key."""
 
     def clear(self) -> None:
         """Reset this component's statistics counters, if it has any that can be reset."""
@@ -115,7 +118,7 @@ class Statistics:
                     yield key, entry
 
     def iterate(self, prefix: str = "") -> list[tuple[str, CmapEntry]]:
-        """Return a snapshot of all keys with the prefix, in ASCII order."""
+        """Return a snapshot of all cmap statistics keys that start with `prefix`, in ASCII order."""
         return list(self.walk(prefix))
 
     def track(self, listener: Listener, key: str, kinds: TrackKind = ALL_KINDS, *, prefix: bool = False) -> int:

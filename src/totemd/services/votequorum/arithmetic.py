@@ -12,9 +12,9 @@ Other setups can lead to split brain:
   of the change until they merge.
 - two_node: a single vote makes a partition of one or two nodes quorate, so fencing must decide. Nodes that start
   separately stay inquorate only with wait_for_all, which two_node enables by default.
-- auto_tie_breaker without wait_for_all, after several membership changes: a node that was cut off earlier remembers an
-  older tie breaker, and may join other nodes to form a half. A restarted node remembers no tie breaker. If several tie
-  breaker nodes are listed, each half may rely on a different one.
+- auto_tie_breaker without wait_for_all: after several membership changes, two partitions with half of the votes each
+  can disagree on which node breaks the tie. A node that was cut off earlier remembers an older tie breaker, and a
+  restarted node remembers none. If several tie breaker nodes are listed, each partition may rely on a different one.
 - last_man_standing, even with wait_for_all: nodes that were cut off before E was lowered still use the old E. They can
   merge with nodes that were lost later, and form a majority of the old E.
 - allow_downscale: the risk is the same as with last_man_standing. Clean exits lower E according to the number of nodes,
@@ -35,13 +35,13 @@ Eight rules are stricter than in corosync 3.1. Their only visible effect is that
 
 - two_node is ignored if more than two nodes with votes are listed; corosync counts the nodes present.
 - A clean exit lowers E only in a quorate partition; otherwise two minorities could both shrink until they are quorate.
-- The tie breaker counts the absent nodes' votes, not only their number.
-- The tie breaker remembers the members when this node was last quorate, not only the previous configuration.
+- auto_tie_breaker considers how many votes the absent nodes have, not only how many nodes are absent.
+- auto_tie_breaker remembers the membership in which this node was last quorate, not only the previous membership.
 - Quorum is recalculated when a configuration begins, before NODEINFO is sent (see `rules.enter_configuration`).
 - A quorate peer ends wait_for_all only once synchronization is complete (see `rules.activate_configuration`).
-- The quorum device has votes for as long as any member's file gives it some; the last announcement does not decide.
-- While nodelists differ the tie breaker is off, and an inquorate ring needs enough votes to rule out that another
-  partition has won a tie under the previous list (`Electorate.half_may_win_elsewhere`).
+- If members configure different votes for the quorum device, the highest value applies, not the last one announced.
+- While the nodes' nodelists differ, auto_tie_breaker is off. Another partition may still have won a tie under the old
+  nodelist. To gain quorum, a ring needs enough votes to rule that out (`Electorate.half_may_win_elsewhere`).
 
 Unlike corosync 3.1, totemd does not truncate the number of votes needed for quorum to eight bits.
 """

@@ -225,11 +225,10 @@ class VoteQuorum:
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         """Count only the votes of the members in `granted` towards quorum. None means all members.
 
-        A member's vote counts only while the member promises not to vote in a ring without this node. Such promises
-        expire unless renewed.
+        - `granted`: the members that currently promise not to vote in a ring without this node.
+        - `withheld`: the members that are still bound by such a promise to a node that has left the ring.
 
-        - `granted`: the members whose promise is valid now.
-        - `withheld`: the members that are still bound by a promise to a node that has left the ring.
+        As an exception, `withheld` members count too if two partitions could be quorate anyway, as with two_node.
         """
         self._granted, self._withheld = granted, tuple(withheld)
         if self._update_lease_state():

@@ -73,9 +73,9 @@ class Piece:
     """The processes, on any node, that left the test's CPG group at some time during this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return the position in this test client's message log at which another client joined the CPG group.
+        """Return how many messages this test client had logged when another client joined the CPG group.
 
-        `other` is the period of group membership that began with that join. Return None if the position is unknown.
+        `other` is the message log that the other client started when it joined. Return None if the number is unknown.
         """
         # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
         # count cannot be trusted.
@@ -124,14 +124,14 @@ class Span:
 
     @property
     def ring(self) -> RingId | None:
-        """The id of the ring in which the daemon recorded these events.
+        """The id of the ring that the daemon was in during this part of its event log.
 
-        None for the events at the start of a recording, before the daemon is first seen to install a ring.
+        None for the part at the start of the log, before the first recorded ring installation.
         """
         return None if self.configured is None else self.configured.ring
 
     def delivered(self) -> Iterator[Delivered]:
-        """Yield the messages delivered to the process in this ring, in order."""
+        """Yield the messages delivered to the node's test client in this ring, in order."""
         for piece in self.pieces:
             yield from piece.regular
             yield from piece.transitional

@@ -1,4 +1,8 @@
-"""Checkers for rings with cut links between some members, and for rings with redundant links."""
+"""Checks that the ring membership withstands link failures.
+
+The membership must stabilize even if some nodes cannot reach each other. With redundant links, it must not change as
+long as every pair of nodes has a working link.
+"""
 
 from collections.abc import Collection, Iterator
 from itertools import combinations, pairwise

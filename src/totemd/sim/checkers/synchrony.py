@@ -97,10 +97,10 @@ def _never_installed(
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Return the first event in the daemon's log `story` that installed a ring newer than `configured.ring`.
+    """Find evidence that a daemon skipped a ring: return its first installation of any newer ring.
 
-    Return None if there is no such event, or if the log begins too late to show whether the daemon skipped
-    `configured.ring`.
+    `story` is the daemon's event log. `configured` is the event in which another node installed the ring in question.
+    Return None if the daemon installed no newer ring, or if its log begins too late to tell.
     """
     before = [span.configured for span in story.spans if span.configured is not None]
     if not before or (story.started is None and before[0].ring.seq > configured.ring.seq):

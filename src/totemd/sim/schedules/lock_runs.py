@@ -3,8 +3,8 @@
 One node takes a lock. The other nodes then suffer temporary faults, and the holder must keep its lock. Next the holder
 fails. Its lock must be freed in time, even while totemd-files keeps restarting on the other nodes.
 
-Two kinds of run allow the holder to lose its lock early: those with an older release of totemd-files, and those with
-totem.silence set to 0, which turns quorum leases off.
+With an older release of totemd-files, or with totem.silence set to 0, locks cannot be renewed while the ring is
+stalled. In such runs, the holder is allowed to lose its lock early.
 """
 
 from random import Random
@@ -87,7 +87,10 @@ class LockRun:
         )
 
     def _disturb(self, nodeid: NodeId) -> None:
-        """Schedule a random temporary fault on `nodeid`, which does not hold the lock, and leave time for recovery."""
+        """Schedule a random temporary fault on node `nodeid`, and leave time for recovery.
+
+        The node must not be the holder of the cluster lock under test.
+        """
         random = self._random
         seconds = random.uniform(0.5, 2.0) * self._lease_s
         self._add("work", random.choice(self._nodes), random.choice((1, 10)), after_s=random.uniform(0.0, 0.2))
@@ -157,7 +160,10 @@ class LockRun:
         return how != "freeze"
 
     def _keep_restarting(self, seconds: float) -> None:
-        """Schedule repeated restarts of totemd-files over the next `seconds`, on nodes that do not hold the lock."""
+        """Schedule repeated restarts of totemd-files over the next `seconds`.
+
+        The node that holds the cluster lock under test is spared.
+        """
         # The restarts are less than one lock lease apart. If each restarted the lease timer, the lock would never
         # expire.
         random = self._random

@@ -20,7 +20,8 @@ class WitnessFileRun(WitnessRun):
     def schedule(self) -> Schedule:
         """Generate the random fault schedule.
 
-        If the schedule checks recovery deadlines, random stalls of totemd-files are turned off.
+        Some schedules require file writes to resume within a deadline after a node fails. These turn off the
+        simulator's random stalls of totemd-files, which could make a correct run miss the deadline.
         """
         return replace(super().schedule(), locks=int(self._is_timed))
 

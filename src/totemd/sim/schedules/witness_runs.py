@@ -113,9 +113,10 @@ class WitnessRun(Generator):
                 self._add(at_s, "witness_lag", self._victim(), 2 * seconds, random.choice((1.0, 4.0, 10.0)))
 
     def _alternate(self, at_s: float) -> None:
-        """Schedule a power loss of each voting node in turn, while the other proposes a configuration change.
+        """Schedule two power losses in a row, one for each of the cluster's two voting nodes.
 
-        Between the two outages, both nodes are up only briefly or not at all.
+        During each outage, the surviving node proposes a configuration change. Between the outages, both nodes are up
+        only briefly or not at all.
         """
         random = self.random
         voters = random.sample([nodeid for nodeid, votes in enumerate(self.votes, 1) if votes], 2)

@@ -20,10 +20,11 @@ from totemd.sim.trace import NETWORK
 class OwnerChecker:
     """Checks that a highly available service never runs on two simulated hosts at once.
 
-    An overlap is tolerated in two cases:
+    An overlap is tolerated if the simulation has broken an assumption of failover:
 
-    - A host's clock runs too fast or too slow.
-    - The service has no watchdog, and the previous host is unable to kill the service's processes.
+    - A host's clock runs too fast or too slow. Failover relies on the old host's timeout expiring before the new host
+      has finished waiting.
+    - The service has no watchdog, and the old host is unable to kill the service's processes.
     """
 
     def __init__(self, sim: Simulation) -> None:
@@ -82,7 +83,11 @@ class OwnerChecker:
             self._blocked |= {(name, new.owner.nodeid)} & self._active
 
     def changed(self, nodeid: NodeId, name: str, token: int) -> None:
-        """Check the guarantees when a service starts or stops. `token` is the fencing token, or 0 for a stop."""
+        """Check a start or stop of the highly available service `name` on node `nodeid`.
+
+        For a start, `token` is the fencing token. It must not be outdated, and no other node may be running the
+        service. For a stop, `token` is 0, and the time must not be before `steady_until`.
+        """
         sim = self._sim
         text = f"service {name} {f'started with fencing token {token}' if token else 'stopped'} on node {nodeid}"
         if sim.trace is not None:

@@ -91,11 +91,11 @@ class Administrator:
         self._change(plan)
 
     def start(self, name: str, target: float = 0) -> None:
-        """Start a service, and move it to node `target` unless that is 0."""
+        """Request a start of the simulated highly available service `name`, on node `target` unless that is 0."""
         self._edit(name, lambda old: replace(old, started=True, request=old.request + 1, target=int(target)))
 
     def stop(self, name: str) -> None:
-        """Stop a service."""
+        """Request a stop of the simulated highly available service `name`."""
         self._edit(name, lambda old: replace(old, started=False))
 
     def remove(self, name: str) -> None:

@@ -100,8 +100,9 @@ class Systemd:
     def runner_ended(self, *, had_watchdog: bool) -> None:
         """Simulate how the host reacts when totemd-services, the supervisor of highly available services, exits.
 
-        Every service with a kill deadline is killed at once. If the supervisor had the watchdog open, the watchdog's
-        countdown restarts, as it does on Linux when the device is closed.
+        The supervisor sets a deadline on each service that must not keep running unsupervised. Those services are
+        killed at once. If the supervisor had the watchdog open, the watchdog's countdown restarts, as it does on Linux
+        when the device is closed.
         """
         for name, units in self.units.items():
             if units.deadline != inf:

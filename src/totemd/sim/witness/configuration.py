@@ -1,4 +1,7 @@
-"""The parts of a simulated corosync.conf that a witness needs. The schedule line `quorum witness 1` enables them."""
+"""Generates the corosync.conf settings for a simulated cluster with a witness (tie-breaking server).
+
+They are used if the simulation's fault schedule contains the line `quorum witness 1`.
+"""
 
 import re
 from base64 import b64encode

@@ -115,12 +115,15 @@ def refuses(core: Core, nodeid: NodeId) -> bool:
 
 
 def _is_left_behind(core: Core, member: NodeId) -> bool:
-    """Return whether this node is about to leave `member` behind by merging with another ring.
+    """Return whether this node's next ring will have to exclude `member`, a node of its current ring.
 
-    If so, any objection of `member` to the merge is ignored.
+    That happens in two cases:
+
+    - The nodelist excludes `member`.
+    - The current ring is a minority, and this node can form a majority with outside nodes that refuse `member`.
+
+    Such a member gets no say in which outside nodes are admitted.
     """
-    # Either the nodelist excludes the member, or this ring is a minority and this node can form a majority with outside
-    # nodes that refuse to admit the member.
     if member in core.membership.barred:
         return True
     if core.detector.is_majority(core.membership.memb):

@@ -221,10 +221,12 @@ class Lease:
     ) -> None:
         """Update the quorum leases for a newly installed ring of `members`.
 
-        This node may count a member's vote only while it holds a lease from that member.
+        A quorum lease is one node's time-limited promise to another not to vote in a ring without it. This node counts
+        a member's vote only while it has that promise from the member.
 
-        - `stayed`: the members of the transitional configuration. Only their leases remain valid.
-        - `withheld`: the members whose votes cannot count yet, because a node outside the ring may still hold a lease.
+        - `stayed`: the members of the transitional configuration. Only their promises to this node remain valid.
+        - `withheld`: the members that cannot vote yet, because they may still be bound by a promise to a node outside
+          the new ring.
         """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
@@ -251,10 +253,10 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Make all quorum leases that this node holds expire within `length_s` seconds.
+        """Shorten this node's quorum leases, so that they all expire within `length_s` seconds.
 
-        A quorum lease lets this node count another member's vote. Leases that are already requested but not yet
-        received get the same limit.
+        A quorum lease is a member's time-limited permission for this node to count its vote. The same expiry limit
+        applies to leases that arrive later in reply to earlier requests.
         """
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}

@@ -33,8 +33,9 @@ class Arrivals:
         """For each recent packet number, oldest first, whether that packet has arrived."""
 
     def note(self, number: int, *, arrived: bool) -> bool:
-        """Record packet `number` as received or, if `arrived` is False, as missing. Return whether it is the newest
-        so far.
+        """Record whether the packet with sequence number `number` has arrived, for measuring packet loss.
+
+        Return False for a late or repeated number. Return True if the number advances or restarts the sequence.
         """
         ahead = (number - self.newest) % self._numbers
         behind = (self.newest - number) % self._numbers

@@ -31,7 +31,10 @@ class RollCall:
         self.begin((), 0.0)
 
     def begin(self, members: tuple[NodeId, ...], now: float) -> None:
-        """Reset the reachability data for a newly installed ring, and schedule this node's first report."""
+        """Reset the record of which members can hear each other, for a newly installed ring.
+
+        Also schedule this node's first report, which tells the other members whose packets it receives.
+        """
         self._members = members
         self._begun_at = now
         self._interval_s = INTERVAL_PER_MEMBER_S * len(members)

@@ -35,7 +35,7 @@ class Voting(Protocol):
         """
 
     def holds_witness(self) -> bool:
-        """Return whether this node has the vote of a witness."""
+        """Return whether this node has the extra vote of the witness, a two-node cluster's tie-breaking server."""
 
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
         """Request the witness's vote if a new ring of `candidates` would need it for quorum.

@@ -256,9 +256,10 @@ def _recover_lent_token(core: Core, peers: list[NodeId]) -> bool:
 
 
 def _count_stall(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
-    """Count a ring stall against node `nodeid`, and return its number of recent stalls.
+    """Record that node `nodeid` has held up the ring, and return how often it has done so recently.
 
-    A continuous silence counts as one stall. During a planned pause (`totemctl pause`), count nothing and return 0.
+    `is_silent` says that the node has stopped responding. Repeated calls during one such outage count only once. If the
+    node has announced a pause with `totemctl pause`, record nothing and return 0.
     """
     detector, now = core.detector, core.now
     marks = detector.marks[nodeid] = detector.recent_marks(nodeid, now)

@@ -58,8 +58,8 @@ def packets_max(core: Core) -> int:
 def want_token(core: Core) -> None:
     """Request the token on an idle ring, where it has stopped rotating.
 
-    If the token can be sent directly to this node, only set a flag; `use_token` acts on the flag later. Otherwise,
-    restart the rotation with a token hold cancel, as corosync does.
+    If the token can be sent directly to this node, the request is deferred: `use_token` makes it once the current input
+    has been handled. Otherwise, restart the rotation with a token hold cancel, as corosync does.
     """
     lending = core.lending
     if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):

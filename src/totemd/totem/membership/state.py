@@ -254,7 +254,7 @@ class Membership:
 
     @property
     def join_ring_seq(self) -> int:
-        """The ring number in this node's joins."""
+        """The ring sequence number that this node puts in its Totem join messages."""
         return max(self.ring.seq, self.refused_ring_seq)
 
     def is_credible(self, ring_seq: int) -> bool:

@@ -224,10 +224,11 @@ class Ordering:
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
-        """Add `packets`, which were multicast while the token was not rotating, to this node's flow control count.
+        """Add `packets`, the number of packets multicast on an idle ring, to this node's flow control count.
 
-        The representative calls this for its own packets and for those of the members that borrowed the token. `seq` is
-        the highest message sequence number afterwards.
+        On an idle ring, the representative keeps the token, and lends it directly to any member that asks to send. The
+        representative therefore counts those members' packets as well as its own. `seq` is the highest message sequence
+        number afterwards.
         """
         self.trc += packets
         self.passed_seq = seq

@@ -71,7 +71,7 @@ class Call:
 
 @record
 class Parameter:
-    """A parameter of an operation. `location` is "path", "query", "header" or "body"."""
+    """A parameter of an HTTP API endpoint. `location` is "path", "query", "header" or "body"."""
 
     argument: str
     name: str
