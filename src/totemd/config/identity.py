@@ -45,7 +45,7 @@ def read_ident(table: Table, key: str) -> str | None:
 
 
 def read_public_key(table: Table) -> bytes | None:
-    """Decode the `public_key` option in `table`, the corosync.conf section of a node or witness server.
+    """Decode the `public_key` option in `table`, a node's section of corosync.conf.
 
     Return None if the option is absent. Raise ConfigError if it is invalid.
     """
