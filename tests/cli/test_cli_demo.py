@@ -159,7 +159,7 @@ def test_examples_with_real_daemons(directory: Path, tmp_path: Path, monkeypatch
         for daemon in cluster.daemons:
             daemon.start()
         with demo.Signals() as signals:
-            demo.Narrator(signals, as_json=True).wait("waiting for the ring", lambda: demo.whole(cluster.daemons))
+            demo.Narrator(signals, as_json=True).wait("the ring", lambda: demo.whole(cluster.daemons))
         with example("watch_quorum.py", cluster.daemons[0]) as watch:
             assert read_until(watch, "quorate").startswith("quorate: 3 of 3 votes")
         with (

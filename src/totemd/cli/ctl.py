@@ -129,7 +129,7 @@ _COMMAND_GROUPS: Final = {
     "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
-    "membership and quorum (`cluster` has similar commands)": ("status", "nodes", "expected"),
+    "aliases of `cluster` commands": ("status", "nodes", "expected"),
     "developer tools": ("demo", "simulate", "decode"),
 }
 """The headings under which `totemctl --help` lists the commands."""

@@ -49,7 +49,7 @@ class Narrator:
         self.say(f"\n== {title}")
 
     def start(self, *daemons: Daemon) -> None:
-        """Start each of the demo cluster's daemons that is passed as an argument."""
+        """Start the given daemons of the demo."""
         # Defer Ctrl-C, or it could arrive after a process has started but before it is recorded for cleanup.
         with self.signals.held():
             for daemon in daemons:
@@ -59,17 +59,17 @@ class Narrator:
         """Return the timeout for the demo's next step: the limit per step, or the demo's remaining time if less."""
         return max(0.0, min(STEP_LIMIT_S, self._deadline_s - time.monotonic()))
 
-    def wait(self, message: str, done: Callable[[], bool]) -> float:
-        """Wait for `done()`, showing `message`, and return the seconds taken. Raise DemoFailed on timeout."""
+    def wait(self, what: str, done: Callable[[], bool]) -> float:
+        """Wait for `done()`, showing progress, and return the seconds taken. Raise DemoFailed on timeout."""
         begin_s = time.monotonic()
         limit_s = self.limit_s()
         next_dot_s = 0.5
-        self._write(f"   {message} ")
+        self._write(f"   waiting for {what} ")
         while not done():
             waited_s = time.monotonic() - begin_s
             if waited_s > limit_s:
                 self._write("\n")
-                raise DemoFailed(f"gave up after {waited_s:.0f} s of {message}")
+                raise DemoFailed(f"gave up after {waited_s:.0f} s of waiting for {what}")
             if waited_s > next_dot_s:
                 self._write(".")
                 next_dot_s += 0.5
@@ -126,7 +126,7 @@ def _run_steps(narrator: Narrator, cluster: Cluster) -> None:
 def _form_ring(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step("1. Three daemons start and form one ring")
     narrator.start(*cluster.daemons)
-    took_s = narrator.wait("waiting for all three nodes to form one ring with quorum", lambda: whole(cluster.daemons))
+    took_s = narrator.wait("all three nodes to form one ring with quorum", lambda: whole(cluster.daemons))
     narrator.facts["formed_s"] = round(took_s, 2)
     _show_status(narrator, cluster.daemons[0], expected=0)
 
@@ -136,7 +136,7 @@ def _show_total_order(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step(f"2. Three clients multicast {MESSAGES_PER_CLIENT} messages each, all at once")
     narrator.say("   Each node counts the messages that it receives, and hashes them in the order of delivery.")
     senders = SenderGroup(cluster.daemons, narrator.limit_s())
-    narrator.wait(f"waiting for {total} deliveries on each node", senders.finished)
+    narrator.wait(f"{total} deliveries on each node", senders.finished)
     for name, (count, digest) in senders.results.items():
         narrator.say(f"   {name:<8} {count} messages, sha256 {digest[:32]}...")
     if len(set(senders.results.values())) != 1:
@@ -160,7 +160,7 @@ def _lose_quorum(narrator: Narrator, cluster: Cluster) -> None:
     survivor, victim, _ = cluster.daemons
     narrator.step(f"4. {victim.name} is killed as well (kill -9 {victim.pid})")
     _kill(narrator, victim, [survivor])
-    narrator.wait("waiting for the loss of quorum", lambda: not quorate(survivor))
+    narrator.wait("the loss of quorum", lambda: not quorate(survivor))
     narrator.say("   One vote of three is not a majority: quorum is lost, and `totemctl status` says so.")
     _show_status(narrator, survivor, expected=2)
     narrator.facts["exit_status_without_quorum"] = 2
@@ -170,7 +170,7 @@ def _heal(narrator: Narrator, cluster: Cluster) -> None:
     _, second, third = cluster.daemons
     narrator.step(f"5. {second.name} and {third.name} start again")
     narrator.start(second, third)
-    narrator.facts["healed_s"] = round(narrator.wait("waiting for a whole ring", lambda: whole(cluster.daemons)), 2)
+    narrator.facts["healed_s"] = round(narrator.wait("a whole ring", lambda: whole(cluster.daemons)), 2)
     _show_status(narrator, third, expected=0)
 
 
@@ -178,7 +178,7 @@ def _stop(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step("6. All leave cleanly (SIGTERM)")
     for daemon in cluster.daemons:
         daemon.terminate()
-    narrator.wait("waiting for the daemons to exit", lambda: not any(daemon.running for daemon in cluster.daemons))
+    narrator.wait("the daemons to exit", lambda: not any(daemon.running for daemon in cluster.daemons))
     for daemon in cluster.daemons:
         if daemon.exit_status != 0:
             raise DemoFailed(f"{daemon.name} exited with status {daemon.exit_status}")
@@ -189,7 +189,7 @@ def _kill(narrator: Narrator, victim: Daemon, survivors: list[Daemon]) -> float:
     watchers = [MembershipWatcher(survivor, victim.nodeid, narrator.limit_s()) for survivor in survivors]
     begin_s = time.monotonic()
     victim.kill()
-    narrator.wait("waiting for the others to notice", lambda: all(watcher.finished() for watcher in watchers))
+    narrator.wait("the others to notice", lambda: all(watcher.finished() for watcher in watchers))
     return max(watcher.seen_s for watcher in watchers) - begin_s
 
 

@@ -22,7 +22,7 @@ class Invitation(Body):
 
 
 class Pause(Body):
-    """The duration of a planned pause."""
+    """How long this host may freeze, as for a VM snapshot, without being evicted."""
 
     seconds: Annotated[int, Meta(ge=1, le=PAUSE_MAX_S)]
 
