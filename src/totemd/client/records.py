@@ -111,7 +111,7 @@ class Node:
 
 @record
 class Votes:
-    """The vote counts defined in votequorum(5)."""
+    """votequorum's counts: expected votes, highest expected votes, total votes and votes needed for quorum."""
 
     expected: int
     highest: int
@@ -317,7 +317,7 @@ class LastChange:
 
 @record
 class ClientBacklog:
-    """The output that the daemon has queued for one client."""
+    """The number of bytes that the daemon has queued for one client but not yet sent."""
 
     name: str
     """The name that the client gave when it connected or, with corosync's libraries, its process name."""

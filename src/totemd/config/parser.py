@@ -33,7 +33,7 @@ _WIDE = {"\uff1a": ":", "\uff5b": "{", "\uff5d": "}"}
 
 @record
 class Setting:
-    """One `key: value` line."""
+    """One parsed `key: value` line of corosync.conf, with its line number."""
 
     key: str
     value: str

@@ -204,7 +204,10 @@ def _safe_tie_breaker(
 
 
 def _votes(document: Document, nodes: Sequence[NodeEntry]) -> tuple[str | None, int, int]:
-    """Return (quorum device model, device votes, expected votes). The expected votes include the device's."""
+    """Read the vote settings from corosync.conf. Return (quorum device model, device votes, expected votes).
+
+    The device votes are included in the expected votes. Without a quorum device, the model is None.
+    """
     quorum, device = document.table("quorum"), document.table("quorum.device")
     listed = sum(node.quorum_votes for node in nodes)
     # A value of 0 counts as unset.

@@ -29,7 +29,7 @@ class BadIdentity(OperatorError):
 
 @record
 class Identity:
-    """A node's uuid (16 bytes) and private key (32 bytes)."""
+    """The UUID (16 bytes) and X25519 private key (32 bytes) that identify a node to the rest of the cluster."""
 
     uuid: bytes
     private_key: bytes

@@ -37,7 +37,7 @@ class PersistFile:
 
 @record
 class ReadConfiguration:
-    """Read the configuration file again and hand it to `Node.configuration_read`."""
+    """A request that the daemon reread corosync.conf and pass the result to `Node.configuration_read`."""
 
 
 @record
@@ -59,12 +59,12 @@ class UseNodelist:
 
 @record
 class ReopenLogs:
-    """Reopen the log file, which may have been rotated."""
+    """A request that the daemon reopen its log file, which may have been rotated."""
 
 
 @record
 class ConfigureLogs:
-    """Apply new logging settings."""
+    """A request that the daemon apply new logging settings."""
 
     settings: LoggingSettings
 

@@ -1,4 +1,4 @@
-"""Rate-limited logging of handshake results."""
+"""Logs the results of authentication handshakes with other nodes, at a limited rate."""
 
 from collections.abc import Callable
 from math import inf

@@ -188,7 +188,10 @@ class Cluster(Simulation):
         return (self.network,) if self.links is None else self.links.networks
 
     def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
-        """Send a packet from `host` to node `target` over the simulated network, unless a fault drops it."""
+        """Send a packet from `host` to node `target` over the simulated network, unless a fault drops it.
+
+        `unicast` is false if the packet is one receiver's copy of a multicast.
+        """
         if not host.link_up or host.chokes(self.now):
             return
         if self.drops_leave(host, target):

@@ -26,7 +26,7 @@ MessageId: TypeAlias = tuple[LifeId, int]
 
 
 class End(Enum):
-    """The way in which a daemon process ended."""
+    """The reason why a simulated daemon stopped: it crashed, was asked to stop, or exited by itself."""
 
     CRASH = "crash"
     LEAVE = "leave"
@@ -166,7 +166,10 @@ class ChangeAnswered:
 
 @record
 class Calm:
-    """An event that marks the end of all faults. From then on, `nodes` must form a ring and deliver their messages."""
+    """A simulation event that marks the end of all injected faults.
+
+    From then on, `nodes` are expected to form a ring and deliver their messages.
+    """
 
     time: float
     nodes: tuple[NodeId, ...]

@@ -73,7 +73,10 @@ class Transport(Protocol):
     """The interface through which a simulated daemon sends packets and probes other hosts."""
 
     def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
-        """Send a packet from `host` to node `target`."""
+        """Send a packet from `host` to node `target` over the simulated network.
+
+        `unicast` is false if the packet is one receiver's copy of a multicast.
+        """
 
     def ask_witness(self, asker: "Incarnation", request: Request) -> None:
         """Send a request to the simulated witness."""
@@ -105,7 +108,10 @@ class Environment:
 
 
 class Incarnation(Daemon):
-    """One incarnation of a simulated daemon, from its start to its end: its event loop, sockets and disk writes."""
+    """One run of a simulated daemon, from start to exit or crash.
+
+    This class simulates the daemon's event loop, sockets and disk writes.
+    """
 
     def __init__(
         self, sim: Simulation, env: Environment, host: Host, number: int, knet: KnetMaker | None = None
@@ -241,7 +247,11 @@ class Incarnation(Daemon):
             self._report_exception(error)
 
     def arrive(self, data: bytes, source: str, *, unicast: bool) -> None:
-        """Receive a datagram into a socket buffer."""
+        """Queue a datagram from the address `source` for this simulated daemon to read.
+
+        Drop the datagram if the socket buffer is full, the daemon is dead, or the host's link is down. If the daemon
+        has a separate token socket, `unicast` datagrams go to that socket.
+        """
         if not self.alive or not self.host.link_up:
             return
         if unicast and not self.sim.schedule.one_socket:

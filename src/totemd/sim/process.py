@@ -93,8 +93,10 @@ class Process:
         self._join_or_leave()
 
     def send(self, count: int, size: int, safe: bool) -> None:
-        """Multicast `count` messages of `size` bytes to the group, stopping at the first one that the daemon
-        rejects."""
+        """Multicast `count` messages of `size` bytes to the cpg group. Stop early if the daemon rejects one.
+
+        If `safe` is true, request SAFE instead of AGREED delivery.
+        """
         life = self._life
         for _ in range(count):
             data = self._message(self.accepted, size, safe)

@@ -91,10 +91,9 @@ class World(Cluster):
         self.at(schedule.calm_s, self._end_faults)
 
     def play(self, settle_s: float) -> None:
-        """Run the whole simulation.
+        """Run the whole simulation: execute the scheduled faults and workload, then check the results.
 
-        Execute the schedule, wait up to `settle_s` after the last fault for the cluster to be in one ring and idle, and
-        then run the final checks.
+        After the last fault, the cluster has up to `settle_s` seconds to form one ring and become idle.
         """
         self.run_until(
             max([self.schedule.calm_s, *(action.at_s for action in self.schedule.actions)]) + 2 * LOOK_AGAIN_S

@@ -34,7 +34,7 @@ ANSWER_S: Final = COMMAND_S + 10.0
 
 
 class Lines:
-    """A line reader for a socket stream."""
+    """Reads newline-terminated lines from a trio socket stream, with a limit on line length."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream

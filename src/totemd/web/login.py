@@ -87,7 +87,7 @@ def token(arguments: Namespace) -> int:
 
 
 class _Service:
-    """A connection to the web server's login socket."""
+    """A connection to the Unix socket on which totemd's web server issues login credentials to local users."""
 
     def __init__(self, arguments: Namespace) -> None:
         """Connect to the web server's login socket.

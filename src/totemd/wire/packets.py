@@ -31,7 +31,7 @@ LEAVE_SENDER: Final = 0
 
 
 class PacketType(IntEnum):
-    """The packet type, in header byte 3."""
+    """The type of a Totem packet, stored in byte 3 of its header."""
 
     ORF_TOKEN = 0
     MCAST = 1

@@ -1,1 +1,4 @@
-"""The commands `totemctl cluster`, which create and change a managed cluster."""
+"""The `totemctl cluster` subcommands, which create and change a managed cluster.
+
+In a managed cluster, totemd itself replicates corosync.conf to all nodes.
+"""

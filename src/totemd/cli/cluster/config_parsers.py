@@ -1,4 +1,7 @@
-"""The parsers of `totemctl cluster config ...`, `rotate-key`, `renew-session` and `keygen`."""
+"""Command-line parsers for the `totemctl cluster` subcommands that manage configuration and keys.
+
+These are `config`, `rotate-key`, `renew-session` and `keygen`.
+"""
 
 import argparse
 from typing import Final

@@ -1,4 +1,4 @@
-"""The parsers of `totemctl cluster link ...`."""
+"""Command-line parsers for the `totemctl cluster link` subcommands."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""Parser and help of `totemctl lock`."""
+"""The command-line parser and help text for `totemctl lock`."""
 
 import argparse
 

@@ -137,7 +137,10 @@ def add_cluster_commands(commands: Commands) -> None:
 def _add_change_command(
     commands: Commands, name: str, brief: str, text: str, example: str, *, must_wait: bool = False
 ) -> ArgumentParser:
-    """Add a subcommand that changes highly available services, with the common options such as --timeout."""
+    """Add a subcommand that changes highly available services, with the common options such as --timeout.
+
+    If `must_wait` is true, the subcommand has no --no-wait option.
+    """
     epilog = f"{_CHANGE_HELP}\n\nexample:\n  totemctl {example}"
     parser = commands.add(name, f"cli.services.changing:{name}", brief, text, epilog)
     parser.set_defaults(no_wait=False)

@@ -118,7 +118,10 @@ class Datagrams:
 
 
 class DatagramConnection(QbConnection):
-    """A client connection over datagrams. Its stream socket only signals disconnection."""
+    """A connection to a libqb client that uses datagram sockets instead of shared memory.
+
+    The client also keeps a stream socket open, which the daemon watches only to detect a disconnect.
+    """
 
     def __init__(self, stream: socket.socket, datagrams: Datagrams, session: QbSession, watch: Watch) -> None:
         super().__init__(stream, session)

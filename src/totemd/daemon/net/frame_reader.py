@@ -7,7 +7,7 @@ from totemd.managed.join.messages import LENGTH_SIZE
 
 
 class FrameReader:
-    """A buffered reader of length-prefixed frames."""
+    """Splits a trio byte stream into messages (frames), each of which is prefixed with its length."""
 
     def __init__(self, stream: trio.abc.ReceiveStream) -> None:
         self._stream = stream

@@ -35,7 +35,7 @@ _PMTUDISC_PROBE: Final = 3
 
 
 class KnetTransport:
-    """The knet sockets of one node."""
+    """Sends and receives this node's datagrams on the sockets of its knet links."""
 
     def __init__(self, configuration: Configuration, epoll: select.epoll) -> None:
         """Open the sockets, or raise MachineError. `epoll` becomes readable when a datagram is waiting."""

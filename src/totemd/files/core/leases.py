@@ -46,7 +46,7 @@ class Countdown:
 
 
 class Leases:
-    """This node's timers for expiring cluster locks."""
+    """This node's timers for freeing cluster locks that are not renewed within their time to live (lease)."""
 
     # `life` identifies this run of the process. It is a random id, chosen at startup.
 
@@ -178,7 +178,7 @@ class Leases:
             self.restart(name, lock, now)
 
     def restart(self, name: str, lock: Lock, now: float) -> None:
-        """Reset a lock's expiry timer to the full length of its lease."""
+        """Restart the expiry timer of the cluster lock `name`, giving the lock its full time to live (lease)."""
         self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), lock.holder.life == self._incarnation))
 
     def _set(self, countdown: Countdown) -> None:
@@ -201,7 +201,7 @@ class Leases:
         return inf
 
     def take_expired(self, now: float) -> list[Expire]:
-        """Return an `Expire` operation for each lock whose lease has run out since the last call."""
+        """Find the cluster locks that timed out since the last call. Return an `Expire` operation to free each."""
         # A lock is returned again only after replication was suspended, which drops pending `Expire` operations.
         found = []
         while self.next_deadline() <= now:
@@ -222,8 +222,10 @@ class Leases:
             self._emit(ShareCountdowns(msgpack.packb([self._round, rows])))
 
     def shared(self, data: bytes, locks: Mapping[str, Lock], now: float) -> None:
-        """Adopt the remaining lease times that another node has multicast. Raise BadPacket if the message is
-        malformed."""
+        """Update this node's lock expiry timers from `data`, a message in which another node lists its own timers.
+
+        Timers are only added or shortened, never extended. Raise BadPacket if the message is malformed.
+        """
         round_, countdowns = _decode_countdowns(data, now)
         if round_ == self._round:
             for countdown in countdowns:

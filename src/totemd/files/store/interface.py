@@ -97,7 +97,10 @@ class Interface(LockRequests, HistoryRequests):
         """
 
     def ended(self) -> None:
-        """Clean up after the client has disconnected. Its locks are released when their leases expire."""
+        """Cancel a client's file watches after it has disconnected.
+
+        The client's cluster locks are not released here. They stay held until they time out.
+        """
         for subscription in self._watched.values():
             del self._recent.watchers[subscription]
         self._watched.clear()

@@ -30,7 +30,7 @@ GIVE_UP_AGAIN_S: Final = 1.0
 
 
 class LockRequests(Handler):
-    """Answers one client's lock requests."""
+    """Handles one client's requests to acquire, renew and release cluster-wide locks."""
 
     def __init__(
         self, store: FileStore, caller: Caller, session: int, spawn: Later, limiter: AbstractAsyncContextManager[object]
@@ -239,7 +239,7 @@ class LockRequests(Handler):
             self._store.followers.remove(follow)
 
     async def renew(self, given: Arguments, ident: int) -> Answer:
-        """Restart a lock's lease."""
+        """Handle a client's request to renew a cluster lock, which restarts the lock's expiry timer."""
         return {"token": await self._renew(self._lock_name(given), given["token"], given["timeout_s"])}
 
     async def release(self, given: Arguments, ident: int) -> Answer:

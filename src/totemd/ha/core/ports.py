@@ -12,7 +12,7 @@ from totemd.ha.core.ownership import Done
 
 
 class Condition(Enum):
-    """The state of a service's units and addresses on this host."""
+    """The state of a highly available service on this host, covering its systemd units and IP addresses."""
 
     UNKNOWN = "unknown"
     """It has not been checked yet whether the service is running on this host."""

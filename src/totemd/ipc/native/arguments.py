@@ -22,7 +22,7 @@ U64_MAX: Final = 2**64 - 1
 
 
 class BadRequest(CallerError):
-    """An unknown request or invalid arguments, reported with the code `bad_request`."""
+    """Raised if a client's request is unknown or has invalid arguments. The error code is `bad_request`."""
 
 
 @record

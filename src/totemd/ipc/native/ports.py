@@ -54,7 +54,7 @@ class SharedBuffer(Protocol):
 
 
 class SharedBuffers(Protocol):
-    """Access to the shared-memory files that clients create."""
+    """The interface for opening the shared-memory files through which libcpg clients send zero-copy messages."""
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> SharedBuffer:
         """Open a client's shared-memory file, which must have at least `size_bytes`, and unlink it.
@@ -192,9 +192,10 @@ class ClusterPort(Protocol):
         """Create a join ticket that lets a new host replace a dead node. `node` is that node's name or id."""
 
     def invite_witness(self, ttl_s: int, done: Done) -> None:
-        """Create a one-time secret (ticket) that lets a host become the witness, the tie-breaker of a two-node cluster.
+        """Create a one-time secret (ticket) that lets a host become the cluster's witness within `ttl_s` seconds.
 
-        The reply is the same as for `invite`.
+        The witness is the tie-breaker of a two-node cluster. The callback `done` receives {ticket, id, expires,
+        contacts}.
         """
 
     def remove_witness(self, who: str, done: Done) -> None:
@@ -210,8 +211,10 @@ class ClusterPort(Protocol):
         """
 
     def remove(self, node: str, force: bool, who: str, done: Done) -> None:
-        """Remove another node from the nodelist. The reply has its `nodeid` and `name`, and the configuration
-        `version`.
+        """Remove another node from the nodelist. `node` is its name or id.
+
+        A node that is currently in the ring is removed only if `force` is true, which also stops its daemon. The reply
+        has the node's `nodeid` and `name`, and the configuration `version`.
         """
 
     def leave(self, who: str, done: Done) -> None:
@@ -229,11 +232,15 @@ class ClusterPort(Protocol):
     def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
         """Add a link to all nodes. `addresses` maps each node's name or id to its address on the new link.
 
-        The reply has the link's `number`, the new configuration `version` and any `problems` found.
+        The link is tested first. If it does not work between all nodes, it is added only if `force` is true. The reply
+        has the link's `number`, the new configuration `version` and any `problems` that the test found.
         """
 
     def remove_link(self, number: int, force: bool, who: str, done: Done) -> None:
-        """Remove link `number` from all nodes. The reply has that `number` and the new configuration `version`."""
+        """Remove link `number` from all nodes. The reply has that `number` and the new configuration `version`.
+
+        If this node cannot reach every member over the other links, the link is removed only if `force` is true.
+        """
 
 
 class ConfigurationPort(Protocol):

@@ -207,10 +207,10 @@ def drop_node(text: str, nodeid: NodeId) -> str:
 
 
 def set_votes(text: str, nodeid: NodeId, votes: int, *, joins: bool = False) -> str:
-    """Return the configuration `text` with the node's quorum_votes set to `votes`.
+    """Return the corosync.conf `text` with quorum_votes of node `nodeid` set to `votes`.
 
-    The key joining_votes, which marks the node as still joining, is removed unless `joins` is true. Raises
-    OperatorError if there is no such node.
+    Pass `joins=True` if the node is still joining the cluster. Otherwise its joining_votes key, which marks an
+    unfinished join, is removed. Raise OperatorError if there is no such node.
     """
     file = EditedText(text)
     block = file.node(nodeid)

@@ -64,9 +64,10 @@ A joining node presents them to prove that the replies reached it.
 
 @record
 class Probe:
-    """A datagram that tests connectivity between a joining node and a member.
+    """A request or reply datagram that tests connectivity between a joining node and a member.
 
-    `nodeid` is the member that is probed or replies (0 for all). `address` is the joining node's.
+    `address` is always the IP address of the joining node. In a request, `nodeid` is the member that should reply, or 0
+    for all members. In a reply, `nodeid` is the sender.
     """
 
     kind: int

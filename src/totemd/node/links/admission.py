@@ -1,8 +1,10 @@
-"""Admission to an encrypted ring: the credentials that a node presents, and the verdict on those of other nodes.
+"""Decides which nodes may join an encrypted ring, and builds the credentials that this node presents.
 
 A node is checked before any of its packets is accepted, so a rejected node causes no membership change. The
-configuration alone determines who belongs to the cluster. In a managed cluster, whose configuration is replicated, node
-identity and configuration version are compared as well (protocol/, chapter "Sealed datagrams").
+configuration alone determines who belongs to the cluster.
+
+If totemd replicates the configuration (a managed cluster), the node's identity and configuration version are checked
+too (protocol/, chapter "Sealed datagrams").
 """
 
 from typing import Final

@@ -1,7 +1,10 @@
 """The service (id 33) through which members exchange their nodelists.
 
-The service also carries the results of configuration reloads, notices that a node is about to pause (as for a VM
-snapshot), and requests to readmit a node that was excluded for bad links.
+The service also carries:
+
+- the results of configuration reloads;
+- notices that a node is about to pause, for example for a VM snapshot;
+- requests to readmit a node that was excluded from the ring because of bad links.
 """
 
 from collections.abc import Callable, Mapping

@@ -20,7 +20,10 @@ A shorter overlap can occur when a daemon restarts.
 
 
 class Anomaly(Enum):
-    """A way in which a packet does not match its claimed sender, such as a source address other than the nodelist's."""
+    """The kinds of mismatch between a received packet and the node that it claims to come from.
+
+    For example, the packet's source address may differ from that node's address in the nodelist.
+    """
 
     OTHER_ADDRESS = auto()
     OTHER_DAEMON = auto()

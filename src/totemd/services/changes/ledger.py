@@ -223,7 +223,7 @@ class WriteOrder:
 
 @dataclass(slots=True)
 class History:
-    """The latest configuration changes and their outcomes, oldest first."""
+    """A log of recent changes to the cluster's configuration and their outcomes, oldest first."""
 
     entries: list[HistoryEntry] = field(default_factory=list)
 

@@ -93,8 +93,11 @@ class Cmap:
         self._put(key, entry)
 
     def set_value(self, key: str, value: CmapValue) -> None:
-        """Set a key to `value`, keeping the key's type. For a new key, infer the type from the value. Errors are as for
-        `set`."""
+        """Set a cmap key to `value`. An existing key keeps its type; a new key's type is inferred from `value`.
+
+        Raise ServiceError if the key is read-only, its name is invalid, the value does not fit the type, or the map is
+        full.
+        """
         rules.check_key(key)
         old = self._store.find(key)
         self.set(key, rules.entry_of(value) if old is None else CmapEntry(old.type, value))

@@ -40,7 +40,10 @@ This fault is not injected in simulations that check time limits.
 
 
 class SimulatedRunner:
-    """One simulated totemd-services process. Implements `totemd.ha.core.ports.Host`."""
+    """A simulated totemd-services process, which starts and stops highly available services on one node.
+
+    Implements `totemd.ha.core.ports.Host`.
+    """
 
     def __init__(
         self, systemd: Systemd, lives: Mapping[NodeId, Daemon], files: FileChecker, checker: OwnerChecker, number: int

@@ -54,7 +54,7 @@ class Voting(Protocol):
 
 
 class NoVoting:
-    """A no-op `Voting` for a ring without a quorum service."""
+    """A stub that the failure detector calls in place of the quorum service when there is none."""
 
     def votes(self) -> Mapping[NodeId, int]:
         return {}
