@@ -1,4 +1,4 @@
-"""Parsers and help of `totemctl token`."""
+"""Argument parsers and help texts for `totemctl token`, which manages API tokens."""
 
 from totemd.cli.command_line import Commands, time_up_to
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S

@@ -109,9 +109,10 @@ class Parser(argparse.ArgumentParser):
 
 
 def print_error(text: str, status: int, *, as_json: bool, also_as_result: bool = False) -> None:
-    """Print an error message on standard error, as plain text or as a JSON object with the exit `status`.
+    """Print an error message on standard error.
 
-    If `also_as_result` is true, the JSON object is printed on standard output too.
+    With `as_json`, print a JSON object that holds the message and the exit `status`. If `also_as_result` is set too,
+    repeat that object on standard output.
     """
     if not as_json:
         print(f"totemctl: {printable_lines(text)}", file=sys.stderr)

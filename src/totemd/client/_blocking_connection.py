@@ -1,4 +1,4 @@
-"""One connection of the blocking client, and the subscriptions on it."""
+"""The synchronous client library's connection to the daemon, and its event subscriptions."""
 
 import os
 import select
@@ -347,7 +347,11 @@ class BlockingConnection(Closing):
         return self._wait(done, timeout_s, at_least_once=True)
 
     def _wait(self, done: Callable[[], bool], timeout_s: float | None, *, at_least_once: bool = False) -> bool:
-        """Read and dispatch frames until `done()`. Return False on timeout; raise if the connection has ended."""
+        """Read and handle the daemon's replies and events until `done()` is true. Return False on timeout.
+
+        With `at_least_once`, try one read before giving up, even if the timeout has already expired. If the connection
+        has ended, raise the error that ended it.
+        """
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             try:

@@ -1,4 +1,4 @@
-"""The async client for the shared files, for asyncio and trio."""
+"""The async client for totemd's replicated file system. It works with both asyncio and trio."""
 
 import os
 from collections.abc import AsyncIterator
@@ -146,9 +146,11 @@ class AsyncFiles(BaseClient):
     async def lock(self, name: str, *, lease_s: float = LEASE_S, wait_s: float = 0.0) -> AsyncIterator[Lease]:
         """Hold a cluster-wide exclusive lock: `async with files.lock("web") as lock`.
 
-        Waits up to `wait_s` for the lock, then raises Refused ("locked") if another client holds it. The lease is
-        renewed until the block ends. If renewal fails for `lease_s`, the block is cancelled and LockLost is raised
-        before another client can acquire the lock.
+        If another client holds the lock, wait up to `wait_s` seconds, then raise Refused ("locked").
+
+        The lock expires unless it is renewed within `lease_s` seconds. It is renewed automatically until the block
+        ends. If renewal keeps failing, the block is cancelled and LockLost is raised before another client can acquire
+        the lock.
         """
         lease = await self._run_plan(_plans.acquire(name, lease_s, wait_s))
         try:

@@ -36,7 +36,7 @@ class ConnectionLost(TotemdClientError):
 
 
 class CutOff(ConnectionLost):
-    """The daemon closed this connection on purpose and gave `reason`."""
+    """The daemon deliberately disconnected this client, for example to shut down. `reason` says why."""
 
 
 class ProtocolError(TotemdClientError):
@@ -69,7 +69,7 @@ class Undecided(Refused):
 
 
 class LockLost(TotemdClientError):
-    """A lock's lease expired without renewal, so another client may hold the lock."""
+    """This client's cluster-wide lock was not renewed in time, so another client may now hold it."""
 
 
 class LeadershipLost(TotemdClientError):

@@ -77,7 +77,7 @@ EVENT_COST_BYTES: Final = 256
 
 @record
 class Reply:
-    """The reply to request `id`: a value or an error."""
+    """The daemon's reply to the client request numbered `id`. It holds either a result or an error."""
 
     id: int
     value: object

@@ -1,4 +1,4 @@
-"""The table of all directives of corosync.conf(5) and votequorum(5)."""
+"""Lists every setting in corosync.conf(5) and votequorum(5), with its type, default and allowed values."""
 
 from totemd.config.model import SYSLOG_FACILITIES, CmapType
 from totemd.config.schema import INTEGER_RANGES, Directive, Reload, Schema, Status

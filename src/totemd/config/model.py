@@ -42,7 +42,7 @@ class CmapType(Enum):
 
 @record
 class CmapEntry:
-    """One typed cmap value."""
+    """The value and data type of one key in cmap, corosync's key-value database."""
 
     type: CmapType
     value: CmapValue
@@ -198,7 +198,10 @@ class LinkSettings:
 
 @record
 class KnetSettings:
-    """The settings of the knet transport, apart from the nodelist."""
+    """The knet transport's settings from corosync.conf, such as links, encryption and compression.
+
+    The nodelist is not included.
+    """
 
     links: tuple[LinkSettings, ...]
     mode: LinkMode = LinkMode.PASSIVE
@@ -333,7 +336,7 @@ class LoggingSettings:
 
 @record
 class SystemSettings:
-    """The settings of section `system` that totemd uses."""
+    """The settings that totemd uses from the `system` section of corosync.conf."""
 
     state_dir: str | None = None
     qb_ipc: bool = True
@@ -381,7 +384,7 @@ class ConfigWarning:
 
 @record
 class Configuration:
-    """A complete, validated configuration."""
+    """All of a node's settings, parsed from corosync.conf and validated."""
 
     file: str
     cluster_name: str

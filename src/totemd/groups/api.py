@@ -21,7 +21,8 @@ class RingPort(Protocol):
     def submit(self, payload: bytes, safe: bool, goes_on: bool) -> bool:
         """Queue a packet for multicast. Return False if the queue is full or this node has left the ring.
 
-        Set `goes_on` if the packet ends in the middle of a fragmented message.
+        `safe` requests Totem's safe delivery: the packet is delivered only after all members have received it. Set
+        `goes_on` if the packet ends with a fragment of a message that continues in the next packet.
         """
 
     def restart_unfinished(self, preface: bytes) -> None:

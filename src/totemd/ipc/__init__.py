@@ -1,1 +1,4 @@
-"""The server side of the local client protocols, without IO: `native` for totemd's socket, `libqb` for corosync's."""
+"""The daemon's side of the protocols that local clients speak. This package does no IO.
+
+`native` implements totemd's own socket protocol. `libqb` implements the protocol of corosync's C libraries.
+"""

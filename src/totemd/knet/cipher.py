@@ -49,7 +49,7 @@ class Clear:
 
 
 class Authenticated:
-    """Authentication by HMAC, without encryption."""
+    """Authenticates knet datagrams with an HMAC, but does not encrypt them."""
 
     def __init__(self, hash_name: str, key: bytes) -> None:
         # Import lazily: the library takes milliseconds and megabytes to load, and is not needed without a key.
@@ -118,7 +118,7 @@ class Encrypted:
 
 @record
 class Protection:
-    """The cipher, hash and key that the configuration specifies."""
+    """The encryption settings for knet traffic: the cipher name, the hash name and the key."""
 
     cipher: str
     hash: str

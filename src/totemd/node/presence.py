@@ -94,10 +94,10 @@ class Presence:
             self._terms = {pid: self._new_term() for pid in self._terms}
 
     def holds_lease(self) -> bool:
-        """Return whether this node can be sure that the other nodes cannot currently form a quorum without it.
+        """Return whether this node is sure that the other nodes cannot currently form a quorum without it.
 
-        A lease is a member's time-limited promise not to form such a quorum. This node needs leases from members that
-        together have a majority of the votes.
+        A member can promise, for a limited time, not to form such a quorum. That promise is called a lease. This node
+        is sure if it holds leases from members that together have a majority of the votes.
         """
         # The configured votes may have changed since the last change of the leases.
         self.grants_changed(self._ring.core.detector.counted)

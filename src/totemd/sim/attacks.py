@@ -29,7 +29,7 @@ HEARD_MAX: Final = 3000
 
 @record
 class Heard:
-    """A captured datagram with its sender and receiver."""
+    """A datagram that the simulated attacker has captured, with its sender and receiver."""
 
     source: NodeId
     target: NodeId

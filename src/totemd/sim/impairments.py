@@ -15,7 +15,7 @@ from totemd.ids import NodeId
 
 @dataclass(slots=True)
 class Direction:
-    """The faults of a node's inbound or outbound traffic."""
+    """Simulated network faults, such as loss and delay, for one direction of a node's traffic."""
 
     loss: float = 0.0
     delay_s: float = 0.0
@@ -86,7 +86,7 @@ _SOUND: Final = Impairment()
 
 
 class Impairments:
-    """The network faults of all nodes in one simulation."""
+    """Tracks the network faults injected into each simulated node, and decides which packets they affect."""
 
     # These faults have their own random number generator, so that they do not change the random fate of other packets.
 
@@ -108,7 +108,10 @@ class Impairments:
             IMPAIRMENT_ACTIONS[verb](self.nodes.setdefault(nodeid, Impairment()), now, *arguments)
 
     def ring_delay_s(self, source: NodeId, target: NodeId, now: float, size: int, *, unicast: bool) -> float | None:
-        """Return the delay that injected faults add to a Totem packet, or None if they drop the packet."""
+        """Return the delay in seconds that simulated faults add to a Totem packet, or None if they drop it.
+
+        A `unicast` packet is also lost if another host has taken the IP address of `target`.
+        """
         sender, receiver = self.nodes.get(source, _SOUND), self.nodes.get(target, _SOUND)
         if sender.outbound.filtered or receiver.inbound.filtered or (unicast and receiver.stolen):
             return None
@@ -118,9 +121,10 @@ class Impairments:
         return self._delay_s(sender, receiver, now)
 
     def probe_delay_s(self, asker: NodeId, target: NodeId, now: float) -> float | None:
-        """Return the extra round-trip time of a probe, a packet with which `asker` tests whether `target`'s host is up.
+        """Return the seconds that simulated faults add to the round trip of a host probe.
 
-        Return None if a fault drops the probe or its ICMP reply.
+        Node `asker` sends such a probe to test whether the host of node `target` is up. Return None if a fault drops
+        the probe or its ICMP reply.
         """
         one, other = self.nodes.get(asker, _SOUND), self.nodes.get(target, _SOUND)
         if one.stolen or (other.stolen and not other.thief_answers):

@@ -1,4 +1,4 @@
-"""A simulated daemon on knet: the counterpart of `daemon/net/knet_transport.py`."""
+"""Runs a simulated daemon over the knet transport, with simulated networks in place of real sockets."""
 
 from totemd.ids import NodeId
 from totemd.node.effects import LookForKey, NodeEffect, SendNow

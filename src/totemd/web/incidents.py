@@ -1,4 +1,4 @@
-"""Groups the events of the cluster's history into incidents."""
+"""Groups cluster history events that occur close together into incidents, for display in the web UI."""
 
 from collections.abc import Sequence
 from typing import Final

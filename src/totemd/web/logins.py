@@ -70,7 +70,7 @@ class Secrets:
 
 
 class Logins:
-    """Single-use login links, and the sessions created from them."""
+    """The web UI's store of single-use login links and browser sessions."""
 
     def __init__(self) -> None:
         self._links = Secrets(LINK_S)

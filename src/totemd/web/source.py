@@ -104,7 +104,7 @@ async def _link_matrix(client: Client) -> tuple[LinkMeasurement, ...]:
 
 
 class Source:
-    """A connection to the daemon that reconnects automatically."""
+    """The web server's source of cluster data: a connection to the daemon that reconnects automatically."""
 
     def __init__(self, socket: str | None) -> None:
         self.socket = socket

@@ -26,7 +26,7 @@ KILL_REASON_MAX: Final = 255
 
 
 class CfgFunction(IntEnum):
-    """The function code of a cfg message."""
+    """The message types that corosync's cfg service sends between nodes, such as "kill node"."""
 
     RING_REENABLE = 0
     KILL_NODE = 1
@@ -37,7 +37,7 @@ class CfgFunction(IntEnum):
 
 @record
 class KillNode:
-    """A request that node `nodeid` exit immediately and log `reason`."""
+    """The cfg service's message that tells the daemon on node `nodeid` to log `reason` and exit at once."""
 
     nodeid: NodeId
     reason: str
@@ -63,9 +63,10 @@ class ReloadConfig:
 
 @record
 class CryptoReconfig:
-    """The cfg message for a change of the encryption key: `phase` 1 activates the new key, and 2 drops the old one.
+    """The cfg service's message that tells the nodes to switch to a new encryption key.
 
-    `mark` is a fingerprint of the new key; corosync always sends 0.
+    Phase 1 activates the new key. Phase 2 drops the old key. `mark` is a fingerprint of the new key, or 0 if the sender
+    runs corosync.
     """
 
     phase: int

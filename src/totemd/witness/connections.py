@@ -1,4 +1,4 @@
-"""The witness server's table of TCP connections, which bounds their number."""
+"""Tracks and limits the TCP connections to the witness, an external server that casts a tie-breaking vote."""
 
 import socket
 import threading

@@ -108,10 +108,10 @@ def status_text(
 
 
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
-    """Yield the lines of `totemctl cluster status` that point out anything unusual about the replicated corosync.conf.
+    """Yield the notices about the replicated corosync.conf that `totemctl cluster status` prints.
 
-    They report a change in progress, a new version with which the ring has not had quorum yet, a rollback, a manual
-    edit of the local file, or an error.
+    A notice reports a change in progress, a rollback, a manual edit of the local file, or an error. If the node is not
+    `quorate`, a notice also says when the active version has never had quorum.
     """
     if version is None:
         return

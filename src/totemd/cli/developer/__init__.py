@@ -1,1 +1,1 @@
-"""Commands for developers and first-time users: `simulate`, `decode` and `demo`."""
+"""The totemctl commands for developers and first-time users: `simulate`, `decode` and `demo`."""

@@ -1,1 +1,1 @@
-"""The commands `totemctl files` and `totemctl lock`."""
+"""The commands `totemctl files` (the replicated file system) and `totemctl lock` (cluster-wide locks)."""

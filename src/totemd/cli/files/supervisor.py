@@ -140,7 +140,7 @@ class Supervisor:
     def _remaining_s(self, job: Job, share: float) -> float:
         """Return the seconds until the cluster lock held by `totemctl lock` expires, minus a safety margin.
 
-        `share` is the margin, as a fraction of the time for which the lock stays valid without renewal (--lease).
+        The margin is `share` times the lock's timeout, which the option --lease sets.
         """
         # A renewal of the lock may be waiting in the pipe.
         self._read()

@@ -57,7 +57,7 @@ Polling is needed because there is no notification when a client reads.
 
 
 class QbClients:
-    """The server for all clients of corosync's libraries (libqb)."""
+    """The part of the daemon that serves clients of corosync's C libraries, such as libcpg, over libqb IPC."""
 
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
         """Create the server for clients of corosync's libraries (libqb).

@@ -216,7 +216,7 @@ class MemoryChannel:
         self._watch(self._stream.fileno(), events)
 
     def listen(self, *, at_once: bool) -> None:
-        """Set whether a new request from this client wakes the event loop."""
+        """Set whether this client's requests wake the event loop (`at_once`) or wait to be read in a batch."""
         self._listens = at_once
         self._watch_stream()
 
@@ -245,7 +245,7 @@ class MemoryChannel:
 
 
 class MemoryConnection(QbConnection):
-    """A client connection over shared memory."""
+    """The daemon's connection to one libqb client that exchanges messages through shared memory."""
 
     def __init__(self, stream: socket.socket, memory: SharedMemory, channel: MemoryChannel, session: QbSession) -> None:
         super().__init__(stream, session)

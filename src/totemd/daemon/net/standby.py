@@ -1,7 +1,7 @@
-"""Sockets that receive at this node's other address while a change of its address takes effect.
+"""Standby sockets, which let a node receive at both its old and new IP address during an address change.
 
 The members apply a configuration change one after another, as the token reaches them. Meanwhile some send to the old
-address and some to the new one, so the node must listen on both, or the token would be lost.
+address and some to the new one. The token would be lost if the node listened on only one of them.
 """
 
 import socket
@@ -42,10 +42,12 @@ class StandbySockets:
                     self._keep(endpoint, open_socket(*endpoint, dscp))
 
     def open_link(self, settings: TransportSettings, *, may_be_away: bool = False) -> RingSockets:
-        """Open a link's sockets.
+        """Open the UDP sockets for one network link.
 
-        If a standby socket is already bound to the link's address, that socket is reused so that no queued datagram is
-        lost.
+        During a change of this node's address, a temporary (standby) socket may already be listening at the link's
+        address. That socket is reused, so that no queued datagram is lost.
+
+        If `may_be_away` is true, opening succeeds even if the host does not have the address yet.
         """
         endpoint = settings.local_address, settings.port
         receiver = self._release(endpoint) if endpoint in self._sockets else None

@@ -31,7 +31,7 @@ class MakeDirectory:
 
 @record
 class MakeLink:
-    """Create a symbolic link with the target `to`."""
+    """An operation on the replicated file system that creates a symbolic link at `path`, pointing to `to`."""
 
     path: str
     to: str

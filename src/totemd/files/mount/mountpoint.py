@@ -148,10 +148,10 @@ def about_local_files(directory: Path) -> str:
 
 
 def _live_source(directory: Path) -> str | None:
-    """Clean up stale mounts at `directory`, and return the device name of the remaining mount, or None.
+    """Unmount stale mounts at `directory`, and return the device name of the remaining mount, or None.
 
-    A mount of the shared files is stale if its FUSE server is gone. Raise OperatorError if the remaining mount is not
-    totemd's, or if the caller is not root.
+    A mount of the replicated file system is stale if its FUSE server is gone. Raise OperatorError if the caller is not
+    root, or if an unrelated file system is mounted there.
     """
     # totemd mounts either the shared files or the tmpfs that write-protects the directory.
     if os.geteuid() != 0:

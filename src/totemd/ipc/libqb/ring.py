@@ -100,7 +100,7 @@ def new_header(size: int, header_path: bytes, data_path: bytes, semaphore: bytes
 
 
 class RingReader:
-    """Reads the client's messages from a ring buffer."""
+    """Reads a libqb client's requests from a ring buffer in shared memory."""
 
     def __init__(self, header: File, data: File, semaphore: Semaphore, size: int, message_max: int) -> None:
         """Create a reader for a ring buffer of `size` bytes. The reader rejects messages over `message_max` bytes."""

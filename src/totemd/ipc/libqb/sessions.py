@@ -104,10 +104,12 @@ class QbSessions:
         return self.set_flow_control(self._node.synchronizing, self._node.queue_critical)
 
     def set_flow_control(self, synchronizing: bool, queue_critical: bool) -> bool:
-        """Tell all libqb clients to stop or resume sending, and return whether the flow control state has changed.
+        """Tell all libqb clients to stop or resume sending. Return whether the flow control state has changed.
 
-        Unlike `update_flow_control`, this takes the node's state as arguments, which saves the time to look it up.
+        `synchronizing` means that the services are synchronizing after a membership change. `queue_critical` means that
+        the send queue is nearly full.
         """
+        # Unlike `update_flow_control`, this takes the state as arguments, which saves the time to look it up.
         state = (synchronizing, queue_critical)
         if state == self._flow_state:
             return False

@@ -44,7 +44,7 @@ class Client:
     def __init__(
         self, credentials: Credentials, backlog: Backlog, with_output: dict["Client", None], reads_only: bool
     ) -> None:
-        """Create the state of a newly connected client.
+        """Create the state of a newly connected client. If `reads_only` is true, it gets read-only access.
 
         `with_output` is the daemon's set of clients with unsent output. This client adds itself to the set when it
         queues a reply or an event.

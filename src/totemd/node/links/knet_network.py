@@ -1,4 +1,4 @@
-"""knet link status in the form that corosync's tools show (cfgtool(8))."""
+"""Reports the status of knet links in the form that corosync-cfgtool(8) expects."""
 
 from typing import Final
 

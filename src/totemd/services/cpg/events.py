@@ -7,7 +7,7 @@ from totemd.wire.cpg import CpgFragment, CpgReason
 
 @record
 class CpgMember:
-    """A process that is in a group."""
+    """A member of a cpg group: a process, identified by its node id and pid."""
 
     nodeid: NodeId
     pid: int
@@ -15,7 +15,7 @@ class CpgMember:
 
 @record
 class CpgChange:
-    """A process that joined or left a group, and the reason."""
+    """A process that joined or left a cpg group, with the reason code for that change."""
 
     nodeid: NodeId
     pid: int
@@ -24,7 +24,7 @@ class CpgChange:
 
 @record
 class CpgGroup:
-    """A group and its members, ascending by node and pid."""
+    """A cpg group's name and its member processes, sorted by node id and then by pid."""
 
     group: bytes
     members: tuple[CpgMember, ...]
@@ -32,7 +32,7 @@ class CpgGroup:
 
 @record
 class CpgDelivered:
-    """A message to a group, delivered in total order."""
+    """The event that delivers a cpg message to a client, in total order. `nodeid` and `pid` name the sender."""
 
     group: bytes
     nodeid: NodeId

@@ -1,4 +1,4 @@
-"""Human-readable texts for history events."""
+"""Builds the human-readable descriptions of cluster events that `totemctl history` shows."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
@@ -102,6 +102,6 @@ def _cut_off_text(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> st
 
 
 def quorum_text(quorate: bool, present: int, expected: int, needed: int) -> str:
-    """Describe a gain or loss of quorum."""
+    """Return the history text for a gain (`quorate` is true) or loss of quorum, with the vote counts."""
     state = "there is quorum" if quorate else "quorum is lost"
     return f"{state}: {present} of {expected} votes present, {needed} needed"

@@ -11,7 +11,7 @@ from totemd.sim.history import Ended, Exemption, LifeId, Limits, QuorumChanged
 def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check for split brain: a node must give up quorum before a ring that excludes the node becomes quorate.
 
-    The check runs only if `limits.leases` enables it and no quorum option allows split brain.
+    The check is skipped if the flag `limits.leases` is off, or if a configured quorum option allows split brain.
     """
     # Merges are allowed: a member of the new ring may briefly still claim quorum for its previous ring. Without leases,
     # only the weaker `quorum.one_quorate` applies.

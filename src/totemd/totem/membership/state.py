@@ -1,4 +1,4 @@
-"""The state of the membership protocol, with its invariants."""
+"""State of the Totem membership protocol, such as a node's current phase and its saved ring number."""
 
 from collections import deque
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""API operations on the shared files and locks."""
+"""HTTP API endpoints for the replicated file system and for cluster-wide locks."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -41,7 +41,10 @@ class Written:
 
 @record
 class LockGrant:
-    """A granted lock's fencing token, which increases with each new holder."""
+    """The HTTP API's response when a cluster-wide lock is acquired or renewed.
+
+    `token` is the fencing token, a number that increases each time the lock gets a new holder.
+    """
 
     token: int
 
@@ -54,7 +57,8 @@ async def get_replicas(call: Call) -> StoreStatus:
 async def list_files(call: Call, path: _Path = "/", recursive: bool = False, after: _Path = "") -> Part:
     """List a directory.
 
-    If `more` is true, request the next page with the last entry's path as `after`.
+    With `recursive`, the contents of subdirectories are included. If the response has `more` set, the listing is
+    incomplete. To get the next page, pass the last entry's path as `after`.
     """
     return await (await call.store()).call(files.entries(path, whole=recursive, after=after))
 
@@ -189,7 +193,10 @@ async def acquire_lock(call: Call, name: Name, body: LockRequest) -> LockGrant:
 
 
 async def renew_lock(call: Call, name: Name, token: Number) -> LockGrant:
-    """Renew the lease of the lock with this fencing token."""
+    """Renew a lock to postpone its expiry.
+
+    `token` is the fencing token that was returned when the lock was acquired.
+    """
     return LockGrant(await (await call.store()).call(files.lock_renew(name, token)))
 
 

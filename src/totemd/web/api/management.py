@@ -1,4 +1,4 @@
-"""API operations that add, remove, stop and readmit nodes."""
+"""HTTP API endpoints that add, remove and stop nodes, or let an excluded node back into the ring."""
 
 from typing import Annotated, Final
 
@@ -38,7 +38,7 @@ class NewTicket:
 
 @record
 class TicketState:
-    """A join ticket that this node has issued, without its secret."""
+    """The status of a ticket that this node has issued to let a new node join. The secret is omitted."""
 
     id: str
     state: str
@@ -49,7 +49,7 @@ class TicketState:
 
 @record
 class Removal:
-    """A removed node, and the configuration version that removed it."""
+    """The HTTP API's response to removing a node. `version` is the configuration version that removed it."""
 
     nodeid: NodeId
     name: str

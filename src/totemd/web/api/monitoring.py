@@ -27,7 +27,7 @@ _Position = Annotated[str, Meta(pattern=r"^h(,[0-9]{1,10}:[0-9]{1,20})*$", max_l
 
 @record
 class Identity:
-    """The name and role of an API token."""
+    """The response that tells an HTTP API caller the name and role of its API token."""
 
     name: str
     role: str

@@ -1,4 +1,4 @@
-"""The parser of `totemctl cluster node set`."""
+"""The argument parser for `totemctl cluster node set`, which changes a node's address, name or votes."""
 
 import argparse
 

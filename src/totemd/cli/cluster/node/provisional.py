@@ -17,9 +17,10 @@ from totemd.managed.editing.provisional import ProvisionalAddress
 
 
 def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
-    """Run `totemctl cluster node set --without-quorum`, which changes a node's address on this host only.
+    """Run `totemctl cluster node set --without-quorum`, which overrides a node's address on this host only.
 
-    The address is saved in the state directory. If the daemon is running, it starts to use the address.
+    The override, called a provisional address, is saved in the state directory. `daemon_runs` says whether the local
+    daemon is running. If so, the daemon starts to use the address.
     """
     state_dir, link = state_dir_of(arguments.config, arguments.state_dir), arguments.link or 0
     committed = committed_change(state_dir)
