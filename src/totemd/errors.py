@@ -41,7 +41,7 @@ class TotemdError(Exception):
 
 
 class CallerError(TotemdError):
-    """An error caused by a local client."""
+    """Base class of the errors caused by a local client, such as an invalid request."""
 
 
 class Code(IntEnum):

@@ -86,8 +86,10 @@ def read_configuration(
 def _with_zones_checked(configuration: Configuration, *, running: bool) -> Configuration:
     """Check that each IPv6 link-local address of this node names the right interface in its %INTERFACE suffix.
 
-    Return the configuration, with a warning added for each wrong or ambiguous interface. Raise AddressAway if the
-    daemon is still starting and every address of this node names a wrong interface.
+    Return the configuration, with a warning added for each wrong or ambiguous interface.
+
+    `running` is False while the daemon is starting. In that case, raise AddressAway if every address of this node names
+    a wrong interface.
     """
     from totemd.host.addresses import interfaces_with
 

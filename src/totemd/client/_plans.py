@@ -86,7 +86,10 @@ _CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7)
 
 
 def clock() -> float:
-    """Return the current time for timing lock leases, in monotonic seconds that include host suspends."""
+    """Return the monotonic time in seconds, for deciding when a cluster lock expires.
+
+    This clock keeps running while the host is suspended.
+    """
     # While this host is suspended, the other nodes keep counting down its leases.
     return time.clock_gettime(_CLOCK_BOOTTIME)
 
@@ -149,7 +152,7 @@ def _renew_first(name: str, token: int, lease_s: float) -> Plan[None]:
 
 
 def keep(lease: Lease, now: Callable[[], float] = clock) -> Plan[None]:
-    """Renew a cluster lock's lease periodically, and return only when the lock is lost."""
+    """Renew the cluster lock `lease` periodically so that it does not expire. Return only when it is lost."""
     pause_s = min(RETRY_DELAY_S, lease.lease_s / 10)
     while lease.is_held():
         yield max(0.0, lease.until - lease.lease_s * 3 / 4 - now())

@@ -1,4 +1,4 @@
-"""Records for the daemon's replies about the replicated configuration."""
+"""The client library's data classes for the daemon's replies about the replicated corosync.conf."""
 
 from totemd.client._decoding import decode, decode_list
 from totemd.ids import NodeId

@@ -73,7 +73,7 @@ class FileEntry:
 
 @record
 class Part:
-    """One page of a directory listing."""
+    """One page of a directory listing in the replicated file system. `more` is True if another page follows."""
 
     entries: tuple[FileEntry, ...]
     version: int
@@ -248,7 +248,7 @@ class LogEntry:
 
 @record
 class LockPart:
-    """One page of the list of held locks."""
+    """One page of the reply that lists the held cluster locks. `more` is True if another page follows."""
 
     locks: tuple[HeldLock, ...]
     more: bool
@@ -577,7 +577,10 @@ def lock_acquire(name: str, lease_ms: int, *, wait_s: float = 0.0) -> Request[in
 
 
 def lock_renew(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Request[int]:
-    """Renew a lock's lease and return its fencing token."""
+    """Renew the cluster lock `name` so that it does not expire, and return its fencing token.
+
+    `token` is the fencing token that `lock_acquire` returned.
+    """
     return Request("lock_renew", {"name": name, "token": token, "timeout_s": timeout_s}, _token)
 
 

@@ -35,9 +35,9 @@ def exclusion_text(status: Status) -> str:
 
 
 def lease_text(status: Status) -> str:
-    """Return a message if this node lacks quorum because members have stopped confirming their votes, or else "".
+    """Return a message saying that expired votes have cost this node its quorum, or "" if they have not.
 
-    A member's vote counts only for a short time after each confirmation. This is called the quorum lease.
+    Members must keep confirming their votes. Each confirmation is valid only for a short time, called the quorum lease.
     """
     # Enough votes are present then, but the quorum lease has expired: members must keep confirming their votes.
     return "" if status.lease is None else status.lease.blocks_quorum

@@ -673,7 +673,10 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
 
 
 def _last_change(events: Sequence[HistoryEvent], all_checked: bool) -> Explanation:
-    """Describe the most recent event, such as a membership or configuration change, in a cluster without problems."""
+    """Describe the most recent event, such as a membership change, in a cluster with no known problems.
+
+    `all_checked` says whether every health check could be evaluated. If not, the text does not claim that all is well.
+    """
     changes = [event for event in reversed(events) if event.kind in _CHANGE_KINDS]
     caveat = "no problem was found, but some checks could not be evaluated"
     if not changes:

@@ -105,7 +105,10 @@ class Packer:
         return payload
 
     def _cut(self, head: bytes, data: Buffer, safe: bool, complete: list[Payload]) -> None:
-        """Fragment the message `head` + `data` and append the packets to `complete`, copying each byte only once."""
+        """Split the message `head` + `data` into packet-sized fragments, and append them to `complete`.
+
+        `safe` requests safe delivery instead of agreed delivery. Each byte is copied only once.
+        """
         room = self.payload_size - PART_OVERHEAD
         if len(head) >= room:
             head, data = b"", head + data

@@ -16,7 +16,11 @@ Argument = TypeVar("Argument")
 
 
 def raise_priority(settings: SystemSettings) -> str | None:
-    """Switch to round-robin real-time scheduling if configured. Return the reason for a failure, or None."""
+    """Set this process's scheduling priority as configured in `settings`.
+
+    With `sched_rr`, switch to real-time scheduling (SCHED_RR). Otherwise apply the configured nice value. Return None
+    on success, or a message that explains the failure.
+    """
     if not settings.sched_rr:
         return _set_nice(settings.nice)
     try:

@@ -1,4 +1,4 @@
-"""Selection of the links to use for a node (corosync.conf(5), link_mode)."""
+"""Chooses which knet links carry the packets to a peer, according to `link_mode` in corosync.conf."""
 
 from collections.abc import Collection
 

@@ -710,7 +710,10 @@ class Node:
         self.paths.peer(nodeid).host_answered(now, port_closed=not has_daemon)
 
     def interface_changed(self, *, up: bool, now: float) -> None:
-        """Log that this node's IP address has disappeared or come back. If it is back, look for the other nodes."""
+        """Log that this node's IP address has disappeared (`up` is False) or come back (`up` is True).
+
+        When the address comes back, also restart the membership protocol to find the other nodes.
+        """
         # Losing the address does not by itself end the ring.
         self.context.now = now
         address = self.context.configuration.local.address

@@ -1,11 +1,11 @@
-"""Named one-shot timers for the services, on the node's clock."""
+"""Named one-shot timers for a node's services. The caller supplies the time, which may be simulated."""
 
 from collections.abc import Callable
 from math import inf
 
 
 class Timers:
-    """A small set of timers, at most one per name."""
+    """A set of named one-shot timers. Setting a timer replaces any timer with the same name."""
 
     def __init__(self) -> None:
         self._timers: dict[str, tuple[float, Callable[[], None]]] = {}

@@ -16,7 +16,7 @@ from totemd.wire.nodelists import SERVICE_NODELISTS
 
 
 class ServiceId(IntEnum):
-    """Service ids on the wire (protocol/, chapter "Services")."""
+    """The ids that say which service (cmap, cpg, ...) a message belongs to (protocol/, chapter "Services")."""
 
     CMAP = 0
     CFG = 1

@@ -101,10 +101,13 @@ class Quorum:
         return TYPE_SET if self._has_provider else TYPE_FREE
 
     def track_start(self, listener: Listener, model: int, *, current: bool, changes: bool) -> None:
-        """Subscribe a listener to quorum events.
+        """Subscribe a client to quorum notifications.
 
-        `current` requests the current state at once, and `changes` requests later changes. ServiceError: EXIST (already
-        subscribed; the current state is still sent if requested), INVALID_PARAM (unknown `model`).
+        If `current` is True, the current state is sent at once. If `changes` is True, later changes are sent. `model`
+        is libquorum's QUORUM_MODEL_V0 or QUORUM_MODEL_V1.
+
+        Raise ServiceError (INVALID_PARAM) for any other model. Raise ServiceError (EXIST) if the client is already
+        subscribed; the current state is still sent if requested.
         """
         if model not in (MODEL_NOTIFICATION, MODEL_MEMBERSHIP):
             raise ServiceError(

@@ -37,7 +37,7 @@ LOAN_ANSWER_S: Final = 0.05
 
 
 class Core:
-    """All state of one node's ring."""
+    """One node's complete Totem protocol state, including membership, message ordering and failure detection."""
 
     def __init__(
         self,

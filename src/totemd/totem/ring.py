@@ -150,9 +150,10 @@ class Ring:
         return taken
 
     def submit(self, payload: bytes, safe: bool, goes_on: bool = False) -> bool:
-        """Queue a packet for totally ordered delivery. Return False if the queue is full.
+        """Queue a packet for totally ordered delivery. Return False if the queue is full or this node has left.
 
-        `payload` must not exceed `payload_size` bytes. `goes_on` means that the next packet continues the same message.
+        `payload` must not exceed `payload_size` bytes. `safe` requests safe delivery instead of agreed delivery.
+        `goes_on` means that the next packet continues the same message.
         """
         core = self._core
         queue = core.ordering.current_queue()
@@ -362,10 +363,10 @@ class Ring:
         self._core.detector.quarantine.readmit(nodeid, now)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Record that the host of node `nodeid` is up, because it has answered a probe by ICMP.
+        """Record that the host of node `nodeid` is up, because it has sent an ICMP reply to a probe.
 
-        `has_daemon` is False if the reply shows that the daemon's UDP port is closed. Not every probe tests that port
-        (see `ProbeHosts.data`).
+        `has_daemon` is False if the reply shows that the daemon's UDP port is closed. True does not prove that the
+        daemon is running, because some probes only ping the host.
         """
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 

@@ -18,7 +18,7 @@ _SERVICE: Final = 2 << 16
 
 
 class CpgFunction(IntEnum):
-    """The function code of a cpg message."""
+    """The types of cpg message that nodes exchange. corosync calls these numbers function ids."""
 
     PROC_JOIN = 0
     PROC_LEAVE = 1

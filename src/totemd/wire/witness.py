@@ -25,7 +25,7 @@ _Code = TypeVar("_Code", bound=IntEnum)
 
 
 class Action(IntEnum):
-    """The kinds of request to the witness."""
+    """The types of request that a node sends to the witness, the tie-breaking server of a two-node cluster."""
 
     POLL = 0
     """A periodic request that reads the witness's state for the cluster.
@@ -46,7 +46,7 @@ class Action(IntEnum):
 
 
 class Result(IntEnum):
-    """The result codes in the witness server's replies."""
+    """The result codes in replies from the witness, the tie-breaking server of a two-node cluster."""
 
     OK = 0
     CONFLICT = 1

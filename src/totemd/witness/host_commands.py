@@ -1,4 +1,7 @@
-"""`totemctl witness status` and `forget`, which run on the witness's host."""
+"""The commands `totemctl witness status` and `totemctl witness forget`.
+
+They run on the witness: an external host that casts the tie-breaking vote for a two-node cluster.
+"""
 
 from argparse import Namespace
 from typing import Any

@@ -115,9 +115,10 @@ class _Enrolment:
             time.sleep(POLL_S)
 
     def _ask(self, *, stored: bool) -> Message:
-        """Send a join request to the node that invited this witness, and return the reply.
+        """Ask the inviting node to add this host as the cluster's quorum witness, and return the reply.
 
-        Temporary failures are retried until the deadline.
+        `stored` tells the node whether this host has already saved its record of the cluster. Temporary failures are
+        retried until the deadline.
         """
         while True:
             try:

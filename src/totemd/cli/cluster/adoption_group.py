@@ -92,10 +92,10 @@ class _Participant:
             return None
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Save the corosync.conf and keys proposed by the node that coordinates `totemctl cluster adopt`.
+        """Save the corosync.conf and keys in `offer`, sent by the node that coordinates `totemctl cluster adopt`.
 
-        `same_file` says whether that node's existing configuration matches this node's. The result is multicast to all
-        nodes: `Ready` on success, or `OfferRejected` on failure.
+        Then multicast `Ready` on success, or `OfferRejected` on failure. Pass `same_file=True` if the coordinator and
+        this node currently have the same configuration.
         """
         try:
             self.machine.store(offer, same_file=same_file)

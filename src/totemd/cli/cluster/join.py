@@ -66,7 +66,7 @@ class JoinFailed(CommandError):
 
 
 class JoinLacksQuorum(JoinFailed, NoQuorumError):
-    """The join failed because the cluster has no quorum."""
+    """This host could not join the cluster, because the cluster has no quorum."""
 
 
 def join(arguments: Namespace) -> int:
@@ -195,9 +195,10 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
 
 @contextmanager
 def _undone_unless_listed(attempt: "_Attempt", begun: bool) -> Iterator[None]:
-    """If the `with` block fails, undo what the join attempt has written on this host.
+    """Undo what a join attempt has written on this host if the `with` block fails.
 
-    Keep the files if the cluster may already have added this host to its nodelist.
+    The files are kept if the cluster may already have added this host to its nodelist. Pass `begun=True` when resuming
+    an earlier join; the files are then always kept.
     """
     try:
         yield

@@ -1,4 +1,4 @@
-"""The parsers of `totemctl cluster create|invite|join|adopt|leave|remove`."""
+"""The command-line argument parsers for `totemctl cluster create|invite|join|adopt|leave|remove`."""
 
 import argparse
 

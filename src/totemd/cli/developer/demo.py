@@ -85,7 +85,10 @@ class Narrator:
 
 
 def run(*, as_json: bool) -> int:
-    """Run the demo. Return 0 on success, 1 on failure, or 128 plus the signal number if interrupted."""
+    """Run `totemctl demo`, a narrated demonstration of three daemons on this host.
+
+    Return 0 on success, 1 on failure, or 128 plus the signal number if interrupted.
+    """
     begin_s = time.monotonic()
     try:
         with Signals() as signals, Cluster() as cluster:

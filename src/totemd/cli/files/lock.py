@@ -178,10 +178,10 @@ class _SupervisorHandle:
         return status
 
     def _wait(self, lease: Lease) -> int | None:
-        """Send the user's command to the supervisor process, wait for that process to exit, and return its status.
+        """Run the user's command through the supervisor, a child process, and return the supervisor's exit status.
 
-        Meanwhile, tell the supervisor about each renewal of the cluster lock (`lease`). If the lock is about to expire,
-        stop waiting and return None.
+        While waiting, tell the supervisor about each renewal of the cluster lock (`lease`). If the lock is about to
+        expire, stop waiting and return None.
         """
         until = lease.until
         self._send(

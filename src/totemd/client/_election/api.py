@@ -1,4 +1,4 @@
-"""The classes through which programs take part in leader elections."""
+"""The client API for leader elections: `Election` for blocking code, `AsyncElection` for asyncio and trio."""
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
@@ -25,7 +25,7 @@ STOP_S: Final = Terms().stop_s
 
 
 class _BaseElection:
-    """The settings and operations that the async and blocking elections share."""
+    """The base class of `AsyncElection` and `Election`, with their shared leader election settings and logic."""
 
     def __init__(
         self,
@@ -127,14 +127,26 @@ class LeaderWatch:
 
 
 class Election(_BaseElection):
-    """A leader election for blocking code. It works like `AsyncElection`, with the IO in a background thread."""
+    """A leader election for blocking code. At most one process in the cluster is the leader at any time.
+
+    Create it as `Election(path, grace_s=3, stop_s=2, socket=None, files_socket=None)`. `path` names a shared file,
+    which the first leader creates. The election's IO runs in a background thread.
+
+    If the daemon stops confirming quorum, the leader keeps its role for `grace_s` seconds, and must then stop within
+    `stop_s` seconds. With asyncio or trio, use `AsyncElection`, which takes the same arguments.
+    """
 
     @contextmanager
     def campaign(self, value: str = "", *, timeout_s: float | None = None) -> Iterator[Leadership]:
         """Wait to become the leader, and resign when the block ends: `with election.campaign() as leadership`.
 
-        The block is not interrupted if leadership is lost. Call `leadership.check()` before each action, and keep each
-        action shorter than the election's `stop_s` timeout. For arguments and exceptions, see `AsyncElection.campaign`.
+        While this process leads, other clients can read `value`, which could be its address, for example.
+
+        The block is not interrupted if leadership is lost. Call `leadership.check()` before each action; it raises
+        LeadershipLost after a loss. Keep each action shorter than the election's `stop_s` timeout.
+
+        Raises TimeoutError if not elected within `timeout_s`, and Refused without the necessary permissions. If totemd
+        or totemd-files is not running, the first campaign raises CannotConnect, but later campaigns wait.
         """
         with _in_thread(self._campaign(value, timeout_s, cancels=False)) as (_, leadership):
             yield leadership

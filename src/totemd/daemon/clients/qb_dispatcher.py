@@ -20,7 +20,7 @@ BATCH_DELAY_S: Final = 0.001
 
 
 class QbDispatcher:
-    """The dispatcher for all established libqb connections."""
+    """Handles the requests of all connected libqb clients (libcpg, libcmap, ...) and sends them their output."""
 
     def __init__(
         self,

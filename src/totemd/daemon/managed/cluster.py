@@ -487,9 +487,15 @@ class ClusterFront:
         )
 
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Propose adding a joining host to corosync.conf, or removing the host if `kind` is "abort-join".
+        """Propose the corosync.conf change for a joining host, and wait for the cluster's decision.
 
-        The outcome is passed to `sponsor`, the state machine that handles this join. Return the state machine's next
+        `kind` selects the change:
+
+        - "join" adds the host.
+        - "replace" gives the host the entry of a dead node.
+        - "abort-join" removes the host again.
+
+        `sponsor` is this node's state machine for admitting the host. Pass the decision to it and return its next
         actions, such as sending a reply to the host.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"

@@ -18,7 +18,7 @@ _UNITS: Final = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
 @record
 class Finding:
-    """The result of one check: a verdict, a description and a suggested fix."""
+    """The result of one check by `totemctl cluster doctor`: a verdict, a description and a suggested fix."""
 
     verdict: str
     check: str
@@ -61,7 +61,7 @@ def duration(seconds: float) -> str:
 
 
 def summary(findings: Iterable[Finding]) -> str:
-    """Return the report's last line, with the number of findings for each verdict."""
+    """Return the last line of the `totemctl cluster doctor` report, which counts the check results by verdict."""
     verdicts = [finding.verdict for finding in findings]
     counts = (f"{verdicts.count(verdict)} {verdict}" for verdict in (OK, ADVICE, PROBLEM, UNKNOWN))
     return ", ".join(counts)

@@ -92,10 +92,10 @@ class PendingOperations:
         return self._last_number
 
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
-        """Return the next batch of operations to multicast, and mark them as sent.
+        """Return the next batch of file operations to multicast, and mark them as sent.
 
-        Each is a (sequence number, encoded operation) pair. `count` is the number of operations that the local replica
-        has applied so far. It is saved to tell later how old a sent operation is.
+        Each item is a (sequence number, encoded operation) pair. `count` is the number of operations that the local
+        replica has applied so far. It is stored with each sent operation as a logical timestamp.
         """
         found: list[tuple[int, bytes]] = []
         size = 0
@@ -121,10 +121,9 @@ class PendingOperations:
         self._unsent = deque(numbers)
 
     def done(self, number: int, outcome: Outcome) -> None:
-        """Record the result of operation `number`, which this node has just applied.
+        """Record the result of the file operation `number`, which this node has just applied to its replica.
 
-        The reply to the client is deferred until a majority of the replicas has stored the operation (see
-        `answer_up_to`).
+        The client gets no reply yet. The reply must wait until a majority of the replicas has stored the operation.
         """
         if number in self._pending:
             self._pending[number].outcome = outcome

@@ -1,8 +1,11 @@
-"""Reads and writes of open files on the FUSE mount.
+"""Reads and writes of open files on the FUSE mount of the replicated file system.
 
 Writes go to a per-file buffer, the *draft*, which all processes of this node see at once. The draft is committed to the
-cluster atomically on fsync(2), when the process that opened and wrote the file closes it, and when the last descriptor
-is closed.
+cluster atomically at each of these points:
+
+- on fsync(2);
+- when the process that opened and wrote the file closes it;
+- when the last descriptor is closed.
 
 If a file has no draft, each descriptor reads a *snapshot*: the content at the time of open(2). A reader therefore never
 sees a mix of old and new content. A descriptor switches to the newest content when it rewinds. A read at the end of the

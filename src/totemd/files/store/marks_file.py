@@ -42,9 +42,10 @@ class MarksFile:
                 self.saved = tuple(_MARK.iter_unpack(body))
 
     def save(self, marks: MarkItems) -> None:
-        """Write the (replica id, file system version) pairs in `marks` to the file, if they have changed.
+        """Save `marks`, the highest file system version that each replica is known to have stored.
 
-        A write error is ignored, and the next call tries again.
+        `marks` holds (replica id, version) pairs. Nothing is written if they are unchanged. A write error is ignored,
+        and the next call tries again.
         """
         if marks == self.saved:
             return

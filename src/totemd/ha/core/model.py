@@ -149,7 +149,7 @@ class Policy:
 
 @record
 class Fitness:
-    """One node's report on whether it can run one service."""
+    """A node's report on whether it can run a particular highly available service."""
 
     name: str
     revision: int = 0

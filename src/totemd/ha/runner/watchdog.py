@@ -23,7 +23,7 @@ _SECONDS: Final = struct.Struct("i")
 
 
 class Watchdog:
-    """Arms, feeds and disarms one watchdog device."""
+    """Controls a Linux watchdog device, which, once armed, resets the host unless it is fed regularly."""
 
     def __init__(self, device: Path = DEVICE, sysfs: Path = Path("/sys"), run: Path = RUN) -> None:
         self._device = device

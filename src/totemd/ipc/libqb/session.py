@@ -123,8 +123,11 @@ class QbSession:
     ) -> None:
         """Create the daemon's state for a newly accepted libqb client of `service`.
 
-        `channel` carries output to the client. `room` tells whether the ring accepts multicasts. The session adds
-        itself to the daemon's set `with_work` when it has queued output, has postponed a request, or must be closed.
+        - `channel` carries output to the client.
+        - `room` is the flow control state, which tells whether the ring accepts multicasts.
+        - `with_work` is the daemon's set of sessions that need attention. The session adds itself when it has queued
+          output, has postponed a request, or must be closed.
+        - `reads_only` restricts the client to read-only access.
         """
         self.service = service
         self.counters = Counters()

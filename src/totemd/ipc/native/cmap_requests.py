@@ -1,4 +1,7 @@
-"""Requests about the configuration map: cmap_get, cmap_set, cmap_delete, cmap_adjust, cmap_list, cmap_track."""
+"""Handlers for the cmap requests that clients send over totemd's native socket.
+
+The requests are cmap_get, cmap_set, cmap_delete, cmap_adjust, cmap_list and cmap_track.
+"""
 
 from typing import Final
 

@@ -39,7 +39,7 @@ def _find(services: Services, client: Client, ident: int, given: Arguments) -> o
 
 
 class HistorySubscription:
-    """A client's subscription to new history events."""
+    """A client's subscription to the cluster history, the log of events such as membership changes."""
 
     def __init__(self, client: Client, ident: int, history: History) -> None:
         self._client = client

@@ -1,7 +1,7 @@
-"""A member's record of the join tickets that it has issued, and of their use (STATE_DIR/tickets).
+"""Records which join tickets this node has issued and how they were used, in STATE_DIR/tickets.
 
-A ticket admits a fixed number of nodes, by default one. An aborted join does not count towards that number. A node may
-present its ticket again to resume joining after a crash, even if the ticket is used up.
+A ticket is a secret that lets a fixed number of nodes join the cluster, by default one. An aborted join does not count
+towards that number. A node may present its ticket again to resume joining after a crash, even if the ticket is used up.
 
 Older totemd versions do not know about revocation, so the file marks a revoked ticket as expired too.
 """

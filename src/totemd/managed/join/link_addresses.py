@@ -1,4 +1,4 @@
-"""Selection of a joining host's addresses on the cluster's additional links."""
+"""Chooses a joining host's IP address for each additional link of a cluster with redundant networks."""
 
 from collections.abc import Sequence
 from ipaddress import ip_address, ip_interface

@@ -58,7 +58,7 @@ class MetricsSource:
 
 
 class StallsSource:
-    """Source of stats.schedmiss: this process's most recent scheduling stalls, newest first."""
+    """Provides the cmap keys stats.schedmiss.*, which list the daemon's recent scheduling stalls, newest first."""
 
     def __init__(self, statistics: Statistics) -> None:
         self._statistics = statistics

@@ -29,7 +29,7 @@ Clusters with more votes get a conservative approximation.
 
 @record
 class VotingRights:
-    """The votes of each node, and the number needed for quorum."""
+    """The votes that a configuration gives each node, and the number of votes needed for quorum."""
 
     votes: Mapping[NodeId, int]
     quorum: int

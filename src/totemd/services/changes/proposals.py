@@ -64,9 +64,10 @@ class Proposals:
             self._queue.append(Proposal(change, done, now + WAIT_S))
 
     def drop(self, ident: bytes) -> None:
-        """Cancel the change with the id `ident`, because the client that requested it has disconnected.
+        """Cancel the proposed corosync.conf change `ident`, because the client that requested it has disconnected.
 
-        If it has not been multicast, remove it from the queue. Otherwise mark it, so that this node votes against it.
+        A change that has not been multicast yet is removed from the queue. If it has been multicast, this node will
+        vote against it.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == ident:
@@ -75,10 +76,9 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED))
 
     def ring_changed(self) -> None:
-        """Handle a membership change: mark the outcome of every proposal already sent as uncertain.
+        """After a membership change, mark the outcome of each corosync.conf change already sent as unknown.
 
-        A node that has left the ring may have saved the proposed corosync.conf, which could therefore still be
-        committed.
+        Such a change could still be committed, because a node that has left the ring may have saved it.
         """
         # The new ring recovers such a change only if some node has stored it.
         for proposal in self._queue:

@@ -1,4 +1,4 @@
-"""Trackers: subscriptions to changes of cmap keys."""
+"""Client subscriptions to changes of cmap keys. A subscription is called a tracker, as in cmap_track_add(3)."""
 
 from collections.abc import Iterator
 from enum import IntFlag
@@ -60,7 +60,10 @@ class Trackers:
         return bool(self._trackers)
 
     def add(self, listener: Listener, key: str, kinds: TrackKind, prefix: bool) -> int:
-        """Subscribe a client to cmap changes, and return the subscription's handle.
+        """Subscribe a client to changes of the cmap key `key`, and return the subscription's handle.
+
+        If `prefix` is True, the subscription covers every key that starts with `key`. `kinds` is a combination of ADD,
+        MODIFY and DELETE.
 
         Raise ServiceError with NO_RESOURCES if there are too many subscriptions, or INVALID_PARAM for invalid `kinds`.
         """

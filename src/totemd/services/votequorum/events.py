@@ -1,4 +1,4 @@
-"""The events and replies of the votequorum service."""
+"""The notifications and replies that the votequorum service sends to local clients."""
 
 from enum import IntFlag
 

@@ -70,9 +70,12 @@ def _info_flags(electorate: Electorate, voter: Voter, *, quorate: bool) -> InfoF
 
 
 def runtime_keys(electorate: Electorate, *, reconfigured: bool = False) -> dict[str, CmapEntry]:
-    """Return the runtime.votequorum.* cmap keys for a quorum state."""
-    # As in corosync, the keys of optional features appear only when the feature is used. The key atb_type also appears
-    # once the configuration has been reloaded (`reconfigured`).
+    """Return the runtime.votequorum.* cmap keys and their values for the quorum state `electorate`.
+
+    Pass `reconfigured=True` once the configuration has been reloaded. The key atb_type is then included even if
+    auto_tie_breaker is off.
+    """
+    # As in corosync, the keys of optional features appear only when the feature is used.
     settings = electorate.settings
     keys = {
         "this_node_id": _u32(electorate.own_nodeid),

@@ -1,4 +1,7 @@
-"""Checkers for single messages: integrity, no duplicates, and self-delivery."""
+"""Checks of message delivery in a simulated run.
+
+Messages must arrive unchanged and at most once, and senders must receive their own messages.
+"""
 
 from collections.abc import Iterator
 

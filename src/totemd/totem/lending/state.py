@@ -30,7 +30,11 @@ class Lending:
         self.reset()
 
     def check(self, *, operational: bool, representative: bool) -> None:
-        """Assert that this node's view of who holds the token is consistent. Call this only between events."""
+        """Assert that this node's record of who holds the token is consistent.
+
+        `operational` says whether the ring is in the OPERATIONAL state. `representative` says whether this node is the
+        ring's representative. Do not call this while an event, such as a packet or a timeout, is being handled.
+        """
         assert not (self.parked and (self.holding or self.lent)), "the token is in two places"
         assert representative or not (self.parked or self.lent), "the token rests away from the representative"
         assert not (representative and self.holding), "the representative has borrowed its own token"
@@ -123,7 +127,10 @@ class Lending:
         self.reset()
 
     def note_idleness(self, *, held: bool) -> None:
-        """Record whether the ring has been idle long enough for the representative to hold the token."""
+        """Record whether the token should stop rotating because the ring is idle.
+
+        `held` is True if the ring has been idle long enough for the representative to hold the token.
+        """
         self.held = held
 
     def note_traffic(self) -> None:

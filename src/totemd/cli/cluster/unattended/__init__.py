@@ -1,1 +1,1 @@
-"""Idempotent cluster commands for scripts and configuration management."""
+"""Idempotent `totemctl cluster` commands, for scripts and configuration management tools."""
