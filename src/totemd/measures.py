@@ -1,4 +1,4 @@
-"""Moving averages of latency and packet loss."""
+"""Moving averages of the latency and packet loss on the network links between nodes."""
 
 from math import inf
 from typing import Final
@@ -27,7 +27,7 @@ class Latencies:
 
 
 class Losses:
-    """The fraction of recent packets (pings or others) that were lost."""
+    """A moving average of the packet loss on a network link, as a fraction from 0 to 1."""
 
     __slots__ = ("count", "share", "window")
 

@@ -243,6 +243,9 @@ class AlertPolicy:
         """Search the cluster's event history for short-lived problems that the operator has not been alerted to.
 
         Examples are a daemon that stalled, and a node that was briefly out of the ring.
+
+        `absent` lists the nodes now missing from the ring, and `quorate` says whether this node has quorum. Both are
+        used to skip problems that are part of an ongoing outage.
         """
         found = []
         outages = self._open_keys() | {(ABSENT, nodeid) for nodeid in absent} | (set() if quorate else {QUORUM})

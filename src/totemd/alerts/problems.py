@@ -84,9 +84,10 @@ def absent_nodes(status: Status, nodes: Sequence[Node]) -> set[NodeId]:
 
 
 def inhibited(results: Sequence[Result], *, is_paused: bool) -> set[str]:
-    """Return the ids of the health checks that must not raise an alert now, because they would only report a symptom.
+    """Return the ids of the health checks whose alerts are suppressed because the cause is already known.
 
-    For example, the shared files are expected to be unwritable without quorum or during `totemctl pause`.
+    For example, the shared files are expected to be unwritable without quorum or during a pause. `is_paused` says
+    whether `totemctl pause` is in effect.
     """
     failed = {each.id for each in results if each.observation.outcome is Outcome.FAILED}
     found = set()

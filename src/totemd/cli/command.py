@@ -21,13 +21,13 @@ REMIND_S: Final = 60.0
 
 
 class CommandError(TotemdClientError):
-    """A failure of a command, with a message for the user."""
+    """Raised when a `totemctl` command fails. The message is shown to the user."""
 
     exit_status = 1
 
 
 class NoQuorumError(CommandError):
-    """A failure of a command because the node has no quorum."""
+    """Raised when a `totemctl` command fails because the node has no quorum."""
 
     exit_status = NOT_QUORATE
 
@@ -71,7 +71,10 @@ class Reminder:
 
 
 def ask_yes_no(question: str, *, default: bool = False) -> bool:
-    """Ask a yes/no question and return the answer. Return False if standard input is not a terminal."""
+    """Ask a yes/no question on the terminal, and return True for yes.
+
+    An empty answer returns `default`. If standard input is not a terminal, return False without asking.
+    """
     if not sys.stdin.isatty():
         return False
     print(question, end="", file=sys.stderr, flush=True)

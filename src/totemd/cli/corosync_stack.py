@@ -18,7 +18,7 @@ LOCKSPACES: Final = Path("/sys/kernel/dlm")
 
 @record
 class Votes:
-    """The vote counts of this node's partition."""
+    """The vote counts and quorum state of this node's partition, as reported by corosync's tools."""
 
     total: int
     quorum: int

@@ -1,4 +1,4 @@
-"""The requests that create, list, revoke and use API tokens."""
+"""Client requests that create, list and revoke API tokens, or log in to totemd with one."""
 
 import os
 from typing import Final

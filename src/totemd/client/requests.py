@@ -144,7 +144,8 @@ def cpg_multicast(group: str | bytes, data: bytes, *, safe: bool) -> Request[Non
 def cpg_post(group: str | bytes, data: bytes, *, safe: bool) -> Request[None]:
     """Multicast `data` to a process group. The daemon replies only if it rejects the message.
 
-    If the send queue is full, the daemon holds the message until there is room.
+    `safe` selects Totem's safe delivery instead of agreed delivery. If the send queue is full, the daemon holds the
+    message until there is room.
     """
     arguments = {**cpg_multicast(group, data, safe=safe).arguments, "quiet": True}
     return Request("cpg_multicast", arguments, records.nothing)
@@ -273,8 +274,9 @@ def lease_poll(prefix: bytes, instance: str, timeout_s: float) -> Request[LeaseS
 
     Highly available services also use this request, to choose the node that runs them.
 
-    `prefix` names the election, and `instance` is the caller's unique id. Before polling, the caller must join the cpg
-    group named `prefix` + `instance`. The daemon closes the connection unless the next poll arrives within `timeout_s`.
+    - `prefix` names the election.
+    - `instance` is the caller's unique id. The caller must first join the cpg group named `prefix` + `instance`.
+    - `timeout_s` is the time allowed until the next poll. If that poll is late, the daemon closes the connection.
 
     Requires a daemon with the feature "lease_poll".
     """

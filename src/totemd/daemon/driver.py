@@ -153,7 +153,8 @@ class Driver:
     def _handle(self, ready: list[tuple[int, int]], *, timer_due: bool) -> bool:
         """Run one iteration of the event loop: handle received packets, expired timers and client requests.
 
-        `ready` holds the epoll events. Returns whether trio has IO to handle.
+        `ready` holds the epoll events. Timers are checked only if `timer_due` is true. Return whether any IO is waiting
+        for the daemon's trio tasks.
         """
         transport = self._transport
         tokens = trio_ready = False

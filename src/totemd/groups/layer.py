@@ -122,6 +122,8 @@ class Groups:
     def multicast(self, group: bytes, body: bytes, *, safe: bool = False, after_sync: bool = False) -> bool:
         """Send `body` to `group` on all members, including this node. Return False if the send queue has no room.
 
+        `safe` selects Totem's safe delivery instead of agreed delivery.
+
         With `after_sync`, the message waits until any running service synchronization has ended. Callers must set
         `after_sync` unless the message is itself part of the synchronization.
 

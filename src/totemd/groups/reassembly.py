@@ -25,7 +25,7 @@ Keeping many tiny fragments as separate objects would waste memory.
 
 @dataclass(slots=True)
 class ReassemblyStats:
-    """Counters of dropped fragments and messages, by reason."""
+    """Counters of the fragments and messages dropped while reassembling fragmented multicasts, by reason."""
 
     unknown_tails: int = 0
     """The number of fragments dropped because this node did not receive the start of their message."""

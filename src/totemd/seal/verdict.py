@@ -68,5 +68,8 @@ ADMITTED: Final = Verdict(None)
 
 
 def refused(reason: Reason, text: str, remedy: str) -> Verdict:
-    """Return a verdict that rejects a node."""
+    """Return the result of a failed check of a peer's credentials.
+
+    `text` describes the problem, and `remedy` tells the operator how to fix it.
+    """
     return Verdict(reason, text, remedy)

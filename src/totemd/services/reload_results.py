@@ -21,7 +21,7 @@ _TIMER: Final = "cfg.reload."
 
 @record
 class ReloadOutcome:
-    """The results of a reload on all nodes."""
+    """The result of a cluster-wide reload of corosync.conf: which nodes failed, and which did not report."""
 
     error: str | None
     """The error from reloading this node's configuration file; None if the reload succeeded."""
@@ -35,7 +35,7 @@ OutcomeDone: TypeAlias = Callable[[ReloadOutcome], None]
 
 
 class _Request:
-    """One reload that this node has requested."""
+    """A cluster-wide reload of corosync.conf that this node requested, with the results received so far."""
 
     def __init__(self, done: OutcomeDone) -> None:
         self.done = done

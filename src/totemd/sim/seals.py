@@ -111,7 +111,10 @@ class Seals:
                 sim.at(sim.now + number * ATTACK_INTERVAL_S, self._inject, target, *forged, number % 2 == 0)
 
     def _inject(self, target: NodeId, data: bytes, source: NodeId, unicast: bool) -> None:
-        """Inject a datagram at `target` with the spoofed address of `source`."""
+        """Deliver a datagram to the simulated node `target`, with the spoofed sender address of node `source`.
+
+        `unicast` says whether the datagram arrives as a unicast or as a multicast.
+        """
         if target in self._lives:
             self._lives[target].arrive(data, address(source), unicast=unicast)
 

@@ -93,7 +93,7 @@ _TEMPLATES: Final = {
 
 @record
 class Cause:
-    """The reason why a node enters GATHER."""
+    """The reason why a node starts a membership change (enters Totem's GATHER state)."""
 
     kind: CauseKind
     nodes: tuple[NodeId, ...] = ()

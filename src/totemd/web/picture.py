@@ -26,7 +26,7 @@ NAME_MAX: Final = 16
 
 @record
 class Dot:
-    """A node's position and label in the diagram."""
+    """The position and label of one node in the web UI's ring diagram."""
 
     node: Node
     x: float
@@ -42,7 +42,7 @@ class Dot:
 
 @record
 class FaultyPath:
-    """A line in the ring diagram that marks a broken or lossy network path from this node to another one."""
+    """A broken or lossy network path from this node to a peer, drawn as a line in the web UI's ring diagram."""
 
     dot: Dot
     broken: bool

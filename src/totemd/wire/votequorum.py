@@ -91,7 +91,7 @@ class Reconfigure:
 
 @record
 class QdeviceReg:
-    """The registration or deregistration of the quorum device `name`."""
+    """The votequorum message that registers or unregisters the quorum device `name`."""
 
     operation: int
     name: bytes
@@ -99,7 +99,7 @@ class QdeviceReg:
 
 @record
 class QdeviceReconfigure:
-    """The renaming of the quorum device from `old_name` to `new_name`."""
+    """The votequorum message that renames the quorum device from `old_name` to `new_name`."""
 
     old_name: bytes
     new_name: bytes

@@ -160,8 +160,9 @@ class NodeFiles:
     def check_paths(self, configuration: Configuration, *, state_dir_given: bool) -> None:
         """Raise CommandError if a corosync.conf received from another node would write files to unexpected places.
 
-        The key file and the state directory must have their default paths, or those given on the command line. Log
-        files must be under the standard log directory.
+        The key file and the state directory must have their default paths, unless the user chose them on the command
+        line. `state_dir_given` says whether the user passed --state-dir. Log files must be under the standard log
+        directory.
         """
         # These files are written as root, and the sender is not yet trusted to choose where.
         found = []

@@ -23,7 +23,7 @@ class DemoFailed(Exception):
 
 
 class Daemon(Process):
-    """One `totemd` process, which can be restarted after it exits."""
+    """One `totemd` process of the local demo cluster. It can be restarted after it exits."""
 
     def __init__(self, name: str, nodeid: int, directory: Path) -> None:
         base = directory / name

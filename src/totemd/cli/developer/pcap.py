@@ -66,7 +66,10 @@ class _Fragments:
         self._sizes: dict[bytes, int] = {}
 
     def add(self, key: bytes, offset: int, more: bool, data: bytes) -> bytes | None:
-        """Add a fragment. Return the whole payload if it is now complete, else None."""
+        """Add an IPv4 fragment. Return the datagram's whole payload if it is now complete, else None.
+
+        `key` identifies the datagram, and `more` is the IP header's "more fragments" flag.
+        """
         if key not in self._parts:
             while len(self._parts) >= FRAGMENTED_DATAGRAMS_MAX:
                 self._forget(next(iter(self._parts)))

@@ -318,7 +318,10 @@ def sweep(services: frozenset[str]) -> int:
 
 
 def _abandon(path: str, owner: int) -> None:
-    """Tell a client that its daemon has died, by writing a mark into the shared file `path`. May raise OSError."""
+    """Tell a libqb client that its daemon has died, by writing a mark into the shared-memory file `path`.
+
+    The file is changed only if it belongs to the uid `owner`. May raise OSError.
+    """
     # The client sees the mark before its next send. The client could have replaced the file with something else, so
     # only a regular file of the user `owner` is changed.
     name = os.path.basename(path)

@@ -33,7 +33,7 @@ def abstract_address(name: str) -> bytes:
 
 
 class QbSockets:
-    """The listening sockets, by service name."""
+    """The Unix sockets on which the daemon accepts libqb clients of corosync's services (cpg, cmap and so on)."""
 
     def __init__(self, names: Iterable[str]) -> None:
         """Listen on an abstract socket for each service in `names`. If any fails, close them all and raise

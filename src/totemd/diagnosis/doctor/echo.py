@@ -85,9 +85,10 @@ def _checksum(data: bytes) -> int:
 
 
 def _answer(sock: socket.socket, *, ipv6: bool) -> bytes:
-    """Read one ICMP packet and return the random key that identifies the echo request it answers.
+    """Read one ping reply from `sock`, and return the random bytes in it that identify the request.
 
-    Return empty bytes if the packet is not an echo reply.
+    `ipv6` says whether the socket uses ICMPv6. Return empty bytes if the read fails or the packet is not an ICMP echo
+    reply.
     """
     try:
         data = sock.recv(65536)

@@ -1,4 +1,4 @@
-"""The inputs and results of health checks."""
+"""The data types of the cluster health checks: the state that they examine, and the results that they return."""
 
 from enum import StrEnum
 from typing import Final

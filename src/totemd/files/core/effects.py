@@ -118,7 +118,7 @@ class SaveConflictCopies:
 
 @record
 class LogMessage:
-    """A request to write a line to this process's log."""
+    """A log line that the file replication code, which does no IO, asks its caller to write."""
 
     severity: str
     text: str

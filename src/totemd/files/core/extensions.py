@@ -76,18 +76,19 @@ class Extensions:
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Record that a local client is about to request a lock with a lease of `lease_s` seconds.
+        """Record that a local client is about to request a lock that expires after `lease_s` seconds.
 
-        If totemd-files hangs, totemd must notice before the lease expires. A short lease may therefore lower the
+        If totemd-files hangs, totemd must notice before the lock expires. A small `lease_s` may therefore lower the
         watchdog timeout, `timeout_s`.
         """
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget expired locks, and recompute how soon totemd should disconnect totemd-files if it hangs.
+        """Forget expired locks, and recompute the watchdog timeout `timeout_s`.
 
-        That timeout (`timeout_s`) follows the shortest lock lease of any local client, because the other nodes start to
-        expire this node's locks only after the disconnect.
+        If totemd-files hangs for that long, totemd disconnects it. Only then do the other nodes start to expire this
+        node's locks. The timeout therefore depends on the shortest lease (time to expiry) among the local clients'
+        locks.
 
         Call this each time totemd-files sends a heartbeat to totemd.
         """
@@ -113,14 +114,14 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted or renewed the lock `name`, so that this node may now renew it locally.
+        """Record that the cluster has granted or renewed the lock `name` for a client on this node.
 
-        Local renewal is allowed only until this node's quorum is interrupted.
+        This node may then renew the lock without asking the other nodes, until its quorum is interrupted.
 
         - `token` is the lock's fencing token.
-        - `term` identifies the period of quorum in which the lock was requested. Read it from `self.term` before
-          sending the request.
-        - `submitted_at` is the time of the request, at which the lease starts.
+        - `term` identifies the uninterrupted period of quorum in which the lock was requested. Read it from `self.term`
+          before sending the request.
+        - `submitted_at` is the time of the request. The time until the lock expires counts from then.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
@@ -141,8 +142,10 @@ class Extensions:
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
         """Try to renew the lock `name` without asking the other nodes. Return whether the lock was renewed.
 
-        `token` is the lock's fencing token, and the new lease starts at the time `asked_at`. The caller must first
-        query totemd's quorum, no earlier than `asked_at`, and pass the reply to `confirmed`.
+        `token` is the lock's fencing token. The time until the lock expires restarts from `asked_at`.
+
+        The caller must first ask totemd whether this node has quorum, and pass the reply to `confirmed`. That query
+        must not be sent before `asked_at`.
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False

@@ -42,7 +42,7 @@ class Session:
 
 @record
 class Lock:
-    """A held cluster lock, with its holder, lease, fencing token and wait queue."""
+    """A cluster-wide lock that a client currently holds, with the queue of clients that wait for it."""
 
     # `token` is the file system version at which the lock was granted. It is larger than the token of any earlier
     # holder, so the guarded resource can reject a stale holder.
@@ -82,7 +82,7 @@ def lock_from(data: bytes) -> Lock:
 
 
 class Locks:
-    """The table of held locks."""
+    """The replicated table of all cluster-wide locks that clients currently hold, by name."""
 
     def __init__(self) -> None:
         self._locks: dict[str, Lock] = {}
@@ -191,9 +191,10 @@ class Locks:
             self._set(name, _with_waiters(lock, tuple(one for one in lock.waiters if not is_gone(one[0]))))
 
     def expire(self, wanted: Expire, version: int) -> None:
-        """Release a lock whose lease has expired. The next waiter, if any, gets it with the fencing token `version`.
+        """Release a cluster lock that its holder did not renew in time.
 
-        Do nothing if the lock has been renewed or has changed hands since the expiry request `wanted` was sent.
+        `wanted` is the request to expire the lock. It is ignored if the lock has since been renewed or has changed
+        hands. Otherwise the next waiting client, if any, gets the lock, with `version` as its fencing token.
         """
         lock = self._locks.get(wanted.name)
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):

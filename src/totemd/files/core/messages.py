@@ -230,7 +230,7 @@ VALUES_BYTES_MAX: Final = 64 * 1024
 
 @record
 class LogEntry:
-    """An entry of the in-memory log that all nodes share."""
+    """One line of the cluster log, which totemd-files keeps in memory and replicates to all nodes."""
 
     # Entries are ordered by `turn`, a Lamport clock, so a wrong wall clock cannot affect which count as the newest.
 

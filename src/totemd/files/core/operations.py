@@ -53,7 +53,10 @@ class Acquire:
 
 @record
 class Renew:
-    """The operation that renews the lease on the cluster lock `name`. `token` is the holder's fencing token."""
+    """The replicated operation that renews the cluster lock `name`, so that it does not expire.
+
+    `token` is the fencing token that the holder received with the lock.
+    """
 
     name: str
     token: int
@@ -78,7 +81,7 @@ class Withdraw:
 
 @record
 class Expire:
-    """The operation that frees a cluster lock whose lease has expired.
+    """The replicated operation that frees a cluster lock that its holder did not renew in time.
 
     `token` and `renewals` are the lock's fencing token and renewal count at the time of expiry. The operation has no
     effect if either has changed since.

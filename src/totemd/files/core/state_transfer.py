@@ -30,7 +30,7 @@ Buckets: TypeAlias = Mapping[int, tuple[int, tuple[Entry, ...]]]
 
 
 class Source:
-    """The sending side of a state transfer."""
+    """Sends a snapshot of the shared files to outdated replicas, so that they can catch up."""
 
     def __init__(self, state: State, round_: bytes, send: Callable[[Message], None]) -> None:
         self._tree = state.tree

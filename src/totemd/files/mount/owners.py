@@ -21,7 +21,7 @@ TYPES: Final = {"file": stat.S_IFREG, "directory": stat.S_IFDIR, "link": stat.S_
 
 @record
 class Attributes:
-    """The attributes that stat(2) returns."""
+    """The stat(2) attributes of a file or directory in the mounted replicated file system."""
 
     ident: int
     mode: int

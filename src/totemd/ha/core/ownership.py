@@ -198,9 +198,9 @@ class Ownership:
         self.record, self.version, self._seen_at, self._absent_at = found, version, now, inf
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
-        """Record the quorum state `lease`, which the daemon returned for a query sent at `sent_at`.
+        """Record totemd's reply to a quorum query that was sent at `sent_at`.
 
-        If the connection to the daemon is lost, call this with an empty `LeaseState`, which means no quorum.
+        `lease` is the reply. If the connection to totemd is lost, pass an empty `LeaseState`, which means no quorum.
         """
         self._lease, self._polled_at = lease, sent_at
         for terms, (term, _) in self._promises.items():

@@ -54,10 +54,12 @@ class AccessPolicy:
         *,
         managed: bool = False,
     ) -> None:
-        """Create the access policy of a daemon that runs as `own_uid`.
+        """Create the policy that decides what each client may do. `own_uid` is the user that the daemon runs as.
 
-        `granted(key)` returns whether a cmap key such as uidgid.uid.1000 currently grants access. `managed` means that
-        totemd replicates corosync.conf; changing votes then always requires root or `own_uid`.
+        `granted(key)` returns whether a cmap key such as uidgid.uid.1000 currently grants access.
+
+        `managed` says whether totemd replicates corosync.conf across the cluster. If so, only root and `own_uid` may
+        change votes.
         """
         self.own_uid = own_uid
         self.settings = settings
@@ -105,8 +107,9 @@ class AccessPolicy:
     def check_group(self, peer: Credentials, group: bytes, *, reads_only: bool = False) -> None:
         """Raise ServiceError (ACCESS) if the client `peer` may not join the cpg group `group`.
 
-        Read-only clients may join no group. Only root and the daemon's own user may join the groups reserved for
-        totemd. As an exception, the system user totemd-alerts may always join the group of totemd's alerting service.
+        A client with read-only access (`reads_only`) may not join any group. Only root and the daemon's own user may
+        join the groups reserved for totemd. As an exception, the system user totemd-alerts may always join the group of
+        totemd's alerting service.
         """
         if group == ALERTS and peer.uid == self.settings.alerts_uid:
             return

@@ -114,7 +114,7 @@ class GroupSubscription:
 
 
 class CmapSubscription:
-    """A client's subscription to cmap keys."""
+    """A client's subscription to change notifications for cmap keys."""
 
     def __init__(self, client: Client, ident: int, tracked: Cmap | Statistics) -> None:
         self._client = client

@@ -1,6 +1,7 @@
-"""The state machine of the sponsor: the member that issued a join ticket and admits the node that presents it.
+"""The state machine with which an existing member admits a new node to the cluster.
 
-This module does no IO (protocol/, chapter "Joining").
+This member is called the sponsor. It issued the join ticket that the new node presents as its credential. This module
+does no IO. See protocol/, chapter "Joining".
 """
 
 from collections.abc import Callable

@@ -36,7 +36,7 @@ COPIES_MAX: Final = 4096
 
 
 class MulticastTarget:
-    """The multicast destination on one network."""
+    """The multicast address, port and traffic counters of one of the ring's redundant networks."""
 
     def __init__(self, number: int, target: tuple[str, int]) -> None:
         self.number = number

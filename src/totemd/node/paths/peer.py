@@ -123,7 +123,11 @@ class Peer:
         self._hardware = hardware
 
     def evidence(self, now: float, *, is_member: bool) -> dict[str, object]:
-        """Return the network test results for the node, as a dict with the fields of `totemd.client.PathEvidence`."""
+        """Return the results of the network tests to this peer, such as unicast, multicast and MTU.
+
+        `is_member` says whether the peer is in the current ring. The dict's keys are field names of
+        `totemd.client.PathEvidence`.
+        """
         asked_at = self.host_probes[0] if self.host_probes else inf
         # A host that has never answered may just filter ICMP.
         is_down = len(self.host_probes) == HOST_PROBES and self._host_at > -inf and self._tcp_at < asked_at

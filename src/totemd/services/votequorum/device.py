@@ -48,7 +48,7 @@ class Owner(Protocol):
 
 
 class QuorumDevice:
-    """The quorum device's registration, name and liveness."""
+    """Handles the votequorum requests of a quorum device (such as corosync-qdevice), and tracks if it is alive."""
 
     def __init__(self, host: Host, owner: Owner) -> None:
         self._host = host
@@ -90,8 +90,13 @@ class QuorumDevice:
 
         If the device is already registered on this node, `answer` is called at once.
 
-        ServiceError: ACCESS (the configuration forbids a device), EXIST (registered under another name), TRY_AGAIN (a
-        registration is in progress), INVALID_PARAM (invalid name), NO_RESOURCES (the send queue is full).
+        Raise ServiceError with one of these codes:
+
+        - ACCESS: the configuration forbids a quorum device.
+        - EXIST: a device is registered under another name.
+        - TRY_AGAIN: a registration is in progress.
+        - INVALID_PARAM: `name` is invalid.
+        - NO_RESOURCES: the send queue is full.
         """
         self._require_allowed()
         self._check_name(name)
@@ -108,7 +113,10 @@ class QuorumDevice:
         self._pending = (name, answer)
 
     def unregister(self, name: bytes) -> None:
-        """Unregister the device. ServiceError: NOT_EXIST (none is registered), INVALID_PARAM (wrong name)."""
+        """Unregister this node's quorum device, and tell all members.
+
+        Raise ServiceError if no device is registered (NOT_EXIST), or if it is not called `name` (INVALID_PARAM).
+        """
         self._require_registered()
         self._require_name(name)
         self._host.cancel_timer(TIMER)
@@ -120,7 +128,11 @@ class QuorumDevice:
     def update(self, old_name: bytes, new_name: bytes) -> None:
         """Rename the quorum device on all nodes.
 
-        ServiceError: NOT_EXIST (none registered), INVALID_PARAM (bad name).
+        Raise ServiceError with one of these codes:
+
+        - NOT_EXIST: no device is registered.
+        - INVALID_PARAM: the registered device is not called `old_name`, or `new_name` is invalid.
+        - NO_RESOURCES: the send queue is full.
         """
         self._require_registered()
         self._require_name(old_name)
@@ -128,10 +140,14 @@ class QuorumDevice:
         self._multicast(encode_qdevice_reconfigure(QdeviceReconfigure(old_name, new_name)))
 
     def poll(self, name: bytes, cast_vote: bool, ring: RingId) -> None:
-        """Record that the device is alive, and whether it votes for this node.
+        """Record that the quorum device is alive, and whether it votes for this node (`cast_vote`).
 
-        ServiceError: ACCESS (the configuration forbids a device), NOT_EXIST (none is registered), INVALID_PARAM (wrong
-        name), MESSAGE_ERROR (`ring` is not the latest ring).
+        Raise ServiceError with one of these codes:
+
+        - ACCESS: the configuration forbids a quorum device.
+        - NOT_EXIST: no device is registered.
+        - INVALID_PARAM: the registered device is not called `name`.
+        - MESSAGE_ERROR: `ring` is not the id of the latest ring.
         """
         self._require_allowed()
         self._require_registered()
@@ -150,7 +166,14 @@ class QuorumDevice:
         self._host.set_timer(TIMER, self._owner.electorate.settings.device_timeout_s, self._timed_out)
 
     def master_wins(self, name: bytes, allow: bool) -> None:
-        """Set whether the device's vote alone makes a partition quorate. ServiceError: as for `poll`."""
+        """Set whether the quorum device's vote alone makes a partition quorate. `allow` turns this on or off.
+
+        Raise ServiceError with one of these codes:
+
+        - ACCESS: the configuration forbids a quorum device.
+        - NOT_EXIST: no device is registered.
+        - INVALID_PARAM: the registered device is not called `name`.
+        """
         self._require_allowed()
         self._require_registered()
         self._require_name(name)

@@ -69,7 +69,10 @@ class Voters(tuple[Voter, ...]):
 
 @record
 class Electorate:
-    """One node's complete quorum state. Create the initial one with `first_electorate`."""
+    """One node's complete votequorum state, including the members, their votes and whether it is quorate.
+
+    Create the initial state with `first_electorate`.
+    """
 
     settings: QuorumSettings
     own_nodeid: NodeId

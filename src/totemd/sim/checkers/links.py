@@ -115,10 +115,10 @@ def _members_at(story: IncarnationLog, time: float) -> tuple[NodeId, ...]:
 
 
 def _availability(story: IncarnationLog, begin: float, end: float) -> float:
-    """Return the ring's availability between `begin` and `end`, from 0 to 1, according to a daemon's event log `story`.
+    """Return the fraction of the time from `begin` to `end` during which one daemon could use the ring.
 
-    The ring counts as available while its services are synchronized, and none of that daemon's multicasts has been
-    waiting for delivery for more than SLOW_S seconds.
+    `story` is that daemon's event log. Time counts only while the services are synchronized. It does not count while
+    one of the daemon's multicasts has been undelivered for more than SLOW_S seconds.
     """
     ready = [
         (event.time, end if span.transition is None else span.transition.time)

@@ -44,7 +44,7 @@ class Timeouts:
 
     @property
     def lease_s(self) -> float:
-        """An upper bound on the quorum lease: how long a node may stay quorate after it last heard from its peers."""
+        """The longest time, in seconds, for which a node may stay quorate after it last heard from its peers."""
         return self.failure_s + LEASE_MARGIN_S
 
     @property

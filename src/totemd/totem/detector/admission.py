@@ -44,10 +44,10 @@ def is_waiting(core: Core, case: Case) -> bool:
 
 
 def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
-    """Return whether the excluded node `nodeid` is on probation, which means that its links are being tested.
+    """Return whether the links to the excluded node `nodeid` are being tested to see if it may rejoin the ring.
 
-    A node that was excluded for network faults must pass this test to rejoin the ring. `case` is the record of the
-    exclusion.
+    This test period is called probation. It applies to nodes that were excluded for network faults. `case` is the
+    record of the exclusion.
     """
     # The node must have been heard recently. Each side may make the other wait; the test starts when neither does.
     if not case.is_present(core.now) or is_waiting(core, case):
@@ -162,7 +162,8 @@ def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
 def admit(core: Core, nodeid: NodeId) -> bool:
     """Try to admit node `nodeid` to the next ring, and return True on success.
 
-    This fails if the node was excluded for network faults and the local node still vetoes its return (see `bars`).
+    Only a node that was excluded for network faults can be refused. It is refused while its waiting period runs, or
+    while its link to the local node is faulty.
     """
     if bars(core, nodeid):
         return False

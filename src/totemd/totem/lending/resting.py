@@ -88,9 +88,9 @@ def in_force(core: Core) -> bool:
 
 
 def loans_per_rotation(core: Core) -> int:
-    """Return how many token loans cost about as much as one full rotation of the token.
+    """Return how many direct handovers of the token cost about as much as one full rotation.
 
-    In a loan, the token of an idle ring goes directly to a node that wants to send.
+    On an idle ring, the token can go directly to a node that wants to send. Such a handover is called a loan.
     """
     return max(2, len(core.membership.memb) // VISITS_PER_LOAN)
 
@@ -157,10 +157,12 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 
 
 def _must_renew_leases(core: Core) -> bool:
-    """Return whether the token must keep rotating to renew the members' quorum leases.
+    """Return whether the token must keep rotating on an idle ring so that the members' votes do not expire.
 
-    A quorum lease is the limited time for which a member's vote counts. After a slow rotation, the leases may be about
-    to expire. Call this exactly once per rotation.
+    A vote counts towards quorum only for a limited time, called the quorum lease. Token rotations renew the leases, so
+    after a slow rotation they may be about to expire.
+
+    Call this exactly once per rotation.
     """
     # Each call counts down the rotations that remain to be hurried.
     lending, detector = core.lending, core.detector

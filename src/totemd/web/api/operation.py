@@ -23,19 +23,19 @@ ETag: TypeAlias = Annotated[str, Meta(pattern=r'^("[0-9]{1,18}"|[0-9]{1,18})$', 
 
 
 class Body(Struct, forbid_unknown_fields=True):
-    """The base class of JSON request bodies."""
+    """The base class of the HTTP API's JSON request bodies. Unknown fields are rejected."""
 
 
 @record
 class Download:
-    """A binary response."""
+    """An HTTP API response whose body is raw bytes instead of JSON."""
 
     data: bytes
 
 
 @record
 class EventStream:
-    """A response that consists of server-sent events."""
+    """An HTTP API response that streams server-sent events to the client."""
 
     first_id: str
     """The stream's initial event id. A client that disconnects before the first event resumes from this id."""
