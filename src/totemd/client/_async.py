@@ -183,10 +183,11 @@ class Group(Subscription[GroupEvent]):
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
         This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request. The
-        call waits only while the daemon cannot take more.
+        call waits only while the daemon cannot accept more data. With `safe`, no member delivers the message until
+        every node has received it.
 
-        Raises Refused if the daemon rejected an earlier message sent this way. If the connection fails, unconfirmed
-        messages may be lost. Call `Client.settle` to confirm that the daemon has accepted all messages.
+        Raises Refused if the daemon rejected an earlier `post`. If the connection fails, unconfirmed messages may be
+        lost. Call `Client.settle` to confirm that the daemon has accepted all messages.
         """
         await self._client.post(self, data, safe)
 
@@ -380,7 +381,11 @@ class Client(BaseClient):
     """A connection to the local daemon, created by `open_client`. Rejected requests raise Refused."""
 
     async def post(self, group: Group, data: bytes, safe: bool) -> None:
-        """Multicast `data` to `group` without waiting for the daemon's confirmation. This implements `Group.post`."""
+        """Multicast `data` to `group` without waiting for the daemon to confirm that it is queued.
+
+        With `safe`, no member delivers the message until every node has received it. This method implements
+        `Group.post`.
+        """
         connection = await self._connected()
         if connection.may_post:
             self._posted_on = self._posted_on or connection

@@ -1,7 +1,7 @@
 """Background tasks that last as long as an `async with` block.
 
-A task group must be exited by the task that entered it, but pytest-asyncio sets a fixture up in one task and tears it
-down in another. Under asyncio, the task group therefore lives in a task of its own.
+Under asyncio, a dedicated task owns their task group, because the same task must enter and exit the group. The caller
+cannot guarantee that: pytest-asyncio sets up a fixture in one task and tears it down in another.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable

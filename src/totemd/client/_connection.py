@@ -322,9 +322,12 @@ async def open_connection(
 ) -> Connection:
     """Connect to the server's Unix socket at `path`, and perform the protocol handshake.
 
-    `name` identifies this client, and `end` says whether the server is totemd or totemd-files.
+    `name` identifies this client, and `end` says whether the server is totemd or totemd-files. `backlog` counts the
+    bytes of unread events. With `keepalive`, quorum subscriptions request periodic messages in order to detect a frozen
+    daemon.
 
-    Raises CannotConnect, ProtocolError, or Refused (code "access") if the user lacks permission.
+    Raises CannotConnect if the connection fails, and ProtocolError if the server's reply is invalid. Raises Refused
+    (code "access") if the user lacks permission.
     """
     try:
         with anyio.fail_after(HELLO_TIMEOUT_S):

@@ -193,9 +193,11 @@ class Files(Closing):
     def lock(self, name: str, *, lease_s: float = LEASE_S, wait_s: float = 0.0) -> "Lock":
         """Hold a cluster-wide exclusive lock: `with files.lock("web") as lock`.
 
-        Waits up to `wait_s` for the lock, then raises Refused ("locked") if another client holds it. The lease is
-        renewed until the block ends. If renewal fails for `lease_s`, another client may acquire the lock, so call
-        `lock.check()` before each action that requires mutual exclusion.
+        Waits up to `wait_s` for the lock, then raises Refused ("locked") if another client holds it.
+
+        The lock is renewed in the background until the block ends. If renewal fails for `lease_s` seconds, the lock
+        expires and another client may acquire it. Call `lock.check()` before each action that requires mutual
+        exclusion.
         """
         return Lock(self._connect, name, lease_s, wait_s)
 
@@ -273,7 +275,10 @@ class Watch(Closing):
 
 
 class Lock:
-    """A cluster-wide lock whose lease a background thread renews until the `with` block ends."""
+    """A cluster-wide lock that is held for the duration of a `with` block.
+
+    A background thread keeps renewing the lock, which would otherwise expire.
+    """
 
     def __init__(self, connect: Open, name: str, lease_s: float, wait_s: float) -> None:
         self._connect = connect

@@ -98,7 +98,7 @@ def connect(
 
 
 class BlockingGroup(Subscription[Delivered | MembersChanged]):
-    """A process group that this client has joined."""
+    """A cpg process group that a `BlockingClient` has joined. Use it to send and receive the group's messages."""
 
     def __init__(self, client: "BlockingClient", name: bytes) -> None:
         super().__init__(client, requests.cpg_leave(name))
@@ -117,10 +117,14 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
     def post(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
-        This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request. The
-        call blocks only while the daemon cannot take more; after `timeout_s` it raises TryAgain without sending. Raises
-        Refused if the daemon rejected an earlier message sent this way. Call `BlockingClient.settle` to check that all
-        messages were accepted.
+        This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request. With
+        `safe`, no member delivers the message until every node has received it.
+
+        The call blocks only while the daemon cannot accept more data. After `timeout_s`, it raises TryAgain without
+        sending.
+
+        Raises Refused if the daemon rejected an earlier `post`. Call `BlockingClient.settle` to check that all messages
+        were accepted.
         """
         client = self._client
         client._raise_rejected_post()
@@ -285,4 +289,7 @@ class BlockingClient(BlockingConnection):
 
 
 class _ReconnectingClient(ReconnectingConnection, BlockingClient):
-    """The blocking client that `connect(reconnect=True)` returns."""
+    """A blocking client that reconnects to the daemon and restores its subscriptions if the connection is lost.
+
+    `connect(reconnect=True)` returns this client.
+    """

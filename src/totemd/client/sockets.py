@@ -1,4 +1,4 @@
-"""Creation of a client's Unix socket."""
+"""Creates the Unix socket through which the client library connects to totemd or totemd-files."""
 
 import socket
 

@@ -85,7 +85,8 @@ def choose(addresses: Iterable[str], ip_version: IpVersion) -> str | None:
 def nodeid_of(address: str, clear_high_bit: bool) -> NodeId:
     """Derive a node id from an IPv4 address, read as a big-endian number.
 
-    Raise ValueError for IPv6, for which corosync requires an explicit id.
+    With `clear_high_bit`, the top bit is cleared so that the id fits in a signed 32-bit integer. Raise ValueError for
+    IPv6, for which corosync requires an explicit id.
     """
     parsed = ip_address(address)
     if parsed.version != 4:

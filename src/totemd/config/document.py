@@ -22,7 +22,7 @@ otherwise flood the log.
 
 @record
 class Value:
-    """One setting's typed value and line number."""
+    """The parsed value of one corosync.conf setting, with its line number."""
 
     entry: CmapEntry
     line: int

@@ -147,8 +147,11 @@ def parameters(
 ) -> TotemParameters:
     """Build `TotemParameters` from the effective totem settings, converting milliseconds to seconds.
 
-    `netmtu` is in bytes; 0 selects the default. `silence_s` is how long a node may be unreachable before it is declared
-    failed.
+    - `netmtu`: the network MTU in bytes; 0 selects the default.
+    - `cancel_hold`: the value of totem.cancel_token_hold_on_retransmit.
+    - `direct_token`: whether an idle token may be lent directly to a node that wants to send.
+    - `silence_s`: how long a node may be unreachable before it is declared failed.
+    - `silence_source`: whether that timeout comes from totem.silence, totem.token or a built-in default.
     """
     return TotemParameters(
         token_timeout_s=values["token"] / 1000,

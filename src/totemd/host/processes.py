@@ -1,4 +1,4 @@
-"""Information about other processes, from /proc."""
+"""Looks up the name of a process by its pid, in /proc."""
 
 from pathlib import Path
 

@@ -167,7 +167,7 @@ def _heading(source: Change | HistoryEntry) -> tuple[bytes, Kind, int, int, str,
 
 
 class _Reader:
-    """A validating reader for the fields of a msgpack list."""
+    """Reads and validates the fields of a configuration change or history entry, encoded as a msgpack list."""
 
     def __init__(self, data: bytes, name: str, count: int, size_max: int, more: int = 0) -> None:
         """Unpack `data`, a configuration change or history entry that is serialized as a msgpack list.

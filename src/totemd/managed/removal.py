@@ -18,7 +18,7 @@ class NodeRuns(OperatorError):
 
 @record
 class Removal:
-    """A planned removal of one node."""
+    """A planned configuration change that removes one node from the cluster's nodelist."""
 
     nodeid: NodeId
     name: str

@@ -1,6 +1,6 @@
-"""Connects the failure detector to votequorum, so that the vote of a silent member stops counting.
+"""Connects the failure detector to votequorum, so that the vote of an unresponsive member stops counting.
 
-It also saves to disk how long peers may keep counting this node's vote (protocol/, chapter "Quorum lease").
+This module also saves to disk how long peers may keep counting this node's vote (protocol/, chapter "Quorum lease").
 """
 
 from collections.abc import Callable, Collection, Mapping

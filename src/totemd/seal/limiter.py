@@ -1,4 +1,4 @@
-"""A rate limiter for actions that other hosts can trigger."""
+"""A rate limiter that bounds the work that incoming packets can cause, such as handshake replies and logging."""
 
 
 class Limiter:

@@ -30,7 +30,7 @@ class PeerLink:
 
 @record
 class NodeStatus:
-    """A node's reachability and the links to it."""
+    """Whether a node is reachable from this node, and the state of each network link to it."""
 
     nodeid: NodeId
     reachable: bool

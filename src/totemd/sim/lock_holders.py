@@ -1,4 +1,7 @@
-"""Simulated lock holders: clients that behave like `totemctl lock`, and the check that a lock fails over."""
+"""Simulated clients that hold a cluster-wide lock, as `totemctl lock` does.
+
+This module also checks that the lock is freed in time when its holder fails.
+"""
 
 from typing import Final
 

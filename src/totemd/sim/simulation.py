@@ -136,7 +136,10 @@ class Daemon(ABC):
 
     @abstractmethod
     def arrive(self, data: bytes, source: str, *, unicast: bool) -> None:
-        """Receive a datagram from the address `source`."""
+        """Deliver a datagram from the address `source` to this simulated daemon.
+
+        With `unicast`, the datagram arrives on the token socket, if the daemon has a separate one.
+        """
 
     def note(self, event: Event) -> None:
         """Add `event` to the simulation's event log, unless this daemon has exited."""

@@ -16,10 +16,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def totemd_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    """A new running cluster of three nodes. Clients that are given no socket connect to its first node.
+    """Provide a pytest test with a new running cluster, of three nodes by default.
 
-    The marker `@pytest.mark.totemd_cluster(5)` passes its arguments to `Cluster`. The report of a failed test includes
-    the end of each log.
+    Clients that do not specify a socket path connect to the first node. If the test fails, its report includes the end
+    of each node's log.
+
+    To configure the cluster, put arguments for `Cluster` in a marker: `@pytest.mark.totemd_cluster(5)` starts five
+    nodes.
     """
     marker = request.node.get_closest_marker("totemd_cluster")
     with Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster:

@@ -1,4 +1,6 @@
-"""The Totem ring, without IO or a clock. `ring.Ring` is the interface; `core.Core` holds its four parts.
+"""The Totem ring protocol, as a state machine that does no IO and reads no clock.
+
+`ring.Ring` is the public interface. `core.Core` holds the state of the protocol's four parts:
 
     membership/   who is in the ring: gather, commit, recovery, install, leave
     ordering/     the token, the total order, retransmission, flow control

@@ -1,4 +1,4 @@
-"""Parsers and help of `totemctl witness` and `totemctl cluster witness`."""
+"""Argument parsers and help texts for the commands `totemctl witness` and `totemctl cluster witness`."""
 
 import argparse
 from ipaddress import ip_address

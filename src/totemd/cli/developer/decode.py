@@ -53,9 +53,10 @@ def decode_input(text_or_path: str, keys: Sequence[bytes] = ()) -> Iterator[Deco
 
 
 def run(source: str, *, as_json: bool, limit: int | None, keyfiles: Sequence[str] = (), out: TextIO) -> int:
-    """Run `totemctl decode`: print up to `limit` packets of `source`, which is a capture file or a packet in hex.
+    """Run `totemctl decode`: print up to `limit` packets from `source`, a capture file or one packet in hex.
 
-    Return exit status 1 if any packet was malformed, else 0.
+    `as_json` prints one JSON line per packet instead of text. `keyfiles` are the paths of keys for decrypting knet
+    packets. Return exit status 1 if any packet was malformed, else 0.
     """
     status, count, start_s = 0, 0, None
     for packet in decode_input(source, [_read_key(path) for path in keyfiles]):

@@ -336,10 +336,11 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
 def _check_snooping(
     status: Status | None, members: set[int], peers: Collection[Peer], lasted_s: float, *, ipv6: bool = False
 ) -> Finding:
-    """Check that multicast still works after the IGMP snooping timeout, when a switch may stop forwarding.
+    """Check that multicast still works after the IGMP snooping timeout, when a switch may stop forwarding it.
 
-    The check passes if the ring has been stable for longer than that timeout, or if multicast test packets still
-    arrived after it. `peers` are the nodes that took part in the test, and `lasted_s` is the test's duration.
+    The check passes if the ring has been stable for longer than the timeout. It also passes if the multicast test of
+    `totemctl doctor` still received packets after the timeout. That test ran for `lasted_s` seconds with the nodes in
+    `peers`.
     """
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s

@@ -67,9 +67,10 @@ def finding(failed: Result, store: StoreStatus | None) -> Finding:
 
 
 def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> Finding:
-    """Report how many more replicas can fail before the shared files become read-only.
+    """Report how many more replicas can fail before the replicated file system becomes read-only.
 
-    `store` is the status reported by totemd-files.
+    `store` is the status reported by totemd-files. `witness_is_ready` means that totemd reports the witness (an
+    external tie-breaker) as ready. If totemd-files does too, one more replica can fail.
     """
     count, absent = len(store.copies), len(store.offline)
     names = ", ".join(printable(copy.name) for copy in store.copies if not copy.here)

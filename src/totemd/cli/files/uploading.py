@@ -112,8 +112,10 @@ class Uploader:
         return {"mode": item.mode, "owner": item.owner, "group": item.group} if self.is_root else {"mode": item.mode}
 
     def metadata(self, path: str, item: Item, *, is_new: bool) -> Group:
-        """Return the file operations that set the mode, owner, group and mtime of `path` to those of the source
-        `item`.
+        """Return the file operations that copy the mode and mtime of the source `item` to `path`.
+
+        For root, they also copy the owner and group. `is_new` means that this upload creates `path`. On an existing
+        path, an operation may be skipped if the user lacks permission.
         """
         if item.unsupported:
             self.refused[item.names] = item.unsupported

@@ -185,7 +185,7 @@ class Clients:
         self.pump()
 
     def _watch(self, connection: Connection, *, on: bool) -> None:
-        """Add a client's socket to the epoll or remove it, to resume or pause reading.
+        """Resume (`on=True`) or pause (`on=False`) reading from a client's socket, by updating the epoll set.
 
         This has no effect until the client has completed its handshake.
         """

@@ -163,7 +163,11 @@ def open_socket(
     shared: bool = False,
     prepare: Callable[[socket.socket], None] | None = None,
 ) -> socket.socket:
-    """Return a bound socket for ring datagrams. `prepare` is called before binding. Raises OSError."""
+    """Return a non-blocking UDP socket for ring traffic, bound to `address` and `port`. Raise OSError on failure.
+
+    `scope` is the IPv6 scope id. `shared` sets SO_REUSEADDR, so that other sockets can bind the same multicast address.
+    `prepare` is called with the socket before it is bound.
+    """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:

@@ -47,7 +47,7 @@ _MODES: Final = tuple(range(MODE_MAX + 1))
 
 @record
 class Entry:
-    """A file, a directory or a symbolic link."""
+    """A file, directory or symbolic link in the replicated file system, with its metadata and content."""
 
     # The id is the value of the file system's version counter at the time the entry was created.
     ident: int

@@ -24,14 +24,17 @@ _OVERRIDE_CAPABILITIES: Final = 0b1111
 
 @record
 class Process:
-    """The process that made a request, as the kernel identifies it."""
+    """The process that made a request to the FUSE mount: its uid, gid and pid, as reported by the kernel."""
 
     uid: int
     gid: int
     pid: int
 
     def check(self, entry: Stat, wanted: int) -> None:
-        """Raise OSError unless the process has the `wanted` permissions on an entry; see `totemd.files.core.rights`."""
+        """Raise OSError (EACCES) unless this process has the `wanted` permissions on a file or directory.
+
+        `wanted` is a mask of Unix permission bits: READ (4), WRITE (2) and SEARCH (1).
+        """
         if self.uid == ROOT:
             return
         seen = attributes(entry)

@@ -438,7 +438,10 @@ class Operations:
         return self._make(directory, name, "link", MODE_MAX, {"do": "link", "to": to})
 
     def remove(self, directory: Inode, name: str, *, is_directory: bool) -> None:
-        """Remove a file, a link or an empty directory."""
+        """Remove the file, symbolic link or empty directory `name` from `directory`.
+
+        `is_directory` is true for rmdir(2) and false for unlink(2). Raise OSError if the entry is of the wrong type.
+        """
         entry, deadline = self._entries.stat(directory.ident, name), time.monotonic() + CHANGE_S
         while True:
             if (entry.kind == "directory") != is_directory:

@@ -1,4 +1,4 @@
-"""Asynchronous writes through io_submit(2), which need no thread."""
+"""Asynchronous disk writes for totemd-files. They use Linux AIO (io_submit(2)), so they need no worker thread."""
 
 import ctypes
 import os

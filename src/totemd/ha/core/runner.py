@@ -70,9 +70,10 @@ class Runner:
         self._place()
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
-        """Handle `lease`, the daemon's reply to a quorum query that was sent at the time `sent_at`.
+        """Pass the quorum state `lease`, as reported by the daemon, to each highly available service.
 
-        If the connection to the daemon is lost, call this with an empty `LeaseState()`.
+        `sent_at` is the time when that state was requested. If the connection to the daemon is lost, call this with an
+        empty `LeaseState()`.
         """
         self._lease = lease
         for service in self.services.values():

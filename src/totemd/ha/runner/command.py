@@ -1,4 +1,4 @@
-"""The command line of `totemd-services`."""
+"""The command-line entry point of `totemd-services`, the process that runs highly available services."""
 
 import argparse
 import os

@@ -1,4 +1,4 @@
-"""Starts, monitors and stops one service's systemd units and floating addresses."""
+"""Starts, monitors and stops the systemd units and floating IP addresses of one highly available service."""
 
 import subprocess
 from collections.abc import Callable, Iterable
@@ -35,7 +35,10 @@ def _first(messages: Iterable[str]) -> str:
 
 
 class SystemdWorkload:
-    """Starts, stops and monitors one service through systemd. Implements `totemd.ha.core.ports.Workload`."""
+    """Starts, stops and monitors one highly available service through systemd.
+
+    Implements `totemd.ha.core.ports.Workload`.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,7 @@
-"""Requests about process groups: cpg_join, cpg_leave, cpg_multicast, cpg_members, cpg_groups."""
+"""Handles the native client protocol's requests for process groups.
+
+These are cpg_join, cpg_leave, cpg_multicast, cpg_members and cpg_groups.
+"""
 
 from collections.abc import Sequence
 

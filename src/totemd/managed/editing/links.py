@@ -23,7 +23,7 @@ Python's own parser is not strict enough: it accepts any text as an IPv6 zone, e
 
 @record
 class NewLink:
-    """A link to be added, with every node's address on it."""
+    """A network link to add to corosync.conf: its link number X, and each node's ringX_addr."""
 
     number: int
     addresses: Mapping[NodeId, str]

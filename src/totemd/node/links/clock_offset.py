@@ -11,7 +11,7 @@ One is not enough, because it is wrong if a daemon stalls while reading its cloc
 
 
 class ClockOffset:
-    """Estimates how far a peer's wall clock is ahead of this node's, as a lower and an upper bound.
+    """Estimates how far a peer's wall clock is ahead of the local clock, as a lower and an upper bound.
 
     Network delay widens that range, but the true offset stays inside it.
     """
@@ -20,7 +20,10 @@ class ClockOffset:
         self._bounds: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
 
     def add(self, sent: float, received: float, round_trip_s: float) -> None:
-        """Add a clock sample: a packet's send time by the peer's wall clock, and its arrival time by this node's."""
+        """Update the estimate of the peer's clock offset with the timestamps of one packet.
+
+        `sent` is the send time on the peer's wall clock. `received` is the arrival time on the local wall clock.
+        """
         # The packet took between no time and the whole round trip.
         self._bounds.append((sent - received, sent - received + round_trip_s))
 

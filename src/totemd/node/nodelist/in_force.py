@@ -178,8 +178,9 @@ class Nodelists:
     # --- announcements from other nodes
 
     def heard(self, sender: NodeId, data: bytes) -> None:
-        """Store the nodelist that `sender` appended to a join or merge detect message, and compare it with this
-        node's.
+        """Store the nodelist that `sender` appended to a join or merge detect message.
+
+        Also compare it with the local nodelist.
         """
         if self._managed:
             return
@@ -356,15 +357,13 @@ class Nodelists:
                 self._context.emit(SendNow(address, packet))
 
     def supports_extensions(self, nodeid: NodeId) -> bool:
-        """Return whether the node supports the messages that totemd adds to corosync's."""
+        """Return whether node `nodeid` supports totemd's extensions to the corosync protocol."""
         return nodeid not in self._unsupported
 
     # --- status
 
     def warnings(self) -> list[RingWarning]:
-        """Return status warnings about nodes whose nodelist, transport or quorum options may differ from this
-        node's.
-        """
+        """Return status warnings about nodes that may use a different nodelist, transport or quorum options."""
         found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
         if self._excluded_by:
             found.append(kept_out_warning(self._context.nodeid, self._excluded_by))
@@ -405,7 +404,7 @@ class Nodelists:
         return tuple(node.nodeid for node in self._configuration.nodes if self._must_confirm and not self._agrees(node))
 
     def other_transports(self) -> dict[NodeId, str]:
-        """Return {node id: transport name} for the nodes whose totem.transport differs from this node's."""
+        """Return {node id: transport name} for the nodes that use a different totem.transport than this node does."""
         return {
             nodeid: TRANSPORT_WORDS.get(nodelist.transport, "an unknown transport")
             for nodeid, (nodelist, _) in sorted(self._announced.items())
@@ -447,7 +446,7 @@ class Nodelists:
             self._files[nodeid] = nodelist
 
     def _announce_in_reply(self) -> None:
-        """Multicast this node's nodelist in reply to another member's, at most once per ring."""
+        """Multicast this node's nodelist in reply to a nodelist from another member, at most once per ring."""
         # The members need each other's nodelists to decide which nodes may join.
         if not self._own_list_sent:
             self._announce()

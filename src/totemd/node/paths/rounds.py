@@ -74,9 +74,9 @@ class Rounds:
         return any(each.sent_at < now and not each.answered >= each.sent - SIDE_PORT for each in latest)
 
     def summary(self, now: float) -> dict[str, object]:
-        """Summarize the pings to the node: replies, round-trip time, and which kinds of packet get through.
+        """Summarize recent diagnostic pings to one node: replies, round-trip time, and which packet types arrive.
 
-        The keys are fields of `totemd.client.PathEvidence`.
+        The keys of the returned dict are field names of `totemd.client.PathEvidence`.
         """
         rounds = [each for each in self._rounds if now - each.sent_at >= REPLY_S]
         answered = [each for each in rounds if each.answered]

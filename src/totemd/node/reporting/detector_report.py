@@ -52,10 +52,10 @@ def failure_timeout(core: Core) -> dict[str, object]:
 
 
 def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
-    """Return the status fields that show which members' votes currently count towards quorum.
+    """Return the status fields that describe this node's quorum leases, or None if the ring uses no leases.
 
-    Each vote is a lease, which expires unless its member keeps renewing it. Return None if this ring does not use such
-    leases.
+    A quorum lease is a member's time-limited permission for this node to count its vote. `blocks_quorum` is the message
+    to report if missing leases leave this node without quorum, and None otherwise.
     """
     detector = core.detector
     members = detector.lease.members

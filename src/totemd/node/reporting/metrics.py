@@ -54,7 +54,7 @@ class MetricInputs(Protocol):
 
 
 class MetricKind(Enum):
-    """The type of a metric."""
+    """Whether a metric is a counter, a gauge or a named state."""
 
     COUNTER = "counter"
     """A metric that starts at 0 when the daemon starts and only increases."""
@@ -65,7 +65,7 @@ class MetricKind(Enum):
 
 @record
 class Metric:
-    """The definition of one metric."""
+    """The definition of one metric in `totemctl stats`: its name, type and help text, and how to read its value."""
 
     name: str
     """The metric's name as `totemctl stats` reports it, in the form section.name, such as ring.mcast_tx."""

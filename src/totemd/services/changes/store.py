@@ -1,8 +1,9 @@
-"""Storage, parsing and activation of the cluster's configuration versions on one node.
+"""Stores, parses and activates the versions of the cluster's replicated configuration on one node.
 
-State files are written in order. A failed write of a committed change is retried until it succeeds, because the other
-nodes already use the change. A failed write of this node's vote on a change is reported to the caller, because the
-caller may send the vote only once it is on disk.
+State files are written in order. How a failed write is handled depends on its content:
+
+- A committed configuration change: the write is retried until it succeeds, because other nodes already use the change.
+- This node's vote on a proposed change: the caller is told, because it must not send a vote that is not on disk.
 """
 
 from collections.abc import Callable, Mapping

@@ -112,11 +112,17 @@ class Cpg:
     def join(self, endpoint: Listener, group: bytes, pid: int, *, initial_configuration: bool = False) -> None:
         """Start joining a client to a process group. The client gets a group membership event when the join completes.
 
-        With `initial_configuration`, it then also gets the current ring membership.
+        With `initial_configuration`, the client then also gets the current ring membership.
 
-        ServiceError: NAME_TOO_LONG (group name); INVALID_PARAM (pid); EXIST (the pid is in this group, or the client is
-        in any group); BUSY (the client is still leaving a group); TRY_AGAIN (the pid is still leaving this group, the
-        send queue is full, or the ring is synchronizing); NO_RESOURCES (too many processes).
+        Raise ServiceError with one of these codes:
+
+        - NAME_TOO_LONG: the group name is too long.
+        - INVALID_PARAM: `pid` is invalid.
+        - EXIST: the pid is already in this group, or the client is already in a group.
+        - BUSY: the client is still leaving a group.
+        - TRY_AGAIN: the pid is still leaving this group, the send queue is full, the ring is synchronizing, or the
+          daemon is stopping.
+        - NO_RESOURCES: too many processes have joined groups.
         """
         if len(group) > CPG_NAME_MAX:
             raise ServiceError(
@@ -151,7 +157,10 @@ class Cpg:
         If the send queue is full, the leave message is sent later. With `while_joining`, the client may leave even
         before its join has completed.
 
-        ServiceError: NOT_EXIST (not joined, or already leaving); BUSY (still joining).
+        Raise ServiceError with one of these codes:
+
+        - NOT_EXIST: the client is not in a group, or is already leaving it.
+        - BUSY: the client is still joining, and `while_joining` is false.
         """
         process = self._local.of(endpoint)
         if process is None or process.state is EndpointState.LEAVE_STARTED:
@@ -183,7 +192,11 @@ class Cpg:
 
         With `safe`, the message is delivered only after every node has received it.
 
-        ServiceError: NOT_EXIST (not in a group, or leaving); TOO_BIG; TRY_AGAIN (queue full, or synchronizing).
+        Raise ServiceError with one of these codes:
+
+        - NOT_EXIST: the client is not in a group, or is leaving it.
+        - TOO_BIG: the message is too large.
+        - TRY_AGAIN: the send queue is full, or the ring is synchronizing.
         """
         process = self._sending_process(endpoint)
         if len(data) > CPG_DATA_MAX:
@@ -217,10 +230,18 @@ class Cpg:
     def partial_multicast(
         self, endpoint: Listener, fragment: bytes, kind: CpgFragment, total: int, *, safe: bool = False
     ) -> None:
-        """Multicast one fragment of a large message to a client's group. `total` is the whole message's size in bytes.
+        """Multicast one fragment of a large message to the process group of the client `endpoint`.
 
-        `safe` requests safe delivery. ServiceError: those of `multicast`; INVALID_PARAM (invalid `total`); INTERRUPT
-        (the membership has changed since the first fragment, so the whole message must be sent again).
+        `total` is the whole message's size in bytes. With `safe`, the fragment is delivered only after every node has
+        received it.
+
+        Raise ServiceError with one of these codes:
+
+        - NOT_EXIST: the client is not in a group, or is leaving it.
+        - TOO_BIG: the fragment is too large.
+        - INVALID_PARAM: `total` is smaller than the fragment, or is 4 GiB or more.
+        - INTERRUPT: the membership has changed since the first fragment. Send the whole message again.
+        - TRY_AGAIN: the send queue is full, or the ring is synchronizing.
         """
         process = self._sending_process(endpoint)
         if len(fragment) > CPG_DATA_MAX:

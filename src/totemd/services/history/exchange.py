@@ -70,7 +70,7 @@ class Store(Protocol):
 
 
 class Exchange:
-    """Replicates history events between this node and the other members."""
+    """Replicates the cluster's event history (its log of events such as link failures) among the ring's members."""
 
     def __init__(self, host: Host, store: Store, takes_part: Callable[[NodeId], bool]) -> None:
         """Set up replication of the event history in `store`.

@@ -38,7 +38,7 @@ class _Repeated:
 
 
 class EventRateLimiter:
-    """One node's rate limiter for history events."""
+    """Limits how often this node records a repeating event, such as a link failure, in the cluster history."""
 
     def __init__(self, host: Host) -> None:
         self._host = host

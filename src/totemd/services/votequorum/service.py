@@ -195,7 +195,7 @@ class VoteQuorum:
     def quorate(self) -> bool:
         """Whether this node has quorum.
 
-        If quorum leases are in use, votes expire unless the members renew them, and expired votes do not count.
+        If the ring uses time-limited votes (quorum leases), a vote counts only while its member keeps renewing it.
         """
         return self._electorate.quorate and not self._lease_lapsed
 
@@ -238,10 +238,9 @@ class VoteQuorum:
                 self._publish_quorum_loss()
 
     def _update_lease_state(self) -> bool:
-        """Recheck whether enough members have recently confirmed their votes for this node to keep quorum.
+        """Recheck whether this node holds enough quorum leases to keep quorum. Return True if the answer changed.
 
-        Return True if the answer has changed. Each confirmation is a lease: a time-limited promise not to vote in a
-        ring without this node.
+        A quorum lease is a member's time-limited promise not to vote in a ring without this node.
         """
         granted, lapsed = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):

@@ -1,7 +1,7 @@
-"""Checkers that the cluster recovers after the last fault, and that its queues stay within their limits.
+"""Checks that a simulated cluster recovers after the last fault, and that its queues stay within their limits.
 
-They assume that the recording continued until the cluster had recovered or its time to recover was up, and that clients
-stopped sending before the end. A message that is undelivered at the end is therefore a violation.
+The checks assume that the simulation ran until the cluster recovered or its recovery deadline passed. They also assume
+that clients stopped sending before the end. A message that is still undelivered at the end is therefore a violation.
 """
 
 from collections.abc import Iterator

@@ -33,7 +33,7 @@ The allowance grows with the cluster because the nodes take turns trying to free
 
 
 class LockRun:
-    """A generator of the schedule for one simulation that tests lock leases under faults."""
+    """Generates the fault schedule for one simulation that tests how a cluster-wide lock is renewed and expires."""
 
     def __init__(self, seed: int, nodes: int) -> None:
         random = self._random = Random(f"locks {seed}")

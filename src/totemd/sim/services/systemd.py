@@ -100,10 +100,12 @@ class Systemd:
     def runner_ended(self, *, had_watchdog: bool) -> None:
         """Simulate how the host reacts when totemd-services, the supervisor of highly available services, exits.
 
-        The supervisor sets a deadline on each service that must not keep running unsupervised. Those services are
-        killed at once. If the supervisor had the watchdog open, the watchdog's countdown restarts, as it does on Linux
-        when the device is closed.
+        Services that must not run unsupervised are killed at once.
+
+        `had_watchdog` means that the supervisor had the watchdog device open. The watchdog's countdown then restarts,
+        as it does on Linux when the device is closed.
         """
+        # The supervisor sets a deadline on each service that must not run unsupervised.
         for name, units in self.units.items():
             if units.deadline != inf:
                 self.kill(name)

@@ -27,7 +27,7 @@ SURVEY_EVERY_S: Final = 60.0
 
 
 class Hosts:
-    """The ICMP probe state of the other members' hosts."""
+    """Tracks which members' hosts answer ICMP pings, to tell a failed host from a failed daemon."""
 
     def __init__(self) -> None:
         self.survey_deadline = inf

@@ -205,10 +205,10 @@ class Lease:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
 
     def release_outsiders(self) -> None:
-        """Let this node's vote count in the current ring at once, by cancelling its quorum leases to non-members.
+        """Cancel the quorum leases that let nodes outside the current ring count this node's vote.
 
-        Such a lease lets a former member go on counting the vote, and normally has to expire first. Call this only if
-        no node outside the ring can still have quorum.
+        Normally, the vote counts in the current ring only after those leases expire. This call makes it count at once.
+        Call it only if no node outside the ring can still have quorum.
         """
         # That is certain once other members with a majority of the votes have granted this node leases.
         self._record_token()
@@ -253,10 +253,10 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Shorten this node's quorum leases, so that they all expire within `length_s` seconds.
+        """Make all quorum leases that this node holds expire within `length_s` seconds.
 
-        A quorum lease is a member's time-limited permission for this node to count its vote. The same expiry limit
-        applies to leases that arrive later in reply to earlier requests.
+        A quorum lease is a member's time-limited permission for this node to count its vote. The deadline also applies
+        to leases that this node has already requested but not yet received.
         """
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
