@@ -39,6 +39,7 @@ _EPILOG: Final = f"""\
 examples:
   totemctl cluster status          membership, votes and quorum of this node
   totemctl --json cluster status | jq .quorate
+                                   print whether this node has quorum
   totemctl watch                   follow nodes that come and go, until Ctrl-C
   totemctl cpg send chat 'hello'   send a message to the group "chat"
   totemctl demo                    run a three-node cluster on this host
@@ -92,7 +93,9 @@ be run, 127 COMMAND not found, 1 error, 2 no quorum, 64 usage error.
 
 examples:
   totemctl lock backup -- /usr/local/bin/backup
-  totemctl lock web --wait 1d -- nginx -g 'daemon off;'"""
+                              run a backup, unless the lock "backup" is taken
+  totemctl lock web --wait 1d -- nginx -g 'daemon off;'
+                              wait up to a day for the lock, then run nginx"""
 
 
 ALERTS_EPILOG: Final = """\
@@ -120,8 +123,10 @@ Exit status: 0 all handlers can run, 1 some cannot, or error, 64 usage error, 13
 
 examples:
   install /usr/share/totemd/alerts/mail /etc/totemd/alerts.d/
+                              install the handler that sends mail
   systemctl enable --now totemd-alerts
-  totemctl alerts test"""
+                              start the service that runs the handlers
+  totemctl alerts test        send a test alert"""
 
 
 _COMMAND_GROUPS: Final = {
@@ -191,14 +196,16 @@ def _add_ring_commands(commands: Commands) -> None:
         """\
 "Nodes" and the table list the current members of the ring; `cluster nodes --all` includes nodes that are down.
 "Ring ID" changes with every membership change.
+
 Warnings, such as a quarantined node, are printed on standard error. The failure timeout, the failover time and the
 verdict of the health checks are also printed there, unless the output goes to /dev/null.
 
 Exit status: 0 quorate, 2 not quorate, 1 error (daemon not running, permission denied ...), 64 usage error,
 130 interrupted.
-With --json: cluster_name, nodeid, ring {rep, seq, id}, quorate, votes {expected, highest, total, quorum}, flags,
-members [{nodeid, name, address, votes, local, version}], forced, failure_timeout, lease, quarantined,
-excluded_by, uptime_s, sync_phase, sync_waits_for, health {verdict, checks} and more.
+
+With --json, the output's keys include cluster_name, nodeid, ring {rep, seq, id}, quorate, votes {expected, highest,
+total, quorum}, flags, members [{nodeid, name, address, votes, local, version}], forced, failure_timeout, lease,
+quarantined, excluded_by, uptime_s, sync_phase, sync_waits_for and health {verdict, checks}.
 
 example:
   totemctl status >/dev/null && echo quorate""",
@@ -224,8 +231,9 @@ Prints the current state, then one line for each change, with its reason:
   quorum    kept, gained or lost, with the votes
   ready     all members agree on the state of all services; messages flow again
   daemon    the daemon stopped, or is back (the current state follows)
-With --json each line is an object with time and event: membership, quorum, expected_votes, synchronized, daemon_lost,
-daemon_back.""",
+
+With --json, each line is an object with the keys "time" and "event". The event is membership, quorum, expected_votes,
+synchronized, daemon_lost or daemon_back.""",
     )
     top = commands.add(
         "top",
@@ -263,15 +271,16 @@ one object per line unless --once is given, or {time, error} while the daemon do
         """\
 Quorum is more than half of the expected votes. Lowering them lets a partition continue alone: make sure that the other
 nodes are really down, or both sides may have quorum (split brain).
-A value below the configured one has no time limit: the command warns, and `status` shows quorum as forced.
-The value applies until all nodes are back, the daemons restart, or a command or reconfiguration replaces it.
-`totemctl cluster expected N` explains the consequences first, and expires automatically.
+
+If N is below the configured value, the command warns, and `status` shows quorum as forced. N has no time limit: it
+applies until all nodes are back, the daemons restart, or a command or reconfiguration replaces it. For an override that
+expires automatically, use `totemctl cluster expected N`, which also explains the consequences first.
 
 example:
   totemctl expected 1        let the last surviving node continue""",
     )
     expected.add_argument("votes", metavar="N", type=number(1, "number of votes"), help="expected votes")
-    votes = commands.add("votes", "cli.commands_ring:votes", "set the votes of one node")
+    votes = commands.add("votes", "cli.commands_ring:votes", "set how many quorum votes a node has")
     votes.add_argument("node", metavar="NODE", help="node id or name")
     votes.add_argument("votes", metavar="N", type=number(0, "number of votes"), help="votes, 0 or more")
 
@@ -288,11 +297,11 @@ Each timestamp comes from the clock of the node named after it; clocks may diffe
 
 Event kinds:
   membership                  nodes joined or left, and how they left
-  quorum_gained, quorum_lost
-  started, stopped, crashed   a node's daemon
+  quorum_gained, quorum_lost  quorum was gained or lost
+  started, stopped, crashed   a node's daemon started, stopped or crashed
   configuration               a new configuration took effect
   configuration_refused       a configuration file was rejected
-  link_down, link_up          one of several links
+  link_down, link_up          one of several links failed or recovered
   stalled                     a daemon stalled
   pause                       a daemon announced a pause
   disk_failed, disk_works     a node cannot write to disk, or can again
@@ -305,8 +314,11 @@ Event kinds:
 
 examples:
   totemctl history --since 2h
+                              list the events of the last two hours
   totemctl history --node ling --kind membership,crashed
-  totemctl --json history | jq '.events[-1]'""",
+                              list when node ling joined, left or crashed
+  totemctl --json history | jq '.events[-1]'
+                              print the latest event as JSON""",
     )
     history.add_argument(
         "--since",
@@ -338,7 +350,8 @@ def _add_health(commands: Commands) -> None:
         "Check quorum, message delivery, nodes, links and the shared files from this node. Print the verdict, then\n"
         "the result of each check. The verdict is OK only if every applicable check passed.",
         """\
-With --json: verdict, summary, and checks (id, result, severity, subject, nodes, evidence, advice, manual).
+With --json, the output has the keys verdict, summary and checks. Each check has the keys id, result, severity, subject,
+nodes, evidence, advice and manual.
 
 Exit status: 0 OK, 1 warning, 2 critical, 3 unknown, 64 usage error, 130 interrupted.""",
     )
@@ -361,8 +374,15 @@ def _add_why(commands: Commands) -> None:
         "history of all nodes.",
         """\
 If the daemon is not running, the command reports the configuration error or how the daemon exited.
-With --json: cause, sentence, undecided, remedy, nodes, evidence (events, as in `totemctl history`), and others (further
-problems).
+
+With --json, the output has these keys:
+  cause      a keyword for scripts (see below)
+  sentence   the explanation
+  undecided  what is not known yet
+  remedy     what to do
+  nodes      the affected nodes
+  evidence   the relevant events, as in `totemctl history`
+  others     further problems
 
 The value of "cause" is one of:
   - left, crash, hang, silence, cut, isolated, key, file, unseen, refused, mtu,
@@ -396,7 +416,7 @@ def _add_cpg_commands(commands: Commands, common: argparse.ArgumentParser) -> No
         "List, join and send to process groups, whose members all receive messages in the same order.",
     )
     actions = Commands(cpg, common, "actions")
-    actions.add("groups", "cli.commands_data:cpg_groups", "list all groups and their members")
+    actions.add("groups", "cli.commands_data:cpg_groups", "list all CPG groups and their members")
     join = actions.add(
         "join",
         "cli.commands_data:cpg_join",
@@ -430,24 +450,25 @@ def _add_cmap_commands(commands: Commands, common: argparse.ArgumentParser) -> N
         "Read and change the configuration map (cmap) of this node's daemon.",
     )
     actions = Commands(cmap, common, "actions")
-    get = actions.add("get", "cli.commands_data:cmap_get", "print one key")
+    get = actions.add("get", "cli.commands_data:cmap_get", "print one cmap key")
     get.add_argument("key", metavar="KEY")
     set_ = actions.add(
         "set",
         "cli.commands_data:cmap_set",
-        "set one key, on this node",
+        "set a cmap key on this node only",
         epilog="""\
-Without --type the key keeps its type; a new key becomes a string. Numbers may be written 0x10, binary values are
-hexadecimal.
+Without --type, an existing cmap key keeps its type, and a new key holds a string. Integers may be decimal (16) or
+hexadecimal (0x10). Write binary values as hexadecimal digits.
 
 example:
-  totemctl cmap set mine.limit 10 --type u32""",
+  totemctl cmap set mine.limit 10 --type u32
+                              store 10 as an unsigned 32-bit integer""",
     )
     set_.add_argument("key", metavar="KEY")
     set_.add_argument("value", metavar="VALUE")
     types = ("i8", "u8", "i16", "u16", "i32", "u32", "i64", "u64", "flt", "dbl", "str", "bin")
     set_.add_argument("--type", choices=types, metavar="TYPE", help=f"one of {' '.join(types)}")
-    delete = actions.add("delete", "cli.commands_data:cmap_delete", "delete one key, on this node")
+    delete = actions.add("delete", "cli.commands_data:cmap_delete", "delete a cmap key on this node only")
     delete.add_argument("key", metavar="KEY")
     list_ = actions.add("list", "cli.commands_data:cmap_list", "print all keys, or those that begin with a prefix")
     list_.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
@@ -478,7 +499,7 @@ example:
   totemctl stats --textfile /var/lib/prometheus/node-exporter/totemd.prom""",
     )
     form = stats.add_mutually_exclusive_group()
-    form.add_argument("--prometheus", action="store_true", help="print in the Prometheus text format")
+    form.add_argument("--prometheus", action="store_true", help="print metrics in the Prometheus text format")
     form.add_argument("--textfile", metavar="FILE", help="atomically write Prometheus metrics to FILE")
     kill = commands.add(
         "kill",
@@ -513,7 +534,8 @@ A pause shorter than the failure timeout (see `totemctl status`) needs no announ
 than announced is evicted. All members must support announced pauses, so the command fails if any runs corosync.
 
 example:
-  totemctl pause 15    in the hook that freezes this host for a backup""",
+  totemctl pause 15    announce a pause of up to 15 seconds, for example just
+                       before a backup freezes this host""",
     )
     pause.add_argument("seconds", metavar="SECONDS", type=number(1, "time", 60), help="maximum duration: 1 to 60")
     reload = commands.add(
@@ -540,6 +562,7 @@ on totemd. Services that need corosync.service (pacemaker, dlm, corosync-qdevice
 pcs and crmsh manage it. Debian's corosync package can be installed, upgraded and removed; its daemon never starts.
 
 The daemon then runs as root, because pacemaker requires that. totemd.service, which runs unprivileged, is masked.
+
 By default nothing is started or stopped, and a running node must be stopped first. Use --now in a running cluster, one
 node at a time. The command then checks that the other nodes will keep quorum, and that pacemaker will leave its
 resources alone. It stops the services, replaces corosync, starts them again and waits for the node to rejoin.""",
@@ -711,7 +734,7 @@ def _add_simulate(commands: Commands) -> None:
     simulate = commands.add(
         "simulate",
         "cli.developer.simulate:simulate",
-        "simulate clusters with faults and check the guarantees",
+        "test totemd's protocols in simulated clusters with faults",
         "Simulate one cluster per seed: production code in virtual time, with packet loss, delays, crashes, "
         "partitions\nand pauses. Every run is checked against the guarantees of the "
         "specification.\nNeeds no daemon, network or privileges.",
@@ -721,7 +744,7 @@ minimized, printed and saved; you can edit it and replay it with --schedule.
 
 FAULTS names one or more fault sets, separated by commas. Incompatible sets are refused.
 
-Runs of seconds, mostly with short timeouts:
+Fault sets for short runs (seconds), mostly with short timeouts:
   none, loss, partitions, crashes, pauses, interfaces
                        no faults, or only the named kind of fault
   all                  the basic faults: the five kinds above together
@@ -742,7 +765,7 @@ Runs of seconds, mostly with short timeouts:
   cuts                 links stay cut (a long run if combined)
   machines             hosts lose power or stall (a long run if combined)
 
-Runs of minutes with production timeouts:
+Fault sets for long runs (minutes), with production timeouts:
   witness              two nodes and a witness, with faults of all three
   services             highly available services; nodes, runners and units fail
   disturbed            healthy nodes stall or are cut off briefly
@@ -766,8 +789,11 @@ Exit status: 0 no violation, 1 violation, 64 usage error, 130 interrupted.
 
 examples:
   totemctl simulate --seeds 1000 --nodes 2-9
+                              simulate 1000 clusters of 2 to 9 nodes
   totemctl simulate --seed 17 --nodes 2-9 --trace -
-  totemctl simulate --schedule simulate-17.txt --trace trace.txt""",
+                              repeat the run with seed 17 and print its trace
+  totemctl simulate --schedule simulate-17.txt --trace trace.txt
+                              replay a saved schedule and save its trace""",
     )
     simulate.add_argument("--seeds", metavar="N", type=number(1, "count"), help="number of runs (default: 100)")
     simulate.add_argument(

@@ -73,11 +73,13 @@ RULES: Final = (
     Rule(
         "duplicate_id",
         lambda path: path.duplicate and path.other_address,
-        "a second daemon, at {path.other_address}, uses the id of {who}",
+        "a second daemon, at {path.other_address}, uses the node id of {who}",
         _STOP_CLONE,
         members=True,
     ),
-    Rule("duplicate_id", lambda path: path.duplicate, "two daemons use the id of {who}", _STOP_CLONE, members=True),
+    Rule(
+        "duplicate_id", lambda path: path.duplicate, "two daemons use the node id of {who}", _STOP_CLONE, members=True
+    ),
     Rule(
         "nat",
         lambda path: path.other_address and not path.unicast,
@@ -172,7 +174,7 @@ RULES: Final = (
         "mtu",
         lambda path: path.reduced_mtu_bytes and path.absent_s is None and path.answered_rounds == path.rounds,
         "the path MTU to {who} has dropped to {path.reduced_mtu_bytes} bytes; knet now fragments larger packets",
-        "check the MTU of every hop",
+        "check the MTU of every hop between the nodes",
         members=True,
         mutual=True,
     ),

@@ -54,7 +54,7 @@ BODY_BYTES_MAX: Final = 1000
 BODY_TIMEOUT_S: Final = 5.0
 """How long a browser may take to send a request body."""
 
-LOG_IN: Final = "Log in first: totemctl web login\n"
+LOG_IN: Final = "You are not logged in. To get a login link, run: totemctl web login\n"
 
 FAILED_LOGIN_DELAY_S: Final = 1.0
 """The delay before an invalid login link is rejected."""
@@ -129,7 +129,7 @@ class Application:
         session = self._logins.redeem(link, trio.current_time())
         if session is None:
             await trio.sleep(FAILED_LOGIN_DELAY_S)
-            return PlainTextResponse("This link has expired or was already used.\n", 403)
+            return PlainTextResponse("This login link has expired or was already used.\n", 403)
         login = self._logins.find(session, trio.current_time())
         self._log(f"{login.user if login else 'an unknown user'} has logged in")
         return JSONResponse({"session": session})

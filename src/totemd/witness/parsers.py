@@ -43,8 +43,8 @@ def add_host_commands(witness: argparse.ArgumentParser) -> None:
         "witness.process:serve",
         "run the witness server until Ctrl-C",
         "Run the witness server. totemd-witness.service runs this command.",
-        "Never copy the state directory or restore it from a backup: an old record could let a node with stale data "
-        "take over. If the directory is lost, remove and re-add the witness in each cluster.",
+        "Never copy the witness's state directory or restore it from a backup: an outdated voting record could let a "
+        "node with stale data take over. If the directory is lost, remove and re-add the witness in each cluster.",
     )
     serve.add_argument("--listen", metavar="A", type=_address, help="IP address to listen on (default: all)")
     serve.add_argument(
@@ -68,7 +68,8 @@ One witness serves up to {WITNESS_CLUSTERS_MAX} clusters.
 {CHANGE_EXIT_HELP}
 
 example:
-  ssh hake totemctl cluster invite --witness | totemctl witness join""",
+  ssh hake totemctl cluster invite --witness | totemctl witness join
+                              become the witness of node hake's cluster""",
     )
     join.add_argument("ticket", metavar="TICKET", nargs="?", help="the witness ticket (default: prompt for it)")
     join.add_argument(

@@ -87,7 +87,7 @@ class Server:
         except (OperatorError, MachineError) as error:
             self._reject(connection, str(error))
         except BadPacket:
-            self._reject(connection, "the peer sent an invalid message")
+            self._reject(connection, "the client sent an invalid witness protocol message")
         except ssl.SSLError:
             if connection.node is None:
                 self._reject(connection, "the TLS handshake failed")

@@ -198,8 +198,8 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
         raise CommandError(f"the daemon is not responding after {arguments.timeout:g} s: see its log")
     files.forget()
     text = (
-        "This node is back in its previous ring. Run this command on the next node. "
-        "Until all are back, the ring with the majority of the votes has quorum."
+        "This node is back in its previous ring. Run `totemctl cluster adopt --undo` on the next node. "
+        "Until all nodes are back, the ring with the majority of the votes has quorum."
     )
     print_result(arguments, text, undone=True, changed=True)
     return 0

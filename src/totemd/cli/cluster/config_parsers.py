@@ -25,14 +25,20 @@ Each node writes the current version to its corosync.conf for people and other p
 no effect: the daemon reports that it differs and keeps using the current version. `config diff` shows such an edit, and
 `config apply` turns it into a new version.
 
-To recover from a configuration with which no daemon can start, stop all daemons. On every node, correct corosync.conf,
-raise its config_version and move STATE_DIR/changes away. At the next start, the daemons import corosync.conf and begin
-a new configuration history. If the problem is that node addresses have changed, use
-`totemctl cluster node set` instead.
+To recover from a configuration with which no daemon can start:
+  1. Stop all daemons.
+  2. On every node, correct corosync.conf and raise its config_version.
+  3. On every node, move `changes` out of the daemon's state directory.
+  4. Start the daemons. They import corosync.conf and begin a new
+     configuration history.
+
+If the problem is that node addresses have changed, use `totemctl cluster node set` instead.
 
 examples:
   totemctl cluster config edit
-  totemctl cluster config history""",
+                              change the configuration in an editor
+  totemctl cluster config history
+                              list recent configuration changes""",
     )
     actions = Commands(config, common, "actions")
     _add_views(actions)
@@ -48,7 +54,8 @@ def _add_views(actions: Commands) -> None:
         "print the current configuration",
         "Print the current or an earlier version of the configuration, in corosync.conf format.",
         """\
-The last 20 versions are kept. --json adds who made the version, when and why, and whether this node's file matches it.
+The last 20 configuration versions are kept. --json adds who made the version, when and why, and whether this node's
+corosync.conf matches it.
 
 example:
   totemctl cluster config show > /etc/corosync/corosync.conf
@@ -82,8 +89,9 @@ Exit status: 0 the configurations are equivalent, 1 they differ or an error occu
         "validate a configuration file on all online nodes",
         "Ask every online node whether it would accept a configuration file. Nothing is stored or changed.",
         f"""\
-Each node resolves the names, finds itself in the nodelist and compares the votes with the current ones. Syntax errors
-are reported with file and line before any node is asked. (`totemd -t -c FILE` checks a file on this host only.)
+To validate the file, each node resolves the host names, looks for itself in the nodelist, and compares the proposed
+votes with the current ones. Syntax errors are reported with file and line before any node is asked.
+(`totemd -t -c FILE` checks a file on this host only.)
 
 {CHANGE_EXIT_HELP}""",
     )
@@ -110,12 +118,12 @@ def _add_settings(actions: Commands) -> None:
     get = actions.add(
         "get",
         "cli.cluster.unattended.settings:get",
-        "print the value of one key",
+        "print the value of one setting",
         "Print the value of KEY as it is written in the current configuration.",
         """\
-If the key is not set, its default is described on standard error.
+If KEY is not set in the configuration, its default is described on standard error.
 
-Exit status: 0 set, 1 error, 3 not set, 64 usage error.
+Exit status: 0 KEY is set, 1 error, 3 KEY is not set, 64 usage error.
 
 example:
   totemctl cluster config get totem.transport""",
@@ -123,29 +131,33 @@ example:
     assign = actions.add(
         "set",
         "cli.cluster.unattended.settings:change",
-        "set one key on all nodes",
+        "change one setting on all nodes",
         "Set KEY to VALUE on all nodes. If it already has that value, succeed without creating a new version.",
         f"""\
-Comments and other keys are preserved, including keys that someone else changes at the same time. There are separate
-commands for changing nodes and links, and for adding or removing a witness.
+Only KEY changes. Comments and other settings are preserved, even those that someone else changes at the same time.
+There are separate commands for changing nodes and links, and for adding or removing a witness.
 
 {CHANGE_EXIT_HELP}
 
 examples:
   totemctl cluster config set totem.silence 2000
+                              set the failure timeout to 2000 ms
   totemctl cluster config set totem.interface.0.ttl 2 --dry-run
-  totemctl cluster config set logging.logger_subsys.CPG.debug on""",
+                              check a change without applying it
+  totemctl cluster config set logging.logger_subsys.CPG.debug on
+                              enable debug logging for CPG""",
     )
     unset = actions.add(
         "unset",
         "cli.cluster.unattended.settings:change",
-        "reset one key to its default on all nodes",
+        "reset one setting to its default on all nodes",
         "Remove KEY from the configuration on all nodes. If it is not set, succeed without creating a new version.",
         f"""\
 {CHANGE_EXIT_HELP}
 
 example:
-  totemctl cluster config unset totem.silence""",
+  totemctl cluster config unset totem.silence
+                              use the default failure timeout again""",
     )
     for parser in (get, assign, unset):
         parser.add_argument("key", metavar="KEY", help="the setting's section and name, such as totem.token")
@@ -183,7 +195,7 @@ The file must be based on the current version, as shown by its totem.config_vers
 would undo later changes, so it is refused unless --force is given.
 
 If the cluster has no quorum within the --rollback-after time, the nodes roll back to the previous version and record
-that in the history. Changes to votes, quorum options or keys are never rolled back automatically.
+that in the history. Changes to votes, quorum options or encryption keys are never rolled back automatically.
 
 {CHANGE_EXIT_HELP}
 
@@ -191,7 +203,9 @@ examples:
   totemctl cluster config apply
                               apply manual edits of this node's file
   totemctl cluster config apply new.conf --dry-run
-  totemctl cluster config apply new.conf -m 'longer token timeout'""",
+                              check new.conf without applying it
+  totemctl cluster config apply new.conf -m 'longer token timeout'
+                              apply new.conf, with a note for the history""",
     )
     apply.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     _add_change_options(apply)
@@ -275,8 +289,9 @@ Exit status: 0 done, 1 error, 64 usage error.""",
         "generate a key file for an encrypted ring",
         "Write a new random key to FILE, readable only by its owner. An existing file is not overwritten.",
         """\
-For encrypted rings that are not managed (totem.secauth: on, totem.keyfile: FILE); copy the file to all nodes. In a
-managed cluster, `create`, `join` and `rotate-key` handle the keys.
+To encrypt a manually configured ring, copy the new key file to all nodes. Then set `secauth: on` and `keyfile: FILE`
+in the totem section of corosync.conf. A managed cluster does not need this command: `create`, `join` and `rotate-key`
+handle its keys.
 
 example:
   totemctl cluster keygen /etc/corosync/authkey""",

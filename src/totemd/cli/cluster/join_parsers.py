@@ -29,9 +29,11 @@ is derived from it, so clusters on the same network need different names.
 
 examples:
   totemctl cluster create sea
+                              create a cluster named sea
   totemctl cluster create sea --link 192.0.2.1 --link 198.51.100.1
                               two links: if one fails, the other takes over
-  totemctl cluster create sea --address 192.0.2.1 --transport udpu --dry-run""",
+  totemctl cluster create sea --address 192.0.2.1 --transport udpu --dry-run
+                              preview the configuration of a unicast cluster""",
     )
     create.add_argument("name", metavar="NAME", help="the cluster's name, 1 to 15 characters")
     create.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
@@ -56,7 +58,7 @@ examples:
         "token timeout; without it, after 1 s (5 s in virtual machines)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
-    create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")
+    create.add_argument("--dry-run", action="store_true", help="only print the new cluster's corosync.conf")
     create.add_argument(
         "--if-needed",
         action="store_true",
@@ -80,10 +82,15 @@ only to tickets that this node issued.
 
 examples:
   totemctl cluster invite --ttl 3600 --node-name ling
+                              let a node named ling join within an hour
   totemctl cluster invite --uses 4
+                              issue one ticket for four new nodes
   totemctl cluster invite --replace tope
+                              let a new host replace the dead node tope
   totemctl cluster invite --list
-  totemctl cluster invite --revoke 3f9a0c21""",
+                              list the tickets and who used them
+  totemctl cluster invite --revoke 3f9a0c21
+                              revoke the ticket with this id""",
     )
     # argparse cannot wrap a group of alternatives, and this one is wider than a terminal.
     invite.usage = """\
@@ -155,19 +162,24 @@ def _add_join(commands: Commands) -> None:
         "ring addresses, fetch the configuration and key, start the daemon and wait until its votes count.",
         """\
 The cluster does not change until this host has been checked, and the host has no votes until it is a member. A failed
-join therefore does not affect the other nodes and can be retried with the same ticket. The command prompts for the
-ticket, or reads it from standard input if that is not a terminal or TICKET is "-". A ticket given as an argument is
-briefly visible to other users in the process list. If the cluster has several links, this host needs an address on
-each. If it has exactly one address in the members' subnet, that one is used; otherwise give the addresses with --link,
-in link order (run totemctl cluster link on a member to see them).
+join therefore does not affect the other nodes and can be retried with the same ticket.
+
+The command prompts for the ticket, or reads it from standard input if that is not a terminal or TICKET is "-". A ticket
+given as an argument is briefly visible to other users in the process list.
+
+If the cluster has several links, this host needs an address on each. If the host has exactly one address in a link's
+subnet, that address is used. Otherwise, give the addresses with --link, in link order. To list the links, run
+`totemctl cluster link` on a member.
 
 Exit status: 0 this node is a voting member (with --no-start or without systemd: it was added, and you must start its
 daemon), 1 refused or error, 2 the cluster has no quorum, 64 usage error, 130 interrupted.
 
 examples:
-  totemctl cluster join
+  totemctl cluster join       prompt for the ticket, then join
   totemctl cluster join --address 192.0.2.2 --node-name ling < ticket
-  totemctl cluster join --link 192.0.2.2 --link 198.51.100.2""",
+                              join as ling, reading the ticket from a file
+  totemctl cluster join --link 192.0.2.2 --link 198.51.100.2
+                              join a cluster that has two links""",
     )
     join.add_argument(
         "ticket",
@@ -244,8 +256,8 @@ If corosync.conf sets neither totem.token nor totem.silence, an unreachable node
 {CHANGE_EXIT_HELP}
 
 examples:
-  totemctl cluster adopt            on the first node
-  totemctl cluster adopt CODE       on each other node""",
+  totemctl cluster adopt            on the first node: start, and print CODE
+  totemctl cluster adopt CODE       on each other node: join the conversion""",
     )
     adopt.add_argument(
         "code",
@@ -311,7 +323,8 @@ if possible, and its daemon is stopped.
 {CHANGE_EXIT_HELP}
 
 example:
-  totemctl cluster remove pike""",
+  totemctl cluster remove pike
+                              permanently remove the stopped node pike""",
     )
     remove.add_argument("node", metavar="NODE", help="node id or name")
     remove.add_argument(

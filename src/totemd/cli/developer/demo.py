@@ -258,7 +258,7 @@ class Worker:
         """Return the seconds left until this client thread's deadline. Raise DemoFailed if it has passed."""
         remaining_s = self._deadline_s - time.monotonic()
         if remaining_s <= 0:
-            raise DemoFailed("timed out waiting for the daemon")
+            raise DemoFailed("a demo client timed out waiting for its daemon")
         return remaining_s
 
     def _run(self) -> None:

@@ -19,8 +19,8 @@ def _add_history_commands(commands: Commands) -> None:
         "list older versions of a file or a directory's contents",
         "List older versions of a file or a directory's contents, newest first. Requires root.",
         f"""\
-Each node keeps its own history, for 14 days and up to 512 MiB or a quarter of its disk. A node that was offline does
-not have every version.
+Each node keeps old file versions for 14 days, using at most 512 MiB or a quarter of its disk. A node that was offline
+does not have every version.
 
 {EXIT}""",
     )

@@ -28,6 +28,6 @@ def below(directory: str, name: str) -> str:
     return f"{directory.rstrip('/')}/{name}"
 
 
-def add_path(parser: ArgumentParser, help_: str = "absolute path in the shared files") -> None:
+def add_path(parser: ArgumentParser, help_: str = "absolute path within the shared file system") -> None:
     """Add the positional argument PATH, an absolute path in the shared files, to `parser`."""
     parser.add_argument("path", metavar="PATH", type=shared_path, help=help_)

@@ -144,7 +144,7 @@ def new_semaphore(value: int = 0) -> bytes:
 def check_semaphore_support() -> None:
     """Raise MachineError if the semaphores shared with libqb clients cannot be updated with futex(2) on this host."""
     if FUTEX_NUMBER < 0 or sys.byteorder != "little":
-        raise MachineError(f"shared semaphores are not supported on {platform.machine()}")
+        raise MachineError(f"libqb's shared semaphores are not supported on the {platform.machine()} architecture")
     try:
         _try_semaphore()
     except OSError as error:

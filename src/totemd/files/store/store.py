@@ -313,7 +313,7 @@ class FileStore:
                     self._daemon = self._witness_daemon = self.presence = self._survey = None
                 if self.replica is not None:
                     self.replica.apart(self._clock())
-                text = f"no connection to the daemon: {failure}"
+                text = f"no connection to the local totemd daemon: {failure}"
                 if text != last_logged:
                     # Log each failure only once, because the daemon may be down for days.
                     self.log("warning", text)

@@ -155,10 +155,10 @@ def _decoded(body: str) -> dict[Any, Any]:
 def _read(fields: dict[Any, Any]) -> Ticket:
     contacts, cluster, expires, votes = (fields.get(key) for key in "cnev")
     if not isinstance(contacts, list) or not contacts:
-        raise ValueError("the ticket has no member addresses")
+        raise ValueError("the join ticket is damaged: it has no member addresses")
     # An adopted cluster keeps its corosync name, which need not follow totemd's naming rules.
     if type(cluster) is not str or not 0 < len(cluster) <= CLUSTER_SIZE_MAX or not cluster.isprintable():
-        raise ValueError("the ticket has no valid cluster name")
+        raise ValueError("the join ticket is damaged: its cluster name is invalid")
     if type(expires) is not int or not 0 < expires < EXPIRES_MAX:
         raise ValueError("the join ticket is damaged: its expiry time is invalid")
     if type(votes) is not int or not 0 <= votes <= VOTES_MAX:

@@ -167,7 +167,7 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
     if 2 * present > total:
         return ""
     return (
-        f"changing the configuration needs more than half of the nodes' own votes, but only {present} of {total} are "
+        f"changing the configuration needs more than half of all node votes, but only {present} of {total} are "
         "present: the quorum device's vote does not count for changes. If the other nodes are permanently off, use "
         "`totemctl cluster expected` to let the remaining ones continue"
     )
