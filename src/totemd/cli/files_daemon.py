@@ -23,11 +23,11 @@ RUN: Final = "/run/totemd-files"
 
 EXAMPLES: Final = """\
 examples:
-  totemd-files serve            maintain the replica; needs totemd on this host
-  totemd-files mount            mount the shared files (as root)
+  totemd-files serve   keep a replica of the shared files (needs a local totemd)
+  totemd-files mount   mount the shared files (as root)
 
-Clients access the shared files with `totemctl files` or the Python client. `serve` needs no privileges except access
-to totemd's socket as root or as the daemon's own user.
+Clients access the shared files with `totemctl files` or the Python client. Run `serve` as root or as totemd's own
+user, so that it can use totemd's socket. It needs no other privileges.
 
 Exit status: 0 clean shutdown, 1 error, 64 usage error"""
 
@@ -43,30 +43,35 @@ MOUNT: Final = """\
 Mount the shared files as a directory on this host, until SIGTERM or Ctrl-C.
 
 Writes are visible on this node at once, and on the others when the process that opened the file closes it. Without
-quorum files can be read, and opening for writing fails: read-only file system.
+quorum, files can still be read, but opening one for writing fails with "Read-only file system".
 
-Exclusive file locks are refused, because they would apply to this node only; use totemctl lock. Owners are
-matched by name. Files whose owner is unknown on this host appear to belong to root."""
+Exclusive file locks are refused, because they would apply to this node only; use `totemctl lock` instead.
+
+File owners are matched across nodes by user name. If this host has no such user, the file appears to belong to root."""
 
 MOUNT_EXAMPLES: Final = """\
 examples:
-  systemctl enable --now totemd-files-mount   mount now and at every boot
-  totemd-files mount /mnt/shared              mount elsewhere, until umount
+  # Mount the shared files now and at every boot
+  systemctl enable --now totemd-files-mount
+  # Mount them at /mnt/shared until you run umount
+  totemd-files mount /mnt/shared
 
 Exit status: 0 clean shutdown, 1 error, 64 usage error"""
 
 
 GUARD: Final = """\
-Make the mount point refuse writes, also from root, while the shared files are not mounted there. Without the guard such
-writes succeed, stay on this host and are hidden by the next mount. totemd-files-mount.service guards its own directory.
+Write-protect the mount point, even against root, while the shared files are not mounted there. Otherwise, files written
+there would stay on this host and be hidden by the next mount. totemd-files-mount.service protects its own mount point.
 
-The guard is the immutable attribute (chattr +i), which stays after a reboot. Where that cannot be set, an empty
-read-only tmpfs covers the directory until the next boot."""
+The command sets the directory's immutable attribute (chattr +i), which survives a reboot. If it cannot, it mounts an
+empty read-only tmpfs on the directory, which lasts until the next boot."""
 
 GUARD_EXAMPLES: Final = """\
 examples:
-  totemd-files guard /mnt/shared   before the first mount there
-  totemd-files guard --undo        before removing the directory
+  # Write-protect /mnt/shared before you first mount the shared files there
+  totemd-files guard /mnt/shared
+  # Remove the protection, so that you can delete the directory
+  totemd-files guard --undo /mnt/shared
 
 Exit status: 0 success, 1 error, 64 usage error"""
 

@@ -318,9 +318,9 @@ def _excluded(status: Status) -> Explanation:
     """Explain that other nodes keep this node out of their ring because its links are bad."""
     # Those nodes have the evidence, so the remedy refers the user to one of them.
     remedy = (
-        f"to see why this node is excluded and when it may rejoin, "
-        f"run `totemctl why` on node {status.excluded_by[0]}; "
-        f"to rejoin sooner after the repair, run this on that node: totemctl cluster readmit {status.nodeid}"
+        f"run `totemctl why` on node {status.excluded_by[0]} to see why this node is excluded and when it may rejoin. "
+        f"Once the network is repaired, you can end the wait from node {status.excluded_by[0]}: "
+        f"totemctl cluster readmit {status.nodeid}"
     )
     return Explanation("excluded", exclusion_text(status), remedy, "", (status.nodeid,))
 
@@ -423,7 +423,7 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
         why = (
             "wait_for_all blocks quorum until all nodes have been present at the same time"
             if "WaitForAll" in status.flags
-            else "the ring is forming, or votes are missing"
+            else "either the ring is still forming, or its members have too few votes"
         )
         return [Explanation("no_quorum", f"there is no quorum: {count}; {why}", "see totemctl cluster status")]
     first, *others = found

@@ -246,7 +246,10 @@ class Admin:
             if nodeid in view.present.values():
                 _changeable(view, name)
                 return {}
-            owner, reason = replace(found.owner, instance=""), f"node {nodeid} was declared off by an administrator"
+            owner, reason = (
+                replace(found.owner, instance=""),
+                f"node {nodeid} was declared powered off by an administrator",
+            )
             previous = view.snapshot.versions[path]
             return {path: OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)}
 
@@ -364,7 +367,7 @@ class Admin:
                 return self._files.change(steps, caller=("root", "root"))
             except Refused as error:
                 if error.code == "access":
-                    raise Refused("access", "only root may change services") from None
+                    raise Refused("access", "only root may change the cluster's services") from None
                 if error.code not in ("conflict", "exists", "not_found"):
                     raise
                 conflict = error
@@ -408,8 +411,8 @@ def _validate(view: View, name: str, settings: Definition) -> None:
         if name in (short, slow) and terms.watchdog_s < other.stop_s + 1:
             raise Refused(
                 "invalid",
-                f"the --watchdog of {short} ({terms.watchdog_s} s) must be "
-                f"at least 1 s longer than the --stop-timeout of {slow} ({other.stop_s:g} s), "
+                f"the --watchdog timeout of service {short} ({terms.watchdog_s} s) must be "
+                f"at least 1 s longer than the --stop-timeout of service {slow} ({other.stop_s:g} s), "
                 "because all services on a host share one watchdog",
             )
     for node in view.nodes:

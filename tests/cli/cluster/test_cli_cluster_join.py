@@ -33,8 +33,8 @@ def configuration(totem: str = "", more: str = "") -> Any:
 @pytest.mark.parametrize(
     ("totem", "more", "told"),
     [
-        ("  keyfile: /root/.ssh/authorized_keys", "", "use --keyfile /root/.ssh/authorized_keys"),
-        ("", "system {\n  state_dir: /etc/cron.d\n}\n", "use --state-dir /etc/cron.d"),
+        ("  keyfile: /root/.ssh/authorized_keys", "", "with --keyfile /root/.ssh/authorized_keys"),
+        ("", "system {\n  state_dir: /etc/cron.d\n}\n", "with --state-dir /etc/cron.d"),
         ("", "logging {\n  to_logfile: yes\n  logfile: /etc/cron.d/x\n}\n", "its log in /etc/cron.d/x"),
         ("", "logging {\n  to_logfile: yes\n  logfile: /var/log/../../etc/x\n}\n", "its log in"),
     ],

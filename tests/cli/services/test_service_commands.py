@@ -125,8 +125,11 @@ def test_a_ring_address_is_refused(site, monkeypatch, ring, given):
 
 def test_a_watchdog_timeout_must_outlast_the_stops_of_other_services(site):
     site.ctl("service add a --unit a --stop-timeout 5 --watchdog 10 --no-wait")
-    assert "--watchdog of b (5 s)" in site.ctl("service add b --unit b --watchdog 5", 1).err
-    assert "--watchdog of a (10 s)" in site.ctl("service add b --unit b --stop-timeout 9.5 --watchdog 20", 1).err
+    assert "--watchdog timeout of service b (5 s)" in site.ctl("service add b --unit b --watchdog 5", 1).err
+    assert (
+        "--watchdog timeout of service a (10 s)"
+        in site.ctl("service add b --unit b --stop-timeout 9.5 --watchdog 20", 1).err
+    )
     assert site.changes("service add b --unit b --stop-timeout 9 --watchdog 10 --no-wait")
 
 
@@ -189,7 +192,7 @@ def test_maintenance_refuses_changes_and_leaves_a_lost_owner_to_the_administrato
     for line in ("stop web", "move web", "remove web", "add db --unit a", "takeover web --yes"):
         assert "maintenance is on" in site.ctl(f"service {line}", 1).err
     assert "web is lost" in site.ctl("service maintenance off --timeout 30").out
-    assert "running on ling: hake was declared off" in site.ctl("service takeover web --yes").out
+    assert "running on ling: hake was declared powered off" in site.ctl("service takeover web --yes").out
 
 
 @pytest.mark.slow

@@ -226,7 +226,7 @@ def test_invalid_tickets(one: Machines) -> None:
     forged = Ticket(right.contacts, bytes(32), right.secret, right.cluster, right.expires)
     assert "its certificate does not match. Nothing was sent to it" in joins(forged)
     guessed = Ticket(right.contacts, right.fingerprint, os.urandom(32), right.cluster, right.expires)
-    assert "not known here" in joins(guessed)
+    assert "no record of this ticket" in joins(guessed)
     assert "does not begin" in joins("totemd2-AAAA")
     assert "damaged" in joins(right.to_text()[:-9])
     expired = ticket(hake, "--ttl", "1")

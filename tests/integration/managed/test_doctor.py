@@ -83,8 +83,8 @@ def test_each_link_of_knet(make_lab: LabMaker) -> None:
         said = [finding for check in findings.values() for finding in check]
         assert [finding for finding in said if finding["verdict"] == "PROBLEM"] == []
         assert [finding["text"] for finding in findings["ports"]] == [
-            "link 0: UDP 5405 is used by the daemon",
-            "link 1: UDP 5406 is used by the daemon",
+            "link 0: UDP 5405 is used by totemd, as expected",
+            "link 1: UDP 5406 is used by totemd, as expected",
         ]
         ways = [finding["text"].partition(" both ways")[0] for finding in findings["network"]]
         assert ways == [f"link {link}: unicast works" for link in (0, 0, 1, 1)]

@@ -41,7 +41,7 @@ def test_enrolment_removal_and_retirement(machines, witness):
     # A witness's ticket never admits a node, which would get the cluster's key.
     assert "use it with totemctl witness join" in tope.join(invitation.split()[0], status=1)
     relabelled = replace(parse_ticket(invitation, witness=True), witness=False).to_text()
-    assert "not known here" in tope.join(relabelled, status=1)
+    assert "no record of this ticket" in tope.join(relabelled, status=1)
     assert "for a node, not for a witness" in witness.ctl("join", text=relabelled, status=1)
     revoked = ticket(hake, "--witness")
     hake.run("invite", "--revoke", revoked)

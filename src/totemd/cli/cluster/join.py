@@ -170,8 +170,8 @@ def _check_may_join(arguments: Namespace, files: NodeFiles, begun: bool) -> bool
     if (running := _running_node(arguments)) is not None:
         raise CommandError(
             f'this host is already node {running[0]} of cluster "{running[1]}" and its daemon is running; tickets are '
-            f"for new hosts. To join again, run totemctl cluster leave (or systemctl stop {daemon_unit()} if the node "
-            "was already removed), then totemctl cluster join --replace"
+            f"for new hosts. To join again, run totemctl cluster leave, then totemctl cluster join --replace. "
+            f"If the node was already removed, run systemctl stop {daemon_unit()} instead of the leave command"
         )
     found = [] if begun else files.leftovers()
     if found and not arguments.replace:

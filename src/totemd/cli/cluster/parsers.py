@@ -38,10 +38,12 @@ def _add_views(commands: Commands) -> None:
         "Show the cluster's name and id, configuration version and encryption, and this node's view of members, "
         "quorum, quarantined nodes, the failure timeout and the failover time.",
         f"""\
---compat prints the layout of `pvecm status`: a cluster block followed by the blocks of corosync-quorumtool.
+With --compat, the output looks like that of Proxmox's `pvecm status`: a section about the cluster, followed by the
+sections that corosync-quorumtool prints.
 {_QUORUM_EXIT}
 
 example:
+  # Print the version of the cluster's configuration
   totemctl cluster status --json | jq .configuration.version""",
     )
     status.add_argument(
@@ -80,12 +82,12 @@ def _add_quorum(commands: Commands) -> None:
 Quorum is more than half of the expected votes. Lowering them lets part of the cluster continue alone. Make sure that
 the other nodes are powered off, or both parts may have quorum (split brain).
 
-Exit status: 0 done (or, without --yes, shown), 1 refused or error, 64 usage error.
+Exit status: 0 votes set (or previewed, without --yes), 1 refused or error, 64 usage error.
 
-example:
-  totemctl cluster expected 1         show the effect
-  totemctl cluster expected 1 --yes   run alone for ten minutes
-  totemctl cluster expected 1 --yes --for 3600""",
+examples:
+  totemctl cluster expected 1                    only preview the change
+  totemctl cluster expected 1 --yes              run alone for ten minutes
+  totemctl cluster expected 1 --yes --for 3600   run alone for an hour""",
     )
     expected.add_argument(
         "votes",
@@ -113,7 +115,9 @@ example:
 Exit status: 0 quorate, 2 timed out without quorum, 1 error, 64 usage error. With CMD, the exit status of CMD.
 
 examples:
+  # Wait up to a minute for quorum
   totemctl cluster wait-quorum --timeout 60 && echo quorate
+  # Start guests.target as soon as this node has quorum
   totemctl cluster wait-quorum -- systemctl start guests.target""",
     )
     wait.add_argument(
@@ -135,12 +139,13 @@ def _add_maintenance(commands: Commands) -> None:
         "Print the default multicast addresses for a cluster name, which apply unless mcastaddr is set. Does not "
         "need a running daemon.",
         """\
-The address is derived from the name using only 16 bits, so different names can collide. Give further names to check
-them for collisions. The cluster name in this node's configuration is always checked.
+Only 16 bits of the address depend on the cluster name, so two clusters can get the same address. The command checks
+NAME for such a collision with each OTHER name, and with the cluster name in this node's configuration.
 
 Exit status: 0 no collision, 1 collision or error, 64 usage error, 130 interrupted.
 
 example:
+  # Check whether cluster1 and cluster2 would get the same multicast address
   totemctl cluster mcast-addr cluster1 cluster2""",
     )
     mcast.add_argument("name", metavar="NAME")
@@ -155,12 +160,14 @@ example:
         "doctor",
         "cli.doctor.command:doctor",
         "check this node and its network, and suggest fixes",
-        "Check names, address, interface, multicast in both directions, MTU, clocks, timeouts, ports, the key file, "
-        "the disk and the shared files, and show each link's latency and loss if the daemon monitors links. Each "
-        "line reports ok, a fix, or why the check was not possible.",
+        "Check this node and its network for common problems. Each check passes, suggests a fix, or says why it "
+        "could not run.\n\n"
+        "The checks cover name resolution, the node's address and interface, multicast in both directions, MTU, "
+        "clocks, timeouts, ports, the key file, the disk and the shared files. If the daemon monitors links, each "
+        "link's latency and packet loss are shown too.",
         """\
-To check the network between two nodes too, run this command on both at the same time or while their daemons are
-running. In a managed cluster with several links, each link is checked in turn.
+The network between two nodes is also checked if their daemons are running, or if you run this command on both at the
+same time. In a managed cluster with several links, each link is checked in turn.
 
 Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""",
     )
@@ -198,7 +205,8 @@ evidence and the time of the next attempt. --json prints the keys nodeid and nam
 Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or error, 64 usage error.
 
 example:
-  totemctl cluster readmit pike    after its cable was replaced""",
+  # Let node pike try to rejoin now that its faulty cable has been replaced
+  totemctl cluster readmit pike""",
     )
     readmit.add_argument(
         "node",

@@ -55,7 +55,7 @@ def snooping_warning(*, ipv6: bool) -> str:
     return (
         f"a switch with {'MLD' if ipv6 else 'IGMP'} snooping stops forwarding multicast about "
         f"{duration(IGMP_TIMEOUT_S)} after the last membership query, "
-        "so a cluster without a querier works at first and splits "
+        "so if no device on the network sends queries, the cluster works at first and splits "
         "after a few minutes"
     )
 
@@ -176,7 +176,7 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
         return
     found = snooping(bridge)
     if found is None:
-        yield unknown("igmp", f"cannot determine whether bridge {bridge} uses snooping")
+        yield unknown("igmp", f"cannot determine whether bridge {bridge} uses multicast snooping")
     elif found == (True, False):
         where = f"/sys/class/net/{bridge}/bridge"
         remedy = (
@@ -188,7 +188,7 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
     elif found[1]:
         yield ok("igmp", f"the bridge {bridge} is a querier for multicast groups")
     else:
-        yield ok("igmp", f"the bridge {bridge} does not snoop multicast")
+        yield ok("igmp", f"the bridge {bridge} has multicast snooping turned off, so it needs no querier")
 
 
 def full_datagram_bytes(configuration: Configuration) -> int:
@@ -301,7 +301,7 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
         if free is None:
             yield unknown("ports", f"cannot determine whether UDP {port} on {transport.local_address} is free")
         elif free == (status is None):
-            yield ok("ports", f"UDP {port} is free" if free else f"UDP {port} is used by the daemon")
+            yield ok("ports", f"UDP {port} is free" if free else f"UDP {port} is used by totemd, as expected")
         elif refused:
             text = f"UDP {port} on {transport.local_address} is in use by a process that this user cannot see"
             yield unknown("ports", text, "run as root")
@@ -419,7 +419,7 @@ def check_disk(directory: Path) -> Iterator[Finding]:
         return
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-            remedy = "check the kernel log: dmesg"
+            remedy = "look for disk or file system errors in the kernel log: dmesg"
         text = f"{directory} cannot be written: {error.strerror}; this node cannot store configuration changes"
         yield problem("disk", text, remedy)
         return

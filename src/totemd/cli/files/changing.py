@@ -63,7 +63,7 @@ def _put_directory(arguments: Namespace) -> int:
     from totemd.cli.files.uploading import Uploader
 
     if arguments.file in (None, "-") or not Path(arguments.file).is_dir():
-        raise CommandError("with -r, FILE must be a directory")
+        raise CommandError("with -r, the FILE argument must name a local directory to upload")
     if arguments.if_version is not None:
         raise WrongUsage("--if-version applies only to files: a directory has no version of its own")
     path, top = arguments.path, Path(arguments.file)

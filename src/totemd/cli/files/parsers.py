@@ -71,20 +71,24 @@ example:
         "cli.files.reading:get",
         "print a shared file, or save it to a local file",
         epilog=f"""\
-With --json, the content is printed under the key `data` if it is text, else under `base64`. FILE, if given, is still
-written.
+With --json, a text file is printed under the key `data`, and a binary file under `base64`. If you give FILE, the
+content is saved there as well.
 
-With -r, the contents of PATH are copied into the local directory FILE. If PATH is a file or a link, PATH itself is
-copied. Existing symbolic links below FILE are replaced, not followed. Directories that you may not read are skipped
-with a warning, and the exit status is then 1.
+With -r, FILE names a local directory, which receives the contents of the shared directory PATH (or PATH itself, if it
+is a file or a link). Symbolic links in the local directory are replaced, not followed. Shared directories that you may
+not read are skipped with a warning, and the exit status is then 1.
 
 {EXIT}
 
 examples:
+  # Print a shared file
   totemctl files get /web/nginx.conf
+  # Copy the shared directory /web to the local directory /tmp/web
   totemctl files get -r /web /tmp/web""",
     )
-    get.add_argument("-r", "--recursive", action="store_true", help="copy a directory and its contents")
+    get.add_argument(
+        "-r", "--recursive", action="store_true", help="download a shared directory's contents recursively"
+    )
     get.add_argument(
         "--version",
         metavar="V",
@@ -101,21 +105,26 @@ def _add_watch(commands: Commands) -> None:
         "cli.files.watch:watch",
         "print changes, or run a command after them, until Ctrl-C",
         epilog=f"""\
-Each line has the change's version, its kind (put, directory, link, removed, renamed or rights) and its path. The kind
+Each change is printed as one line: version, kind (put, directory, link, removed, renamed or rights) and path. The kind
 `all` means that the individual changes are unknown: reread all watched files. The watch continues across
 restarts of totemd-files.
 
-With --exec, /bin/sh runs COMMAND after each burst of changes, one run at a time. Changes during a run cause another
-run, and so does a restart of totemd-files during a run. COMMAND gets the version in $TOTEMD_FILES_VERSION, and the
-changed paths in "$@". If the paths are unknown or too many, "$@" is just PATH.
+With --exec, /bin/sh runs COMMAND after each burst of changes, one run at a time. If files change or totemd-files
+restarts while COMMAND is running, it runs again afterwards.
+
+COMMAND gets the version of the shared files in $TOTEMD_FILES_VERSION, and the changed paths in "$@". If those paths are
+unknown or too many, "$@" holds only the watched PATH.
 
 The watch continues even if COMMAND fails. With --count, the exit status is 1 if the last run failed.
 
 {EXIT}
 
 examples:
+  # Reload nginx whenever something under /web changes
   totemctl files watch /web --exec 'systemctl reload nginx'
+  # Log the changed paths
   totemctl files watch /web --exec 'logger changed: "$@"'
+  # Wait for one change, print it and exit
   totemctl files watch --count 1 /web""",
     )
     watch.add_argument(
@@ -181,15 +190,19 @@ def _add_changes(commands: Commands) -> None:
         "Write a shared file from a local file or standard input. The write is atomic. When the command succeeds,\n"
         "all nodes have the new content, except those that are offline, cut off, stalled or catching up.",
         f"""\
-With -r, the contents of FILE are copied into the directory PATH, with modes, times and (for root) owners. A new
-directory appears atomically. An existing directory is updated in several steps, and keeps its other entries.
-With -r, --mode applies to every file, but not to directories.
+With -r, FILE names a local directory, whose contents are copied into the shared directory PATH. Modes and times are
+preserved, and so are owners if you are root. --mode then applies to every file, but not to directories.
+
+A new shared directory appears atomically. An existing one is updated in several steps, and keeps its other entries.
 
 {EXIT}
 
 examples:
+  # Upload the local file nginx.conf
   totemctl files put /web/nginx.conf nginx.conf
+  # Write a shared file from standard input
   echo on | totemctl files put /web/maintenance
+  # Copy the local directory /srv/web to the shared directory /web
   totemctl files put -r /web /srv/web""",
     )
     put.add_argument("-r", "--recursive", action="store_true", help="upload a local directory's contents recursively")
@@ -223,12 +236,13 @@ examples:
         "cli.files.changing:ln",
         "create a symbolic link",
         epilog=f"""\
-TO is relative to the link's directory, and must point inside the shared files. Links are followed in the mounted
-file system, but not by `totemctl files` commands.
+The target TO is relative to the link's directory, and must be inside the shared files. Links are followed in the
+mounted file system, but not by `totemctl files` commands.
 
 {EXIT}
 
 example:
+  # Create /web/current as a link to /web/releases/5
   totemctl files ln releases/5 /web/current""",
     )
     ln.add_argument("to", metavar="TO", help="the link's target")
@@ -313,9 +327,9 @@ are lost, so recover the replicas instead if you can.
 {EXIT}
 
 examples:
-  totemctl files forget n3
+  totemctl files forget n3             stop counting the replica on node n3
   totemctl files forget --lost         show what would be lost
-  totemctl files forget --lost --yes""",
+  totemctl files forget --lost --yes   continue without the offline replicas""",
     )
     forget.add_argument(
         "--lost",

@@ -201,4 +201,4 @@ class _Plan:
             depth = below(above, "").count("/") - 1
             upload_tree(uploader, [replace(item, names=item.names[depth:]) for item in self.wanted.values()], above)
         for names, text in uploader.refused.items():
-            self.problems[path_of(above, names)] = Problem("refused", f"mode and owner not restored: {text}")
+            self.problems[path_of(above, names)] = Problem("refused", f"cannot restore the mode and owner: {text}")

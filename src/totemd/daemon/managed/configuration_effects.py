@@ -206,9 +206,9 @@ class ConfigurationWriter:
         if found.edited:
             self._log(
                 "warning",
-                f"{found.path} {found.problem}: this node keeps using the current version. 'totemctl cluster config "
-                "diff' shows the difference, 'config apply' proposes the file to the cluster, and 'config show' "
-                "prints the current version",
+                f"{found.path} {found.problem}: this node keeps using the current version of the cluster's "
+                "configuration (`totemctl cluster config show`). Compare the two with `totemctl cluster config diff`, "
+                "or propose the file to the cluster with `totemctl cluster config apply`",
             )
         elif found.problem:
             self._log("notice", f"{found.path} {found.problem}")

@@ -74,7 +74,7 @@ class WitnessEnroller:
                     reply = await self._answer(hello, ticket)
                     await self._record_use(hello, ticket, reply)
                     return reply
-        return Refused("ticket", (f"this ticket is not known here; {_NEW_TICKET}",))
+        return Refused("ticket", (f"the inviting node has no record of this ticket; {_NEW_TICKET}",))
 
     async def _answer(self, hello: WitnessHello, ticket: IssuedTicket) -> Message:
         witness, now = self._node.configuration.quorum.witness, int(time.time())

@@ -16,8 +16,10 @@ from totemd.host.service_manager import notify_service_manager
 
 EXAMPLES: Final = """\
 examples:
-  systemctl status totemd-services   show what runs on this node
-  totemd-services cleanup            before uninstalling totemd by hand
+  # Show which of the cluster's services run on this node
+  systemctl status totemd-services
+  # Release their units from cluster control before uninstalling totemd by hand
+  totemd-services cleanup
 
 systemd starts totemd-services as soon as a service is defined. Manage services with `totemctl service`.
 

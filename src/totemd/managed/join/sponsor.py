@@ -343,7 +343,10 @@ class Sponsor:
         """
         ticket = self._tickets.find(secret_digest(hello.secret))
         if ticket is None:
-            return Refused("ticket", ("this ticket is not known here; ask for a new one (totemctl cluster invite)",))
+            return Refused(
+                "ticket",
+                ("the inviting node has no record of this ticket; ask for a new one (totemctl cluster invite)",),
+            )
         if ticket.revoked:
             return Refused("revoked", ("this ticket was revoked; ask for a new one (totemctl cluster invite)",))
         if ticket.expires <= self._unix_now():

@@ -10,13 +10,16 @@ from totemd.record import record
 STATUSES: Final = {
     400: ("The request is malformed.", ("bad_request",)),
     401: ("The API token is missing, unknown, expired or revoked.", ("security",)),
-    403: ("The token's role does not permit this.", ("access",)),
-    404: ("The object does not exist.", ("not_found", "not_exist")),
+    403: ("The API token's role does not permit this request.", ("access",)),
+    404: ("The requested resource does not exist.", ("not_found", "not_exist")),
     405: ("The method is not allowed for this path.", ("method_not_allowed",)),
     409: ("The cluster rejected the request in its current state.", ()),
     412: ("If-Match or If-None-Match does not hold.", ("precondition_failed",)),
     413: ("The request is too large.", ("too_big",)),
-    422: ("A path, name or configuration is invalid.", ("invalid", "invalid_param", "name_too_long")),
+    422: (
+        "The request contains an invalid path, name or configuration.",
+        ("invalid", "invalid_param", "name_too_long"),
+    ),
     429: ("Too many requests: retry after a second.", ("rate_limited",)),
     503: (
         "This node cannot serve the request now, for example without quorum. Nothing was changed.",

@@ -15,6 +15,7 @@ def add(commands: Commands, common: argparse.ArgumentParser) -> None:
         "Change a node while the cluster is running. `totemctl cluster nodes` lists the nodes.",
         """\
 example:
+  # Change the address of the node named ling
   totemctl cluster node set ling --address 198.51.100.2""",
     )
     change = Commands(node, common, "actions").add(
@@ -24,17 +25,20 @@ example:
         "Change the address, name or votes of a running or stopped node. The node keeps its id and identity, and no "
         "daemon restarts.",
         """\
-To move a running node, add the new address to its host, run this command, and then remove the old address. The members
-test the new address first. A stopped node asks the others for its new address when it starts.
+To change a running node's address, add the new address to its host, run this command, and then remove the old address.
+The members test the new address before they use it. A stopped node learns its new address from them when it starts.
 
 If addresses have already changed and the cluster has lost quorum, run the command with --without-quorum on every node.
 
-Votes change in steps that cannot give two partitions quorum. Repeat an interrupted command to finish it.
+Votes are changed in small steps, so that two partitions can never both have quorum. If the command is interrupted, run
+it again to finish the change.
 
 Exit status: 0 done or nothing to change, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted.
 
 examples:
+  # Change the address of the node named ling
   totemctl cluster node set ling --address 198.51.100.2
+  # Rename node 3 to pike and give it two votes
   totemctl cluster node set 3 --name pike --votes 2""",
     )
     change.add_argument("node", metavar="NODE", help="the node's current name, or its id")
