@@ -154,7 +154,7 @@ def test_the_member_that_prevents_a_lease_is_named(run, daemon):
 def test_a_ring_with_silence_0_has_no_lease():
     status, _ = Cluster(totem=(("silence", "0"),)).seen(1)
     assert (status.lease, status.failure_timeout.without_lease) == (None, (1, 2, 3))
-    assert [*timeout_lines(status.failure_timeout)][-1].endswith("totem.silence is 0")
+    assert "because totem.silence is 0." in [*timeout_lines(status.failure_timeout)][-1]
 
 
 def test_a_node_without_a_ring_does_not_blame_a_member():

@@ -98,7 +98,7 @@ def test_adding_a_node_adds_that_node(text: str, votes: int, joining: int | None
     assert now.nodes[-1].quorum_votes == votes
     # Dropping the node again restores the original text.
     assert drop_node(after, 9) == text
-    with pytest.raises(OperatorError, match="already has a node 9"):
+    with pytest.raises(OperatorError, match="already has a node with id 9"):
         add_node(after, node)
 
 

@@ -14,13 +14,14 @@ def add_commands(commands: Commands) -> None:
         """\
 The viewer role has read-only access.
 
-The operator role can also readmit nodes, announce pauses, reload the
-configuration and take locks. It writes shared files with the permissions of the
+The operator role can also readmit quarantined nodes, announce that a node will pause, reload the
+configuration and take cluster locks. It writes shared files with the permissions of the
 user totemd-operator.
 
 The admin role can also change nodes, the configuration and all shared files.
 
 example:
+  # Create an operator token named deploy that expires in 90 days.
   totemctl token create deploy --role operator --ttl 90d""",
     )
     create.add_argument(
@@ -41,6 +42,6 @@ example:
         "cli.api_tokens:revoke",
         "revoke an API token",
         "Revoke an API token on all members. Absent nodes learn of the revocation when they return.",
-        "example:\n  totemctl token revoke deploy",
+        "example:\n  # Revoke the API token named deploy.\n  totemctl token revoke deploy",
     )
     revoke.add_argument("name", metavar="NAME", help="the token's name")

@@ -54,9 +54,9 @@ def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"
     if timeout.ring_seconds is None:
         yield (
-            "failover waits for the token and consensus timeouts, a node that is cut off keeps quorum until they "
-            "expire (no quorum lease), and nodes with bad links are not quarantined: "
-            f"{_why_no_lease(timeout)}"
+            f"the ring has no quorum lease because {_why_no_lease(timeout)}. "
+            "Failover therefore waits for the token and consensus timeouts, and a node that is cut off keeps quorum "
+            "until they expire. Nodes with bad links are not quarantined"
         )
 
 

@@ -236,7 +236,7 @@ FAMILIES: Final = (
     Family(
         "ha_cluster_corosync_rings",
         ("ring_id", "node_id", "number", "address"),
-        "1 if this link of this node reaches all other members",
+        "1 if this node reaches all other members over this link",
         _rings,
     ),
     Family(
@@ -275,8 +275,9 @@ FAMILIES: Final = (
     Family(
         "totemd_warnings",
         ("kind",),
-        "number of warnings in `totemctl status`, by kind; the kind `refused` counts the nodes that reject this node, "
-        "and the kind `kept out` is 1 if this node is excluded from the ring",
+        "number of warnings in `totemctl status`, by the label `kind`. For kind `refused`, the value is the number "
+        "of nodes that refuse to admit this node. For kind `kept out`, it is 1 while this node is excluded from "
+        "the ring",
         _warnings,
     ),
     Family(

@@ -134,7 +134,7 @@ _TOTEM_TIMES = tuple(
 )
 
 _TOTEM = (
-    _integer("totem", "version", "none; this key is required", _RESTART, span=(2, 2)),
+    _integer("totem", "version", "not set; this key is required", _RESTART, span=(2, 2)),
     _text("totem", "transport", "knet", _TOGETHER, ("udp", "udpu", "knet")),
     _text("totem", "cluster_name", "none", _TOGETHER),
     _integer("totem", "config_version", "0", _EFFECTIVE, CmapType.U64),
@@ -167,7 +167,7 @@ _TOTEM = (
         _TOGETHER,
         by_commands=True,
     ),
-    _text("totem", "cluster_uuid", "none; only the pcs tool uses this setting", _EFFECTIVE, by_commands=True),
+    _text("totem", "cluster_uuid", "not set; only the pcs tool uses this setting", _EFFECTIVE, by_commands=True),
     _integer("totem", "join_port", "5406", _EFFECTIVE, CmapType.U16, (1, 65535)),
     _text("totem", "ip_version", "ipv4 (udp), ipv6-4 (else)", _TOGETHER, ("ipv4", "ipv6", "ipv4-6", "ipv6-4")),
     _knet("totem", "link_mode", "passive", choices=("passive", "active", "rr"), harmless=("passive",)),
@@ -261,7 +261,7 @@ _NODELIST = (
     _integer(
         "nodelist.node",
         "nodeid",
-        "0, which derives the id from the IPv4 address; knet requires an id from 1 to 65535",
+        "0, which derives the node id from the IPv4 address; knet requires a node id from 1 to 65535",
         _EFFECTIVE,
     ),
     _text("nodelist.node", "name", "none; each node needs a name if there are several links", _EFFECTIVE),
@@ -274,14 +274,14 @@ _NODELIST = (
 )
 
 _REMOVED = (
-    _integer("removed.node", "nodeid", "none; this key is required", _EFFECTIVE, span=(1, 2**32 - 1)),
+    _integer("removed.node", "nodeid", "not set; this key is required", _EFFECTIVE, span=(1, 2**32 - 1)),
     _text("removed.node", "name", "none", _EFFECTIVE),
     _text("removed.node", "uuid", "none", _EFFECTIVE),
     _integer("removed.node", "version", "0", _EFFECTIVE, CmapType.U64),
 )
 
 _QUORUM = (
-    _text("quorum", "provider", "no provider, so votes are not counted", _RESTART, ("corosync_votequorum",)),
+    _text("quorum", "provider", "no quorum provider, so votes are not counted", _RESTART, ("corosync_votequorum",)),
     _integer("quorum", "expected_votes", "0, which means the sum of the votes in the nodelist", _EFFECTIVE),
     _ignored(
         "quorum",
@@ -336,7 +336,7 @@ _LOGGING = (
     _ignored("logging", "function_name", "off", _FORMAT_NOTE, choices=_ON_OFF, harmless=("off",)),
     _ignored("logging", "blackbox", "on", "totemd keeps no blackbox", choices=_ON_OFF, harmless=("off",)),
     *_LOG_OUTPUT,
-    _text("logging.logger_subsys", "subsys", "none; this key is required", _EFFECTIVE),
+    _text("logging.logger_subsys", "subsys", "not set; this key is required", _EFFECTIVE),
 )
 
 _CGROUP_NOTE = "totemd stays in the control group that it was started in; use the service manager (Slice=)"
@@ -371,7 +371,9 @@ _REST = (
     _text("readers", "uid", "none", _EFFECTIVE),
     _text("readers", "gid", "none", _EFFECTIVE),
     *(_ignored("nozzle", key, "none", _NOZZLE_NOTE) for key in ("name", "ipaddr", "ipprefix", "macaddr")),
-    _ignored("resources", "watchdog_device", "off", "totemd does not support a watchdog", harmless=("", "off")),
+    _ignored(
+        "resources", "watchdog_device", "off", "the totemd daemon does not use a watchdog device", harmless=("", "off")
+    ),
 )
 
 SCHEMA = Schema(

@@ -104,7 +104,7 @@ def _tie_breaker(document: Document, nodes: Sequence[NodeEntry]) -> tuple[TieBre
     text = quorum.text("auto_tie_breaker_node")
     if not quorum.flag("auto_tie_breaker"):
         if text is not None:
-            document.warn(quorum.warning("auto_tie_breaker_node", "ignored: auto_tie_breaker is not set to 1"))
+            document.warn(quorum.warning("auto_tie_breaker_node", "ignored because auto_tie_breaker is not set to 1"))
         return TieBreaker.NONE, ()
     words = ["lowest"] if text is None else text.split()
     if words == ["lowest"]:

@@ -39,7 +39,7 @@ def read_witness(document: Document, nodes: Sequence[NodeEntry]) -> WitnessSetti
     if not re.fullmatch(r"[0-9A-Za-z_.:%-]{1,253}", address):
         raise table.error("address", f'expected a host name or an IP address, but "{address}" was given')
     if not re.fullmatch(r"[0-9a-fA-F]{64}", fingerprint):
-        raise table.error("fingerprint", f'expected 64 hex digits, but "{fingerprint}" was given')
+        raise table.error("fingerprint", f'expected a fingerprint of 64 hex digits, but "{fingerprint}" was given')
     _check_options(document)
     _check_voters(document, [node for node in nodes if node.quorum_votes])
     port = table.number("port") or WITNESS_PORT_DEFAULT

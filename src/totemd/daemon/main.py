@@ -583,7 +583,7 @@ class Daemon:
     async def _enforce_stop_timeout(self) -> None:
         await trio.sleep(STOP_MAX_S)
         if self._exit is None:
-            self._give_up("the disk is not responding")
+            self._give_up(f"the disk is not responding, so the shutdown did not finish within {STOP_MAX_S:g} s")
 
     def _cannot_send(self, address: str, reason: str) -> None:
         self._log_rate_limited("warning", "TOTEM", f"cannot send to {address}: {reason}")

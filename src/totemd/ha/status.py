@@ -22,7 +22,7 @@ STATES: Final = {
     "failed": "no node can run the service, or it failed while maintenance mode was on",
     "blocked": "the service failed to stop, so no other node may start it",
     "lost": "the node that owns the service is gone, and only an administrator can allow a takeover",
-    "invalid": "the service's definition cannot be used",
+    "invalid": "the service's definition in the shared files is malformed or has unsafe permissions",
     "unknown": "this node has no quorum, or its shared files are read-only",
 }
 """The meaning of each state of a service."""
@@ -167,7 +167,7 @@ class View:
         if found:
             last = f"the service was last {found.state} on {self.label(found.owner.nodeid)}"
         else:
-            last = "the service was last known to be unassigned"
+            last = "the service was not assigned to any node when last seen"
         if self.ring.quorate:
             return f"{last}, and cannot start or move while the shared files are read-only: {self._read_only}"
         if found is not None and found.terms.mode == FROZEN:

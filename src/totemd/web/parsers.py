@@ -22,10 +22,12 @@ the command shows how to reach it from another host.
 Without --role the session is read-only. With --role, which needs root, the session can manage the cluster. Those rights
 end when the session expires or this node's daemon restarts.
 
-To log in on any node without a link, use a token from totemctl token create.
+To log in on any node without a login link, use an API token from `totemctl token create`.
 
 examples:
+  # Print a link for a read-only session.
   totemctl web login
+  # Print a link for a session that can manage the cluster.
   totemctl web login --role admin""",
         common=own,
     )
@@ -45,6 +47,7 @@ In Prometheus, configure the token as `authorization: {credentials: TOKEN}`. To 
 `totemctl web token -` on the other nodes, and pass the token on standard input.
 
 example:
+  # Generate a new token for /metrics and print it.
   totemctl web token""",
         common=own,
     )
@@ -64,11 +67,13 @@ def _add_serve(commands: Commands) -> None:
         "serve the web UI, as totemd-web.service does",
         "Serve this node's web UI and HTTP API until SIGTERM or Ctrl-C. Every change needs an API token.",
         """\
-A loopback address uses plain HTTP. Any other address uses HTTPS, with a certificate generated at the first start unless
---certificate is given; `totemctl web login` prints its fingerprint.
+The server uses plain HTTP if it listens on a loopback address, and HTTPS otherwise. Without --certificate, it generates
+an HTTPS certificate at its first start. `totemctl web login` prints the certificate's fingerprint.
 
 examples:
+  # Serve HTTP to this host only.
   totemctl web serve
+  # Serve HTTPS to other hosts, which reach this one as hake.example.org.
   totemctl web serve --listen 0.0.0.0 --name hake.example.org""",
     )
     serve.add_argument(

@@ -133,9 +133,14 @@ _unpack_mcast_head: Final = Struct("<16xI4x128sI4xI").unpack_from
 _MCAST_IDENT: Final = (_SERVICE | 3).to_bytes(4, "little")
 
 
+def _name_too_long(length: int) -> BadPacket:
+    text = f"the group name in a CPG message has {length} bytes, expected at most {CPG_NAME_MAX}"
+    return BadPacket("cpg group name too long", text=text)
+
+
 def _name(length: int, padded: bytes) -> bytes:
     if length > CPG_NAME_MAX:
-        raise BadPacket("cpg group name too long", f"{length} bytes, expected at most {CPG_NAME_MAX}")
+        raise _name_too_long(length)
     return padded[:length]
 
 
@@ -262,7 +267,7 @@ def decode_mcast(data: bytes) -> Mcast:
             text=f"a CPG message is truncated: it has {len(data)} bytes, but its header declares {end}",
         )
     if length > CPG_NAME_MAX:
-        raise BadPacket("cpg group name too long", f"{length} bytes, expected at most {CPG_NAME_MAX}")
+        raise _name_too_long(length)
     return Mcast(name[:length], pid, nodeid, cookie, data[MCAST_OVERHEAD:end])
 
 

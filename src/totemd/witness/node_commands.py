@@ -18,8 +18,9 @@ def remove(arguments: Namespace) -> int:
         found = ask(arguments, requests.cluster_remove_witness(), arguments.timeout)
     text = (
         f"Removed the witness in configuration version {found['version']}. Quorum now needs every voting node, "
-        "and the shared files need totemd-files on each.\n"
-        f"To delete the cluster's record, run on {found['address']}:\n  totemctl witness forget {found['id']}"
+        "and writing to the shared files needs totemd-files running on each of them.\n"
+        f"The witness still has a record of this cluster. To delete it, run on {found['address']}:\n"
+        f"  totemctl witness forget {found['id']}"
     )
     print_result(arguments, text, **found, changed=True)
     return EXIT_OK

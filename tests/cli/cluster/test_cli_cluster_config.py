@@ -246,7 +246,8 @@ def test_apply(run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFi
     ]
     told = capsys.readouterr().out
     assert told.startswith(
-        "Version 8 is active on all members.\nConfirmed: the cluster has quorum with this version.\n"
+        "Configuration version 8 is active on all members.\n"
+        "Confirmed: the cluster has quorum with the new configuration.\n"
     )
     assert "These settings need a daemon restart: totem.netmtu." in told
 
@@ -412,8 +413,8 @@ def test_progress_of_each_node_is_shown(run: Run, daemon: FakeDaemon, capsys: py
     assert capsys.readouterr().out == (
         "Version 8, prepared by n1, waiting for n2, n3.\n"
         "Version 8, prepared by n1, n3, waiting for n2.\n"
-        "Version 8 is active on all members.\n"
-        "Confirmed: the cluster has quorum with this version.\n"
+        "Configuration version 8 is active on all members.\n"
+        "Confirmed: the cluster has quorum with the new configuration.\n"
     )
 
 

@@ -74,7 +74,7 @@ def test_a_change_on_one_node_applies_to_all(cluster: ManagedCluster, nodes: lis
     assert "every node" in nodes[1].ctl("cluster", "config", "apply", file, "--dry-run").stdout.lower()
     assert version(nodes[0]) == before
     told = nodes[1].ctl("cluster", "config", "apply", file, "-m", "another timeout").stdout
-    assert f"Version {before + 1} is active on all members." in told
+    assert f"Configuration version {before + 1} is active on all members." in told
     cluster.wait_version(before + 1)
     for node in nodes:
         assert parse(node.text(), "f")

@@ -153,8 +153,8 @@ def _base_version(text: str, path: str, now: ConfigurationVersion, *, force: boo
         return now.committed_version
     raise CommandError(
         f"{path} is based on configuration version {version} but the current version is {now.committed_version}, so "
-        "applying it would undo later changes. Compare them (config diff), edit the current version (config edit), "
-        "or use --force"
+        "applying it would undo later changes. See the differences with `totemctl cluster config diff`. Then redo "
+        "your change with `totemctl cluster config edit`, or apply the file anyway with --force"
     )
 
 
@@ -207,7 +207,7 @@ def _edit_until_valid(copy: Path, now: ConfigurationVersion, arguments: Namespac
             stream.flush()
             with connect(arguments) as client:
                 new_warnings(client, text, str(copy))
-            if arguments.yes or ask_yes_no("Apply this to the whole cluster? [y/N] ", default=False):
+            if arguments.yes or ask_yes_no("Apply these changes to the whole cluster? [y/N] ", default=False):
                 return text
             if sys.stdin.isatty():
                 raise CommandError("the configuration was not changed")
@@ -266,7 +266,7 @@ class _Change:
             outcome = await self._propose_with_progress(client)
             if not outcome.accepted:
                 return self._print_refusal(outcome)
-            self._print(f"Version {outcome.version} is active on all members.")
+            self._print(f"Configuration version {outcome.version} is active on all members.")
             for reason in outcome.reasons:
                 name = printable(reason.name or f"node {reason.nodeid}")
                 self._print(
@@ -279,7 +279,7 @@ class _Change:
             waiting = {"after_restart": outcome.after_restart, "not_stored": outcome.reasons}
             print_json({**facts, **waiting, **self._facts})
         elif confirmed:
-            print("Confirmed: the cluster has quorum with this version.")
+            print("Confirmed: the cluster has quorum with the new configuration.")
             print_restart_notice(outcome)
         else:
             print(

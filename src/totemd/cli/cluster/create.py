@@ -195,8 +195,8 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     if last not in (0, 0xFF):
         return []
     text = (
-        f"the cluster name {name} maps to the multicast address {group}. Twice as many names map to this address "
-        "as to most others, so another cluster is more likely to use it too. If this network has other clusters, "
+        f"the cluster name {name} maps to the multicast address {group}, which is twice as likely as usual "
+        "to collide with another cluster's address. If this network has other clusters, "
         "compare their addresses with `totemctl cluster mcast-addr`"
     )
     return [text]

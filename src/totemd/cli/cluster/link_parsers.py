@@ -15,13 +15,15 @@ def add(commands: Commands, common: argparse.ArgumentParser) -> None:
         "Show the cluster's links, the nodes' addresses on them and their state as seen from this node, or add or "
         "remove a link while the cluster is running.",
         """\
-With two links on separate cables and switches, the ring and its messages survive the failure of one. Nodes ping each
-other on every link and use those that work.
+A link is a network that connects the nodes. Nodes ping each other on every link and use the links that work. With two
+links on separate cables and switches, one link can fail without breaking the ring or losing messages.
 
 Exit status: 0 done, 1 error (no daemon ...), 64 usage error.
 
 examples:
+  # List the links.
   totemctl cluster link
+  # Add a link, giving the addresses of the nodes hake and ling on it.
   totemctl cluster link add hake=198.51.100.1 ling=198.51.100.2""",
     )
     actions = Commands(link, common, "actions", required=False)
@@ -45,17 +47,19 @@ def _add_changes(actions: Commands) -> None:
         "add a link to the cluster",
         "Add a link while the cluster is running. Give every node's address on the new link.",
         f"""\
-The members first test the new link in all directions, by unicast and multicast.
-If a test fails, nothing is changed, and each failing direction is listed.
+The members first test whether they reach each other over the new link, by unicast and multicast.
+If a test fails, the command lists which node cannot reach which, and changes nothing.
+
 With --force, the link is added anyway and used wherever it works.
 --force is also required if a node is not in the ring and so cannot be tested.
 
-Each link needs two more UDP ports, which the test uses too. By default, link 1
+Each link needs two more UDP ports: open them in the firewall first. By default, link 1
 receives on port 5407, and with transport udp it sends from port 5406.
 
 {CHANGE_EXIT_HELP}
 
 example:
+  # Add a link to a cluster of two nodes, hake and ling.
   totemctl cluster link add hake=198.51.100.1 ling=198.51.100.2""",
     )
     add_one.add_argument(

@@ -82,10 +82,12 @@ def _keyfile_hint(document: Section, keyfile: Path) -> str:
 
 def _next_steps() -> str:
     return f"""\
-The other nodes still expect this node's vote. On one of them, run `totemctl cluster remove {socket.gethostname()}`,
-which also rotates the cluster key. If the nodelist has a different name for this node, use that name or the node id.
-If the other nodes have no quorum, first run `totemctl cluster expected N --yes`.
-Do not start this node with the old files again, and separate any storage that it shares with the cluster."""
+The other nodes still expect this node's vote. On one of them:
+  1. If they have no quorum, run `totemctl cluster expected N --yes`, where N is the number of votes they have.
+  2. Run `totemctl cluster remove {socket.gethostname()}`, which also rotates the cluster key.
+     If the nodelist has a different name for this node, use that name or the node id.
+Never start this node with its old configuration and state again.
+Disconnect it from any storage that it shares with the cluster."""
 
 
 def _read(path: Path) -> Section:

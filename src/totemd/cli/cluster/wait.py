@@ -27,7 +27,7 @@ def wait_quorum(arguments: Namespace) -> int:
     command = arguments.command[1:] if arguments.command[:1] == ["--"] else arguments.command
     if command and not command[0]:
         # This is typically an empty shell variable. Report it now rather than after waiting for quorum.
-        raise WrongUsage("the command to run is empty")
+        raise WrongUsage("the command to run is empty: give a command after --, or omit it to only wait for quorum")
     deadline = None if arguments.timeout is None else time.monotonic() + arguments.timeout
     quorate = _wait(arguments, deadline)
     if arguments.json and not (quorate and command):

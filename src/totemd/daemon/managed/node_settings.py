@@ -184,8 +184,9 @@ class NodeEditor:
         await self._wait_confirmed()
         if not self._changes.confirmed or self._new_settings(nodeid, wanted):
             raise OperatorError(
-                f"the node's new address {wanted.address} was set but is not confirmed: quorum was lost, or the "
-                "address was changed again. Keep the old address on the host, and see totemctl cluster config history"
+                f"the node's new address {wanted.address} was set but may not stay in effect: either the cluster lost "
+                "quorum before confirming it, or the address was changed again. Keep the old address on the host, "
+                "and check the result with totemctl cluster config history"
             )
 
     # Votes

@@ -260,7 +260,7 @@ def check_identity(configuration: Configuration, identity: Identity | None) -> N
         if local.replaced_in:
             raise OperatorError(
                 f"this host cannot run as {name}: it was replaced by another host in configuration version "
-                f"{local.replaced_in}. It can return only as a new node: totemctl cluster join --replace"
+                f"{local.replaced_in}. To add this host back as a new node, run totemctl cluster join --replace"
             )
         raise OperatorError(
             f"this host cannot run as {name}: the node uuid in its state directory differs from the one "

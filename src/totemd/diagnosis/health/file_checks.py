@@ -37,7 +37,7 @@ def _ids(reports: Iterable[StoreReport]) -> tuple[NodeId, ...]:
 def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
     survey = store.survey
     if survey is not None and (waiting := _ids(each for each in survey.stores if each.silent_s is not None)):
-        return Observation(Outcome.UNKNOWN, f"totemd-files on {listed(waiting)} has not reported yet")
+        return Observation(Outcome.UNKNOWN, f"totemd-files on {listed(waiting)} has not reported its status yet")
     if survey is not None and survey.undelivered_s is not None:
         return Observation(Outcome.UNKNOWN, "the status request has not reached all replicas of the shared files yet")
     reporting = {each.nodeid for each in store.reports if each.disk_write_s is not None}

@@ -132,7 +132,7 @@ def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Observat
         samples = chain([first], (client.status() for _ in _polls(timeout_s)))
         if any(_has_progressed(before, now) for before, now in pairwise(samples)):
             return passed
-    return _timed_out("the ring made no progress", timeout_s)
+    return _timed_out("the ring made no progress in passing the token or delivering messages", timeout_s)
 
 
 def _has_progressed(before: Status, now: Status) -> bool:
@@ -148,7 +148,11 @@ def _measure_store(
     socket: str | None, probe: bool, timeout_s: float
 ) -> tuple[Observation, StoreStatus | None, Observation | None]:
     if socket is None:
-        return Observation(Outcome.NOT_APPLICABLE, "totemd-files is not set up for this daemon"), None, None
+        text = (
+            "the shared files are not checked: totemd-files.service is not enabled, "
+            "or the daemon uses a non-default socket and TOTEMD_FILES_SOCKET is not set"
+        )
+        return Observation(Outcome.NOT_APPLICABLE, text), None, None
     began = time.monotonic()
     try:
         with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
@@ -218,4 +222,4 @@ def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Observat
         return Observation(
             Outcome.PASSED, "earlier writes to the shared files are all committed (no test write was sent)"
         )
-    return _timed_out("a pending write was not committed", timeout_s)
+    return _timed_out("a pending write to the shared files was not committed", timeout_s)

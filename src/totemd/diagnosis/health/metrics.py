@@ -93,7 +93,8 @@ GAUGES: Final = (
     Gauge(
         "totemd_problem",
         ("check", "severity", "subject"),
-        "1 for each health check failure; the label `subject` says what is affected: nodes, a service or the cluster",
+        "one series with the value 1 for each problem that a health check has found; "
+        "the label `subject` names the affected nodes or service, or the whole cluster",
         _problems,
     ),
     _of_vitals(
@@ -114,7 +115,7 @@ GAUGES: Final = (
     _of_witness("totemd_witness_reachable", "1 if the witness answers this node", lambda seen: seen.reachable),
     _of_witness(
         "totemd_witness_ready",
-        "1 if the witness would let either of the two nodes continue alone",
+        "1 if the witness is ready to give its vote to either node should the other fail",
         lambda seen: seen.state == "ready",
     ),
     _of_witness(
@@ -126,7 +127,7 @@ GAUGES: Final = (
         lambda seen: seen.state == "stale",
     ),
     _of_witness("totemd_witness_latency_seconds", "round-trip time to the witness", lambda seen: seen.round_trip_s),
-    _of_store("totemd_files_writable", "1 if the shared files are writable here", lambda store: store.writable),
+    _of_store("totemd_files_writable", "1 if the shared files are writable on this node", lambda store: store.writable),
     _of_store("totemd_files_version", "version of the shared files on this node", lambda store: store.version),
     _of_store(
         "totemd_files_committed_version", "latest committed version of the shared files", lambda store: store.committed

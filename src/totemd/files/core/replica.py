@@ -446,8 +446,9 @@ class Replica:
             if self.witness.view.ident and len(self.state.copies) == WITNESSED_REPLICAS:
                 raise FileError(
                     "invalid",
-                    "cannot forget a replica in a cluster with a witness. Writes continue while one replica is "
-                    "absent. If a node returns with a new disk, its new replica replaces the old one automatically",
+                    "cannot forget a replica in a cluster with a witness, and there is no need to: the shared files "
+                    "stay writable while one replica is absent. If a node returns with a new disk, its new replica "
+                    "replaces the old one automatically",
                 )
             if self.committed < self.state.copies_since:
                 raise FileError(

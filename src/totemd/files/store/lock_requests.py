@@ -99,7 +99,7 @@ class LockRequests(Handler):
                     if token and not await self._confirm_grant(name, token):
                         continue
                 if not token:
-                    raise FileError("locked", f"lock {name!r} was not free within {wait_s:g} s")
+                    raise FileError("locked", f"lock {name!r} is taken and did not become free within {wait_s:g} s")
                 needs_withdrawal = False
                 return {"token": token}
         finally:

@@ -65,7 +65,8 @@ class Unit:
         if self.survives_kill and not has_watchdog:
             return (
                 f"{self.name} is a mount or has RemainAfterExit=yes, so killing its processes may not stop it. "
-                "It could be active on two nodes during a failover: use `totemctl service add --watchdog`"
+                "It could be active on two nodes during a failover. To prevent that, "
+                "use `totemctl service add --watchdog`"
             )
         if self["UnitFileState"] == "enabled":
             return f"{self.name} is enabled at boot, but the cluster now starts it: run systemctl disable {self.name}"

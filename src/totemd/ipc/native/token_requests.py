@@ -20,17 +20,17 @@ Unprivileged requests (`Request.for_readers`) are not listed, because they need 
 """
 
 CHANGES: Final = {
-    "readmit": ("operator", "token {token} requested the readmission of node {nodeid}"),
-    "pause": ("operator", "token {token} requested a pause of {seconds} s"),
-    "reload": ("operator", "token {token} requested a reload of the configuration"),
-    "kill": ("admin", "token {token} requested that node {nodeid} be stopped"),
-    "shutdown": ("admin", "token {token} requested a shutdown"),
-    "cluster_invite": ("admin", "token {token} requested a join ticket"),
-    "cluster_revoke": ("admin", "token {token} requested the revocation of a join ticket"),
-    "cluster_remove": ("admin", "token {token} requested the removal of node {node}"),
-    "config_propose": ("admin", "token {token} requested a configuration change"),
-    "config_rollback": ("admin", "token {token} requested a configuration rollback"),
-    "config_rotate_key": ("admin", "token {token} requested a new cluster key"),
+    "readmit": ("operator", "API token {token} requested the readmission of node {nodeid}"),
+    "pause": ("operator", "API token {token} requested a pause of {seconds} s"),
+    "reload": ("operator", "API token {token} requested a reload of the configuration"),
+    "kill": ("admin", "API token {token} requested that node {nodeid} be stopped"),
+    "shutdown": ("admin", "API token {token} requested a shutdown"),
+    "cluster_invite": ("admin", "API token {token} requested a join ticket"),
+    "cluster_revoke": ("admin", "API token {token} requested the revocation of a join ticket"),
+    "cluster_remove": ("admin", "API token {token} requested the removal of node {node}"),
+    "config_propose": ("admin", "API token {token} requested a configuration change"),
+    "config_rollback": ("admin", "API token {token} requested a configuration rollback"),
+    "config_rotate_key": ("admin", "API token {token} requested a new cluster key"),
 }
 """The requests with which an API token may change the cluster: {name: (lowest role, text for the history)}."""
 
@@ -107,13 +107,13 @@ def _reply_later(client: Client, ident: int) -> Callable[[ServiceError | None], 
 def _create(services: Services, client: Client, ident: int, given: Arguments) -> object:
     name, role, done = given["name"], given["role"], _reply_later(client, ident)
     _tokens(services).create(given["digest"], name, role, given["ttl_s"], done, session=given["session"])
-    _note(services, name, f"token {name} was created with the role {role}")
+    _note(services, name, f"API token {name} was created with the role {role}")
     return LATER
 
 
 def _revoke(services: Services, client: Client, ident: int, given: Arguments) -> object:
     _tokens(services).revoke(given["name"], _reply_later(client, ident))
-    _note(services, given["name"], f"token {given['name']} was revoked")
+    _note(services, given["name"], f"API token {given['name']} was revoked")
     return LATER
 
 

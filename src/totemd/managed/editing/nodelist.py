@@ -134,7 +134,7 @@ def add_node(text: str, node: ListedNode) -> str:
     if len(file.nodes) >= PROCESSOR_COUNT_MAX:
         raise OperatorError(f"cannot add a node: the nodelist has {len(file.nodes)} nodes, the maximum for a ring")
     if any(block.nodeid == node.nodeid for block in file.nodes):
-        raise OperatorError(f"the nodelist already has a node {node.nodeid}")
+        raise OperatorError(f"the nodelist already has a node with id {node.nodeid}")
     nodelist = file.one("nodelist")
     if nodelist is None:
         raise OperatorError("the configuration has no nodelist")

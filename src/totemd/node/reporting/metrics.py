@@ -190,7 +190,7 @@ METRICS: Final = (
         _seems_cut_off, key="stats.srp.firewall_enabled_or_nic_failure", key_type=CmapType.U8,
     ),
     Metric("ring.quarantined_nodes", _GAUGE, "nodes kept out of the ring for network faults", _quarantined_nodes),
-    Metric("ring.state", _STATE, "state of the membership protocol", attrgetter("ring.state.value")),
+    Metric("ring.state", _STATE, "current Totem state, such as operational or gather", attrgetter("ring.state.value")),
     Metric(
         "ring.send_queue_free", _GAUGE, "free space in the send queue, in packets",
         attrgetter("ring.send_queue_free"), key="stats.pg.msg_queue_avail", key_type=CmapType.U32,

@@ -534,7 +534,7 @@ class ReplicatedConfiguration:
             if self._host.now >= proposal.deadline or (own and late):
                 reasons = {**attempt.unable, **attempt.reasons}
                 why = (
-                    f"the outcome is not known yet: {waits}"
+                    f"the request timed out, but the change may still take effect: {waits}"
                     if own
                     else f"another configuration change is in progress: {waits}"
                 )
@@ -552,7 +552,10 @@ class ReplicatedConfiguration:
         in_doubt = self._synchronization.in_doubt
         if proposal.on_its_way or (in_doubt is not None and in_doubt.ident == change.ident):
             if now >= proposal.deadline:
-                self._proposals.finish(proposal, Outcome(False, why="the outcome is not known yet", undecided=True))
+                self._proposals.finish(
+                    proposal,
+                    Outcome(False, why="the request timed out, but the change may still take effect", undecided=True),
+                )
                 return True
             return False
         if proposal.abandoned:

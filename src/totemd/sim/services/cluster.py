@@ -163,7 +163,11 @@ class ServiceCluster:
 
     def _expect_running(self, rule: str, without: NodeId = 0) -> None:
         if missing := self._not_running(without):
-            self._sim.violated("a service fails over", "OWN-5", f"service {missing[0]} has no new owner, but {rule}")
+            self._sim.violated(
+                "a service fails over",
+                "OWN-5",
+                f"service {missing[0]} has no new owner node, which violates this rule: {rule}",
+            )
 
     def finish(self) -> None:
         """At the end of a simulation, check that all services can be started. Then stop totemd-services everywhere."""
