@@ -59,7 +59,7 @@ def _add_delivery_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--here",
         action="store_true",
-        help="run the alert handlers directly as the current user, not through their service",
+        help="run the alert handlers directly as the current user, instead of through systemd",
     )
 
 

@@ -631,7 +631,7 @@ class Daemon:
     async def _check_new_interface(self) -> None:
         """Check whether this node's new address is up, after a configuration change has replaced the address.
 
-        Run this as a separate task. It calls into `Node`, which must first finish handling the configuration change.
+        Run this as a separate task: the protocol code is still handling that change, and is not reentrant.
         """
         self._check_interface()
 

@@ -145,7 +145,7 @@ _LOCAL_ACTIONS: Final = (
     Offer(
         "Shut down the daemon",
         "Make this node's daemon leave the ring cleanly and exit. The web UI cannot start it again.",
-        "Services on this host that need the cluster are not stopped first.",
+        "This action does not stop the services on this host that need the cluster. Stop or move them first.",
         "totemctl shutdown",
         "POST /shutdown",
         destructive=True,

@@ -226,7 +226,10 @@ class Ownership:
 
     @property
     def stop_at(self) -> float:
-        """The time at which the service or leader must begin to stop, unless quorum is confirmed again first."""
+        """The time at which this node must begin to stop the service, unless quorum is confirmed again first.
+
+        For a leader election, it is the time at which the leader must step down.
+        """
         # Implements rule OWN-3.
         return min((at + terms.grace_s for terms, at in self._binding()), default=inf)
 
