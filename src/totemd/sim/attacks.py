@@ -52,7 +52,10 @@ class Attacker:
         self._heard.append(Heard(source, target, life, data))
 
     def life_is_over(self, life: int) -> None:
-        """Keep the datagrams captured from the exited daemon process with the id `life`, for replay attacks."""
+        """Save the datagrams captured from a daemon that has exited, so that the attacker can replay them later.
+
+        `life` is the serial number that the simulator gave to that run of the daemon.
+        """
         self._old.extend(heard for heard in self._heard if heard.life == life)
 
     def forge(self, kind: str, target: NodeId, nodes: int) -> tuple[bytes, NodeId] | None:

@@ -134,7 +134,7 @@ class Cluster(Simulation):
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes that mismatched nodelists may keep out of the ring permanently.
+        """The nodes that may never get into the ring, because the nodes' configurations have different nodelists.
 
         They are not required to be ring members at the end of the simulation.
         """
@@ -268,7 +268,7 @@ class Cluster(Simulation):
     def whole(self) -> bool:
         """Return whether all running simulated nodes are in one ring and have synchronized their services.
 
-        Nodes that mismatched nodelists may keep out of the ring (`apart`) are ignored.
+        A node is ignored if a nodelist mismatch may prevent it from joining.
         """
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]
@@ -287,7 +287,7 @@ class Cluster(Simulation):
         """Return whether the running nodes form one ring, have synchronized their services, and have no work left.
 
         Every CPG client must have completed its joins and leaves and received its own messages. No override of
-        expected_votes may be in effect. Nodes that mismatched nodelists may keep out of the ring are ignored.
+        expected_votes may be in effect. A node is ignored if a nodelist mismatch may prevent it from joining the ring.
         """
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]

@@ -73,10 +73,7 @@ class HealthLog:
     # Events
 
     def started(self, nodeid: NodeId) -> None:
-        """Record that a simulated daemon has started.
-
-        The node is not considered healthy at first, because after a restart its vote may not count for a while.
-        """
+        """Record that a simulated daemon has started. The checkers treat it as healthy only after a grace period."""
         # A restarted node's vote may not count until one quorum lease period has passed.
         self._suspend(nodeid, self._timeouts.lease_s)
 
@@ -121,7 +118,10 @@ class HealthLog:
             self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._sim.now))
 
     def busy(self, nodeid: NodeId, until: float) -> None:
-        """Record that a slowed-down daemon is busy up to the time `until`."""
+        """Record that an injected slowdown blocks the event loop of node `nodeid` up to the time `until`.
+
+        If the loop is blocked for long, the split brain check excuses the node for giving up quorum late.
+        """
         # A busy daemon cannot run its timers. If that lasts long, the checkers must allow it to give up quorum late.
         if until - self._sim.now > LONG_TURN_S:
             self._exemptions.append(Exemption(nodeid, self._sim.now, until))

@@ -189,10 +189,10 @@ class Stopping:
 
 @record
 class LinksStay:
-    """An event: the same network paths stay broken from now to the time `until`.
+    """A marker that tells the checkers that no network path will break or recover before the time `until`.
 
-    `cuts` lists the broken paths as (sender, receiver). All `nodes` keep running, and no other fault occurs. The ring
-    membership must settle within `within_s` seconds.
+    `cuts` lists the paths that are already broken, as (sender, receiver). All `nodes` keep running, and no other fault
+    occurs. The ring membership must settle within `within_s` seconds.
     """
 
     time: float
@@ -218,9 +218,9 @@ class LinksChanged:
 
 @record
 class Watched:
-    """An event: failure detection is checked from now to the time `until`.
+    """A marker in the event log that tells the checkers to verify failure detection between `time` and `until`.
 
-    In this period, every node that crashes must be removed from the ring, and no other node may be.
+    In this period, every node that crashes must be removed from the ring, and all other nodes must stay members.
     """
 
     # The only other faults in the period are stalls that are short enough to tolerate. The ring uses production

@@ -224,7 +224,7 @@ class Incarnation(Daemon):
     # Inputs
 
     def call(self, action: Callable[[], object]) -> None:
-        """Run `action`, a function that calls the simulated node, and schedule the next event loop iteration."""
+        """Run the function `action` inside this simulated daemon, and schedule its next event loop iteration."""
         if not self.alive:
             return
         self.node.now = self.host.clock(self.sim.now)

@@ -256,16 +256,16 @@ class Links:
                 ]
                 for link in known:
                     if not link.up:
-                        self._report_unused_link(life, link, "still marked down")
+                        self._report_unused_link(life, link, "down")
                 sure = [link for link in known if lossless or not link.doubted]
                 best = min(sure, key=_rank, default=None)
                 if best is not None and settings.mode is LinkMode.PASSIVE and min(map(_rank, peer.ways)) > _rank(best):
-                    self._report_unused_link(life, best, "not used")
+                    self._report_unused_link(life, best, "a standby link despite its priority")
 
     def _report_unused_link(self, life: Daemon, link: Link, state: str) -> None:
         text = (
             f"link {link.number} from node {life.nodeid} to node {link.nodeid} has worked for {USED_S:.0f} s, "
-            f"but is {state}"
+            f"but the daemon on node {life.nodeid} still treats it as {state}"
         )
         self._sim.violated("links are used again", "KNET-20", text)
 

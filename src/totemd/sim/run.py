@@ -196,11 +196,11 @@ def quorum_gives_up(schedule: Schedule) -> str:
         given_up.append("auto_tie_breaker without wait_for_all")
     total = sum(schedule.votes)
     if any(action.verb == "expect" and float(action.arguments[0]) != total for action in schedule.actions):
-        given_up.append("expected votes changed at run time")
+        given_up.append("an operator changed expected_votes at run time")
     if any(action.verb == "force" and float(action.arguments[2]) for action in schedule.actions):
-        given_up.append("expected votes forced")
+        given_up.append("an operator forced a value for expected_votes")
     if any(action.verb == "vote" for action in schedule.actions):
-        given_up.append("votes changed at run time")
+        given_up.append("an operator changed a node's votes at run time")
     if "auto_tie_breaker" in options and any(action.verb in ("revote", "unlist") for action in schedule.actions):
         given_up.append("votes changed with auto_tie_breaker")
     return ", ".join(given_up)

@@ -145,7 +145,8 @@ class Seals:
         if sender < latest:
             self._violated(
                 life,
-                f"accepted a packet from node {nodeid}'s old incarnation {sender} after one from incarnation {latest}",
+                f"accepted a stale packet that node {nodeid} sent before a restart (in incarnation {sender}), "
+                f"despite having already accepted one sent after the restart (in incarnation {latest})",
             )
         self._last_incarnation[life.number, nodeid] = sender
 

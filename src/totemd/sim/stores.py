@@ -158,7 +158,9 @@ class FileChecker:
         """
         if self._applied.setdefault(version, (life, number)) != (life, number):
             self._sim.violated(
-                "one order of files", "FIL-1", f"replicas applied different operations as version {version}"
+                "one order of files",
+                "FIL-1",
+                f"replicas disagree on which operation produced file system version {version}",
             )
 
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
@@ -177,7 +179,9 @@ class FileChecker:
             self._answered[name] = version
             late = [other.nodeid for other in store.companions() if other.replica.state.version < version]
             if late:
-                text = f"node {store.nodeid} acknowledged version {version} before nodes {late} had applied it"
+                text = (
+                    f"node {store.nodeid} acknowledged file system version {version} before nodes {late} had applied it"
+                )
                 self._sim.violated("files are the same everywhere", "FIL-2", text)
             copies = store.replica.state.copies
             durable = [disk for disk in self.disks.values() if disk.copy in copies and disk.version >= version]
@@ -222,7 +226,10 @@ class FileChecker:
         for nodeid, disk in self.disks.items():
             is_replica = disk.copy in store.replica.state.copies
             if is_replica and identity_of(nodeid).public_key in eligible and disk.version < newest:
-                text = f"node {nodeid} can get the witness's vote, but its disk lacks the acknowledged version {newest}"
+                text = (
+                    f"an acknowledged write could be lost: the witness would let node {nodeid} continue alone, "
+                    f"but that node's disk lacks the write (file system version {newest})"
+                )
                 self._sim.violated("what was answered stays", "FIL-22", text)
 
     def expect_write(self, nodeid: NodeId, seconds: float) -> None:
@@ -251,8 +258,10 @@ class FileChecker:
         last, last_until = self._held.get(name, (0, 0.0))
         if token < last or (token > last and self._sim.now < last_until):
             text = (
-                f"lock {name} is held with fencing token {token}, "
-                f"although it was already granted with token {last} until {last_until:.3f} s"
+                f"the fencing token of lock {name} went backwards, from {last} to {token}"
+                if token < last
+                else f"lock {name} has two holders: it was granted with fencing token {token} "
+                f"while the lease with token {last} still had {last_until - self._sim.now:.3f} s to run"
             )
             self._sim.violated("a lock is one's at a time", "FIL-12", text)
         self._held[name] = token, max(until, last_until) if token == last else until
@@ -303,7 +312,7 @@ class FileChecker:
             own = store.replica.notes.values().get(store.nodeid, {})
             others = [other.nodeid for other in stores if other.replica.notes.values().get(store.nodeid, {}) != own]
             if others:
-                text = f"nodes {others} lack the latest key-value status data that node {store.nodeid} published"
+                text = f"at the end of the run, nodes {others} have an outdated copy of node {store.nodeid}'s status"
                 self._sim.violated("notes are everywhere", "FIL-16", text)
 
 
@@ -322,8 +331,8 @@ _DISCONNECTED: Final = object()
 class SimulatedStore:
     """A simulated totemd-files process, which holds one node's replica of the shared files and locks.
 
-    `restarts` is how often this process has been restarted while the node's daemon kept running. `is_old` selects the
-    lock handling of an earlier totemd release.
+    `restarts` is how often this process has been restarted while the node's daemon kept running. If `is_old` is set,
+    the process imitates an earlier release, to test locks in a cluster of mixed versions.
     """
 
     # Releases up to commit 7ea02d0 never renew a lock locally, time every lease on their own, and restart the lease
@@ -376,7 +385,7 @@ class SimulatedStore:
 
     @property
     def alive(self) -> bool:
-        """Whether the store's process is running: it has not been killed, and its daemon has not ended."""
+        """Whether this simulated totemd-files process is running. It cannot outlive the node's totemd."""
         return self.life.alive and not self._is_killed
 
     def start(self) -> None:
@@ -566,9 +575,10 @@ class SimulatedStore:
             self._sim.at(self._sim.now, self._report, effect, self.replica.witness)
 
     def _report(self, report: StoreReport, sender: WitnessVote) -> None:
-        """Send this simulated replica's state to its daemon, which then requests or releases the witness's vote.
+        """Send this replica's state to the local daemon, which decides from it whether the witness's vote is needed.
 
-        Drop the report if its creator, `sender`, belongs to an earlier connection to the daemon.
+        `sender` is the object that produced `report`. The report is dropped if the replica has since lost its
+        connection to the daemon.
         """
         life, service = self.life, self.life.node.witness
 
@@ -657,9 +667,9 @@ class SimulatedStore:
     def ended(self, *, survives: bool) -> None:
         """Complete or discard the pending disk write when this simulated totemd-files process dies.
 
-        `survives` says whether the write reaches the disk. After `kill`, further calls do nothing, because `kill` has
-        already decided that.
+        `survives` says whether the write reaches the disk.
         """
+        # If the process was killed earlier, kill() has already completed or discarded the write.
         if survives and not self._is_killed:
             self._disk.write(self._writing)
 

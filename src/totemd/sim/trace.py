@@ -76,9 +76,10 @@ def event_text(event: Event) -> str:
     if isinstance(event, Stopping):
         return f"told to stop: {nodes_text(event.nodes)}"
     if isinstance(event, Watched):
-        return f"watched until {event.until:.6f}"
+        return f"failure detection is checked until {event.until:.6f} s"
     if isinstance(event, LinksStay):
-        return f"links stay cut: {' '.join(f'{one}>{other}' for one, other in event.cuts) or '-'}"
+        cuts = " ".join(f"{one}>{other}" for one, other in event.cuts)
+        return f"paths that stay blocked until {event.until:.6f} s (sender>receiver): {cuts or '-'}"
     if isinstance(event, LinksChanged):
         cuts = " ".join(f"{one}>{other}/{number}" for one, other, number in event.cuts)
         return f"blocked paths (sender>receiver/link, {event.links} links per node): {cuts or '-'}"

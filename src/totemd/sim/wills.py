@@ -46,7 +46,10 @@ def _send_will(world: Cluster, life: Incarnation, data: bytes) -> None:
 
 
 def kill_each(world: Cluster) -> None:
-    """Kill and restart each daemon in turn, and check that the other nodes detect each crash without a timeout."""
+    """Kill and restart each daemon in turn, and check that the others form a new ring before the token timeout.
+
+    They can react so early because the killed daemon's host sends them a crash notice.
+    """
     # There are no other faults. The will must let the other nodes form a new ring without waiting for a timeout. The
     # node must then rejoin as fast as usual, although stale copies of its will keep arriving.
     living = world.living
@@ -69,8 +72,8 @@ def kill_each(world: Cluster) -> None:
         if not world.run_until(world.now + back_s, world.whole):
             _violated(
                 world,
-                f"node {victim.nodeid} could not rejoin after a restart, "
-                "while delayed packets that report its earlier crash were still arriving",
+                f"node {victim.nodeid} did not rejoin within {back_s:.3f} s of its restart; "
+                "the other nodes may have acted on the outdated crash notices that this test replays",
             )
         world.run_until(world.now + 2 * within_s, world.settled)
     world.note(Calm(world.now, tuple(life.nodeid for life in world.living)))

@@ -146,7 +146,10 @@ class World(Cluster):
         moved = {nodeid for nodeid, (ring, _) in rings.items() if self.lives[nodeid].node.ring.ring != ring}
         # A rejected node may rejoin late, but must then stay.
         if any(not rings[nodeid][1] < set(self.lives[nodeid].node.ring.members) for nodeid in moved - self.apart):
-            text = f"nodes {sorted(moved)} still changed rings long after the last fault"
+            text = (
+                f"the membership did not settle: nodes {sorted(moved)} installed a new ring "
+                f"more than {LINGER_APART_S:g} s after the last fault"
+            )
             self.violated("a ring that works stays", "LST-4", text)
 
     def _check_group(self) -> None:
@@ -161,8 +164,12 @@ class World(Cluster):
     def _check_histories(self) -> None:
         """Check that all nodes have identical copies of the cluster's event history at the end of the simulation."""
         if not self.run_until(self.now + HISTORY_S, lambda: len(set(self._histories().values())) < 2):
-            known = {nodeid: {node: last for node, last, _ in logs} for nodeid, logs in self._histories().items()}
-            text = f"the nodes' event histories differ; last event numbers by node and origin: {known}"
+            known = "; ".join(
+                f"node {nodeid} has node {node}'s events up to number {last}"
+                for nodeid, logs in self._histories().items()
+                for node, last, _ in logs
+            )
+            text = f"the nodes' copies of the cluster's event history differ: {known}"
             self.violated("same events", "HIS-4", text)
 
     def _histories(self) -> dict[NodeId, tuple[tuple[NodeId, int, bytes], ...]]:
@@ -358,7 +365,8 @@ class World(Cluster):
     def _check_bounds(self) -> None:
         """Sample the sizes of each daemon's queues and buffers, to detect unbounded growth.
 
-        Record a size if it exceeds its limit, or is at least twice the size last recorded for that kind of buffer.
+        A size above its limit is logged as an event, which a checker later reports as a violation. A size that has
+        doubled since it was last logged is also logged, for information only.
         """
         for life in self.lives.values():
             if not life.alive:

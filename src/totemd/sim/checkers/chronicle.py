@@ -2,13 +2,12 @@
 
 The index has three levels:
 
-- `IncarnationLog`: one run of a daemon.
-- `Span`: the part of a run that the daemon spent in one ring.
-- `Piece`: a part of a span that the daemon's test client spent in the process group. A client is checked only for these
-  periods.
+- `IncarnationLog`: the events of one run of a daemon, from start to exit.
+- `Span`: the events of that run within one ring.
+- `Piece`: the messages that the daemon's test client received in that ring during one stay in the CPG group.
 
-A recording of real daemons may start when a daemon is already in a ring. The ring id and the earlier messages of that
-first ring are then unknown.
+If the recording began while a daemon was already in a ring, the daemon's first `Span` has no ring id and lacks the
+earlier messages.
 """
 
 from collections import defaultdict
@@ -73,9 +72,9 @@ class Piece:
     """The processes, on any node, that left the test's CPG group at some time during this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return how many messages this test client had logged when another client joined the CPG group.
+        """Return the index in this client's received messages from which a second client was also in the CPG group.
 
-        `other` is the message log that the other client started when it joined. Return None if the number is unknown.
+        `other` is the record of the second client's stay in the group. Return None if the index is unknown.
         """
         # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
         # count cannot be trusted.
@@ -116,7 +115,7 @@ class Span:
 
     @property
     def last_piece(self) -> Piece | None:
-        """The record of the test client's last period in the CPG group during this ring.
+        """The record of the messages that the test client received in this ring since it last joined the CPG group.
 
         None if the client was not in the group when the ring ended.
         """

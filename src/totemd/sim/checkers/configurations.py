@@ -49,7 +49,10 @@ def _wrong_transition(event: Configured, regular: Configured | None) -> Iterator
         if not set(event.members) <= set(regular.members):
             yield f"the transitional members {event.members} are not a subset of the previous members {regular.members}"
         if set(event.left) != set(regular.members) - set(event.members):
-            yield f"wrong left list {event.left}: the members changed from {regular.members} to {event.members}"
+            yield (
+                f"nodes {event.left} are reported as having left, "
+                f"but the members changed from {regular.members} to {event.members}"
+            )
         if event.node not in event.members:
             yield f"the node itself is missing from the members {event.members} that it reported"
 
@@ -62,13 +65,16 @@ def _wrong_regular(event: Configured, transitional: Configured | None) -> Iterat
     if transitional is None:
         return
     if transitional.ring != event.ring:
-        yield f"the preceding transitional configuration belongs to another ring, {transitional.ring}"
+        yield (
+            f"the regular configuration has ring id {event.ring}, "
+            f"but the transitional configuration before it has ring id {transitional.ring}"
+        )
     if not set(transitional.members) <= set(event.members):
         yield f"the transitional members {transitional.members} are not all among the new members {event.members}"
     if event.left or set(event.joined) != set(event.members) - set(transitional.members):
         yield (
-            f"wrong joined list {event.joined} or left list {event.left}: the members changed from "
-            f"{transitional.members} to {event.members}"
+            f"nodes {event.joined} are reported as joined and {event.left} as having left, "
+            f"but the members changed from {transitional.members} to {event.members}"
         )
 
 

@@ -43,7 +43,7 @@ def healthy_stay(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
 
 
 def _was_running(story: IncarnationLog, time: float) -> bool:
-    """Return whether a daemon had been running for more than GONE_S seconds at `time`."""
+    """Return whether the daemon whose event log is `story` was running at `time`, and had not just started."""
     return story.begin < time - GONE_S and (story.ended is None or story.ended.time > time)
 
 

@@ -130,7 +130,7 @@ def same_views(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 class _SameViews:
-    """A comparison of the process group memberships that the members of one ring saw."""
+    """Checks that all nodes of one ring saw the same CPG member list at the same point in the message order."""
 
     def __init__(self, ring: RingId, *, whole: bool) -> None:
         self.ring = ring
@@ -198,7 +198,8 @@ class _SameViews:
         known, other = self.between.setdefault(place, (changes, story))
         if [_content(change) for change in known] != [_content(change) for change in changes]:
             text = (
-                f"the group's membership changes differ in ring {self.ring} between {place[0]} and {place[1]}: "
+                f"two nodes saw different CPG membership changes in ring {self.ring}, "
+                f"after event {place[0]} and before event {place[1]}: "
                 f"{story.node_label} saw {len(changes)} changes, {other} saw {len(known)}"
             )
             yield text, time

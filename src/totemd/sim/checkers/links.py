@@ -153,7 +153,10 @@ def links_carry(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that cutting all links between two nodes does not separate the nodes that can still reach everyone."""
+    """Check that nodes with a working link to every other node never drop each other from the ring.
+
+    This must hold even if all links between some other pair of nodes are cut.
+    """
     for event, before, connectivity in _rings(chronicle):
         whole = {
             nodeid
@@ -163,7 +166,7 @@ def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
         for nodeid in whole & {*before} - {*event.members} if event.node in whole else ():
             text = (
                 f"node {event.node} installed ring {event.ring} with members {event.members}, without node {nodeid}, "
-                "although both have a working link to every node"
+                f"although nodes {event.node} and {nodeid} each have a working link to every other node"
             )
             yield text, event.time
 

@@ -71,11 +71,12 @@ def leaves_at_once(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findin
             at = min((time for time in done if time is not None and time > stop.time), default=None)
             if at is None or at > due:
                 problem = (
-                    f"node {story.node} failed to form a ring of {members}"
+                    f"node {story.node} failed to form a ring of {members} after nodes {stop.nodes} were stopped"
                     if at is None
-                    else f"node {story.node} took {at - stop.time:.3f} s to form a ring of {members}"
+                    else f"node {story.node} took {at - stop.time:.3f} s to form a ring of {members} "
+                    f"after nodes {stop.nodes} were stopped, which is too long"
                 )
-                yield f"after nodes {stop.nodes} were stopped, {problem}; the limit is {stop.within_s:.3f} s", due
+                yield f"{problem}; the limit is {stop.within_s:.3f} s", due
             # Only the members matter: a node that enters a ring slightly late may appear as new in the next one.
             for event in (span.configured for span in story.spans if span.configured is not None):
                 if stop.time < event.time <= due and not set(members) <= set(event.members):

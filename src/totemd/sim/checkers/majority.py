@@ -155,8 +155,12 @@ def _with_majority(
 def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
     """Yield the periods of a test run in which a healthy majority of nodes must deliver messages promptly.
 
-    Each item is (nodes, check_from, end, start). Deliveries are checked from the time `check_from`. That time can be
-    later than `start`, to let the majority recover from another node's fault.
+    Each item is a tuple of:
+
+    - the nodes that form the majority;
+    - the time from which deliveries are checked, which allows for recovery from another node's fault;
+    - the time at which the period ends;
+    - the time at which the period begins.
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0

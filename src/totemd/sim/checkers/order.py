@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from totemd.ids import RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import IndexedHistory, Piece, Span, common_begin
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory, Piece, Span, common_begin
 from totemd.sim.history import Delivered, LifeId, Limits, MessageId
 
 
@@ -59,14 +59,14 @@ def one_configuration(chronicle: IndexedHistory, limits: Limits) -> Iterator[Fin
 
     A transitional configuration counts as part of the ring that it ends.
     """
-    home: dict[MessageId, tuple[RingId, LifeId]] = {}
+    home: dict[MessageId, tuple[RingId, IncarnationLog]] = {}
     for ring, spans in chronicle.by_ring.items():
         for span in spans:
             for event in span.delivered():
-                known, life = home.setdefault(event.message, (ring, event.life))
+                known, first = home.setdefault(event.message, (ring, span.story))
                 if known != ring:
                     text = (
-                        f"message {event.message} was delivered in two rings: in {known} by incarnation {life}, and "
+                        f"message {event.message} was delivered in two rings: in {known} by {first.node_label}, and "
                         f"in {ring} by {span.story.node_label}"
                     )
                     yield text, event.time
@@ -120,8 +120,8 @@ def _sender_order(span: Span, piece: Piece) -> Iterator[Finding]:
         life, number = event.message
         if last.get(life, number - 1) != number - 1:
             text = (
-                f"{span.story.node_label} in ring {span.ring}: gap in a sender's messages, {event.message} follows "
-                f"{(life, last[life])}"
+                f"{span.story.node_label} in ring {span.ring}: gap in a sender's messages, "
+                f"expected message {(life, last[life] + 1)} next but delivered message {event.message}"
             )
             yield text, event.time
         last[life] = number

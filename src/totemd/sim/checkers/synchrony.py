@@ -75,10 +75,10 @@ def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 def _never_installed(
     chronicle: IndexedHistory, ring: RingId, spans: list[Span], delivery: Delivered
 ) -> Iterator[Finding]:
-    """Yield a violation for each member of `ring` that missed a SAFE message by never installing that ring.
+    """Yield a violation for each node that missed a SAFE message because it skipped `ring`.
 
-    `delivery` is the event in which another node delivered the message. Only members that kept running and installed a
-    later ring are reported.
+    A node skipped the ring if the other nodes listed it as a member, but it went straight on to a later ring.
+    `delivery` is the event in which one of the other nodes delivered the message.
     """
     configured = spans[0].configured
     assert configured is not None
@@ -97,10 +97,9 @@ def _never_installed(
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Find evidence that a daemon skipped a ring: return its first installation of any newer ring.
+    """Return the first event in a daemon's log (`story`) that installs a newer ring than `configured.ring`.
 
-    `story` is the daemon's event log. `configured` is the event in which another node installed the ring in question.
-    Return None if the daemon installed no newer ring, or if its log begins too late to tell.
+    Return None if there is no such event, or if the log begins too late to tell.
     """
     before = [span.configured for span in story.spans if span.configured is not None]
     if not before or (story.started is None and before[0].ring.seq > configured.ring.seq):

@@ -118,16 +118,21 @@ def _version_before(span: Span) -> tuple[int, bytes] | None:
 
 def _compare(ring: RingId, one: _VersionSequence, two: _VersionSequence) -> Iterator[Finding]:
     for index, (mine, other) in enumerate(zip(one.versions, two.versions, strict=False)):
-        where = (
-            f"in ring {ring}, {one.story.node_label} activated configuration version {mine[0]} ({mine[1].hex()[:8]})"
-        )
         time = max(one.times[index], two.times[index])
         if mine != other:
-            yield f"{where}, but {two.story.node_label} activated {other[0]} ({other[1].hex()[:8]})", time
+            text = (
+                f"two nodes activated different configurations in ring {ring}: "
+                f"version {mine[0]} (change id {mine[1].hex()[:8]}) on {one.story.node_label}, "
+                f"version {other[0]} (change id {other[1].hex()[:8]}) on {two.story.node_label}"
+            )
+            yield text, time
             return
         places = one.places[index], two.places[index]
         if None not in places and places[0] != places[1]:
-            text = f"{where} after message {places[0]}, but {two.story.node_label} after {places[1]}"
+            text = (
+                f"two nodes activated configuration version {mine[0]} at different points in ring {ring}: "
+                f"{one.story.node_label} after message {places[0]}, {two.story.node_label} after message {places[1]}"
+            )
             yield text, time
 
 
@@ -145,11 +150,15 @@ def answers_hold(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
     for event in chronicle.history:
         if not isinstance(event, ChangeAnswered):
             continue
-        name = f"configuration change {event.ident.hex()[:8]}"
+        change_id = event.ident.hex()[:8]
         if event.word == "refused" and event.ident in in_force:
-            yield f"{name} was refused, but took effect at {in_force[event.ident]:.3f} s", event.time
+            text = (
+                f"a client was told that configuration change {change_id} was refused, "
+                f"but the change took effect at {in_force[event.ident]:.3f} s"
+            )
+            yield text, event.time
         elif event.word == "accepted" and event.ident not in in_force:
-            yield f"{name} was accepted, but never took effect on any node", latest
+            yield f"configuration change {change_id} was accepted, but never took effect on any node", latest
         elif event.word == "accepted" and not limits.quorum_gives_up:
             yield from _check_change_kept(chronicle, event)
 

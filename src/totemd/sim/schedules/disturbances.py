@@ -1,7 +1,9 @@
-"""Brief stalls and network outages that healthy nodes must survive, modelled on published measurements.
+"""Generates brief, realistic stalls and network outages that must not get a healthy node evicted.
 
-The benchmark applies the same disturbances to real daemons.
+`bench/totemd_bench/disturbances.py` applies the same stalls and outages to real daemons.
 """
+
+# The stalls and outages are modelled on published measurements.
 
 import math
 from collections.abc import Iterable, Iterator

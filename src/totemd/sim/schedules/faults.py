@@ -1,22 +1,24 @@
-"""Fault sets for the simulator: a record of which faults occur and how often, and named presets.
+"""The simulator's fault sets. A fault set says which kinds of fault a simulation may inject, and how often.
 
 The simulator draws random faults from a fault set, and lists them with their times in a schedule (`schedule.py`). A
 schedule names each fault with one of these verbs:
 
-    split, oneway, bridge, heal   full partitions, one-way links, A-B and B-C without A-C, and merges
+    split, heal                   the network is partitioned (split) or repaired (heal)
+    oneway                        packets between some nodes pass in one direction only
+    bridge                        nodes A and C can both reach B, but not each other
     stay                          nothing else happens for a while, and cut links stay cut
-    crash, leave                  the daemon ends without or with notice; the disk keeps its data (see `host.py`)
+    crash, leave                  the daemon crashes, or shuts down cleanly; the disk keeps its data (see `host.py`)
     will                          like crash, but the others get a crash notice, which may be late or outdated
     kill                          a client makes another node exit at once, without notice
-    off                           the host is powered off, so its kernel does not reply either
+    off                           the host is powered off, so not even its kernel replies to packets
     pause                         the process is not scheduled, but its clock runs (SIGSTOP, a stalled host)
     stall                         the host stops together with its monotonic clock (a suspended virtual machine)
     announce                      like stall, after all members were told its maximum duration
-    jump                          the monotonic clock jumps forward. Like CLOCK_MONOTONIC it never steps back; the
-                                  wall clock does not matter, because nothing in a node reads it
+    jump                          the monotonic clock jumps forward
     drift                         the clock runs faster or slower from now on
     slow                          all processing takes longer for a while
-    slowdisk, baddisk             the disk is slow; the disk fails once, and the node has to exit
+    slowdisk                      the disk is slow
+    baddisk                       the disk fails once, and the node has to exit
     fulldisk                      the replicated configuration cannot be stored for a while (managed clusters)
     down                          the interface is down for a while: no traffic passes, and the node is notified
     choke                         the send buffers are full: some or all outgoing packets are lost for a while
@@ -29,17 +31,18 @@ schedule names each fault with one of these verbs:
     respawn N SECONDS OLD         totemd-files is killed and restarts later, as an older version (1) or not (0)
     accuse                        a node declares a member failed for no reason, as a faulty failure detector would
 
-Network faults of one node N (`impairments.py`) add up, and last until `cure N` or the end of fault injection:
+The following faults affect the network of one node, N (see `impairments.py`). Several can apply at once. They last
+until the action `cure N`, or until fault injection ends:
 
     drop N IN OUT                 the loss rates of inbound and outbound packets
     delay N IN OUT JITTER         seconds of delay in each direction, plus up to JITTER seconds
     flap N DOWN UP                nothing passes for DOWN seconds, everything for UP seconds, and so on
     blackhole N IN OUT            IP packets above these sizes are dropped (0: no limit)
-    steal N ANSWERS               another host has its address and gets its unicast, which on udpu and knet is all
-                                  traffic; that host rejects it with ICMP (1) or is silent (0)
+    steal N ANSWERS               another host takes N's IP address and receives the unicast packets meant for N;
+                                  that host answers with ICMP errors (ANSWERS=1) or is silent (0)
     reject N OUT                  a firewall rejects the ring's port with ICMP, and drops outbound packets (1) or not
 
-With a witness (`witness/server.py`):
+These faults affect the witness, the tie-breaker of a two-node cluster (see `witness/server.py`):
 
     witness_stop SECONDS WIPED    the witness refuses connections, and comes back with its records (0) or without (1)
     witness_cut N SECONDS REPLIES a node's requests (0) or the replies to them (1) vanish
@@ -47,7 +50,7 @@ With a witness (`witness/server.py`):
 
 On knet, where each node has several links, these verbs name one link:
 
-    cut, mend                     block the link from some nodes to others (`1>2,2>1`); repair it
+    cut, mend                     block (cut) or repair (mend) the link; `1>2` means from node 1 to node 2
     lose, lag                     the link's loss rate and its latency from now on
     narrow                        packets above a given size are dropped from now on
     unplug                        a node's interface on the link is down for a while
@@ -67,7 +70,8 @@ PHASES: Final = ("gather", "commit", "recovery", "sync")
 class Faults:
     """A fault set: which faults and workloads a randomly generated simulation may contain, and how often.
 
-    Packet rates are fractions of all packets. Integer fields are the weights with which the kinds of fault are drawn.
+    The rates of packet loss, duplication and delay are fractions of all packets. Each integer field is the relative
+    weight with which one kind of fault is chosen.
     """
 
     loss_max: float = 0.0
@@ -284,11 +288,14 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     transports = {"knet" if faults.knet else faults.transport for faults in chosen.values()} - {""}
     short = [name for name, faults in chosen.items() if faults.nodelists or faults.device or faults.keys or faults.lies]
     if union.disturbed and union != PRESETS["disturbed"]:
-        return "the fault set 'disturbed' checks that healthy nodes are never evicted, so it must run alone"
+        # It checks that healthy nodes are never evicted, and other faults cause evictions.
+        return "'disturbed' must be the only fault set in a simulation"
     if union.locks and union != PRESETS["locks"]:
-        return "the fault set 'locks' checks the timing of lock renewal and failover, so it must run alone"
+        # It checks the timing of lock renewal and failover, which other faults would upset.
+        return "'locks' must be the only fault set in a simulation"
     if union.witness and not chosen.keys() <= {"witness", "files", "sealed"}:
-        return "the fault set 'witness' has its own cluster and faults; it combines only with 'files' and 'sealed'"
+        # It generates its own cluster and faults.
+        return "the only fault sets allowed together with 'witness' are 'files' and 'sealed'"
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:
@@ -296,5 +303,8 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if (union.managed or union.replicated) and "knet" in transports:
         return "managed clusters are simulated on udp or udpu, not on knet"
     if union.long_run and short:
-        return f"the fault set '{short[0]}' needs a short simulation, but another needs a long one; run it separately"
+        return (
+            f"the fault set '{short[0]}' works only in short simulations, "
+            f"but the other chosen sets need a long one; run '{short[0]}' separately"
+        )
     return ""

@@ -641,10 +641,10 @@ class Generator:
             write(calm_s + random.uniform(0.0, 0.3), nodeid, without if nodeid == odd else everybody)
 
     def _partition_by_device(self, at_s: float) -> float:
-        """Schedule a partition in which one side has removed the quorum device from its corosync.conf.
+        """Schedule a fault: some nodes remove the quorum device from corosync.conf, and are then cut off from the rest.
 
-        Only some runs, chosen at random, get this fault. Return the time at which the partition heals, or `at_s` if
-        nothing was scheduled.
+        Only some runs, chosen at random, get this fault. It begins at the time `at_s`. Return the time at which the
+        network heals, or `at_s` if nothing was scheduled.
         """
         random = Random(f"parted {self.seed}")
         nodes = random.sample(range(1, self.count + 1), self.count)
@@ -659,9 +659,10 @@ class Generator:
         return at_s
 
     def _device(self, begin_s: float, calm_s: float) -> tuple[tuple[str, str], ...]:
-        """Schedule edits that remove the quorum device from each node's configuration and add it back.
+        """Give the simulated cluster a quorum device, and return the quorum options for it as (name, value) pairs.
 
-        Return the initial quorum options of the simulated cluster, as (name, value) pairs.
+        Also schedule random configuration edits that remove the device, add it back or change its votes. They are
+        spread over the period of fault injection, from `begin_s` to about `calm_s`.
         """
         random = Random(f"device {self.seed}")
         self.votes = (1,) * self.count

@@ -29,8 +29,8 @@ follow. N is a node id, and "the process" is the test client on that node, which
     burst N COUNT SIZE       the process submits COUNT agreed messages in one batch
     guest N SECONDS          another client on the node joins the group, and is killed after SECONDS
     work N COUNT             clients on the node make COUNT concurrent changes to the shared files
-    hold N LEASE SECONDS SAFE  a client on the node takes a lock whenever it is free, and is killed after SECONDS; it
-                             must not lose the lock in the first SAFE seconds
+    hold N LEASE SECONDS KEEP  a client on the node takes a lock whenever it is free, and is killed after SECONDS; it
+                             must not lose the lock in the first KEEP seconds
     failover SECONDS         the lock must be taken from its current holder within SECONDS
     write N SECONDS          a client writes a file, which must be acknowledged within SECONDS
     part N, join N           the process leaves the group; it joins again
@@ -46,10 +46,10 @@ follow. N is a node id, and "the process" is the test client on that node, which
     witness_add N            a client proposes to add a new witness (needs the line `quorum witness 0` or `1`)
     witness_remove N         a client proposes to remove the witness, and to give every node one vote
     survivor SECONDS         within SECONDS exactly one node must continue alone, without having lost quorum
-    list N NODES VERSION     the configuration file lists NODES (1,2,3) and N, has config_version VERSION, and is
-                             reloaded
+    list N NODES VERSION     node N reloads its configuration with config_version VERSION and a new nodelist, which
+                             consists of N itself and the comma-separated ids in NODES
     renumber N NODE ID       the configuration file gives NODE another id (0: its own again), and is reloaded
-    direct N YES             the configuration file allows the direct token (1) or not (0), and is reloaded
+    direct N YES             node N reloads its configuration with the option totem.direct_token on (1) or off (0)
 """
 
 from dataclasses import fields
@@ -164,9 +164,9 @@ class Schedule:
 
     @property
     def has_witness(self) -> bool:
-        """Whether the simulation includes a witness, the tie-breaker of a two-node cluster.
+        """Whether the simulation runs a witness server, the tie-breaker of a two-node cluster.
 
-        A witness counts even if the cluster has not added it yet (the schedule line `quorum witness 0`).
+        The server may be running even though the nodes are not yet configured to use it.
         """
         return "witness" in dict(self.quorum)
 
@@ -403,7 +403,7 @@ class _Reader:
             if action.node > nodes:
                 raise self.error(f"invalid node id in 'at {action}': there are only {nodes} nodes")
             if action.verb.startswith(("witness_", "survivor")) and "witness" not in dict(self.sections["quorum"]):
-                raise self.error(f"'at {action}' needs a witness: add the line 'quorum witness 1'")
+                raise self.error(f"the line 'at {action}' needs a witness: add 'quorum witness 1' to the schedule")
             if action.verb in LINK_VERBS and int(float(action.arguments[0])) >= links:
                 raise self.error(f"invalid link number in 'at {action}': there are only {links} links, numbered from 0")
         for stop in self.stops:

@@ -78,15 +78,16 @@ class OwnerChecker:
             self._presumed_dead |= {(name, old.owner.nodeid)} & (self._active - self._blocked)
 
     def acknowledged(self, name: str, new: OwnerRecord) -> None:
-        """Record that `new` was successfully written to the file that names the owner of service `name`."""
+        """Note that the owner record `new`, which says which node owns service `name`, was written successfully."""
         if new.state == Condition.BLOCKED.value:
             self._blocked |= {(name, new.owner.nodeid)} & self._active
 
     def changed(self, nodeid: NodeId, name: str, token: int) -> None:
         """Check a start or stop of the highly available service `name` on node `nodeid`.
 
-        For a start, `token` is the fencing token. It must not be outdated, and no other node may be running the
-        service. For a stop, `token` is 0, and the time must not be before `steady_until`.
+        For a start, `token` is the fencing token. The token must not be outdated, and no other node may be running the
+        service. For a stop, `token` is 0. A stop is a violation during a period in which the test requires all services
+        to keep running.
         """
         sim = self._sim
         text = f"service {name} {f'started with fencing token {token}' if token else 'stopped'} on node {nodeid}"

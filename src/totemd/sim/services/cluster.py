@@ -123,11 +123,11 @@ class ServiceCluster:
         elif action.verb == "service_policy":
             self._admin.set_policy(first, *rest)
         elif action.verb == "service_steady":
-            self._expect_running("all services must be running when the schedule reaches service_steady")
+            self._expect_running("some services were not running at the start of a period in which all must stay up")
             self.checker.steady_until = sim.now + first
         elif action.verb == "service_leaves":
-            rule = f"services must fail over within {first:g} s after node {action.node} fails"
-            sim.at(sim.now + first, self._expect_running, rule, action.node)
+            problem = f"some services did not fail over within {first:g} s after node {action.node} failed"
+            sim.at(sim.now + first, self._expect_running, problem, action.node)
         elif action.node in self._runners and not sim.is_calm:
             self._inject(action.verb, action.node, min(first, sim.schedule.calm_s - sim.now))
 
@@ -150,7 +150,10 @@ class ServiceCluster:
                     workload.fail()
 
     def _not_running(self, without: NodeId = 0) -> list[str]:
-        """Return the names of the services that are running nowhere, or only on node `without`."""
+        """Return the names of the services that are not running on any node.
+
+        `without` is the id of a failed node, if there is one. A service that runs only there counts as not running.
+        """
         running = {
             name
             for nodeid, runner in self._runners.items()
@@ -161,13 +164,9 @@ class ServiceCluster:
         known = {name for systemd in self._hosts.values() for name in systemd.units}
         return sorted((known if snapshot is None else snapshot.definitions.keys()) - running)
 
-    def _expect_running(self, rule: str, without: NodeId = 0) -> None:
+    def _expect_running(self, problem: str, without: NodeId = 0) -> None:
         if missing := self._not_running(without):
-            self._sim.violated(
-                "a service fails over",
-                "OWN-5",
-                f"service {missing[0]} has no new owner node, which violates this rule: {rule}",
-            )
+            self._sim.violated("a service fails over", "OWN-5", f"{problem}: {', '.join(missing)}")
 
     def finish(self) -> None:
         """At the end of a simulation, check that all services can be started. Then stop totemd-services everywhere."""
@@ -187,6 +186,6 @@ class ServiceCluster:
                     admin.take_over(name)
             within_s = RECOVERY_S + self.checker.takeover_s
             sim.run_until(sim.now + within_s, lambda: not (admin.pending or self._not_running()))
-            self._expect_running(f"all services must be running {within_s:.1f} s after the cluster has settled")
+            self._expect_running(f"some services were still not running {within_s:.1f} s after the cluster had settled")
         self._is_finished, self.checker.steady_until = True, 0.0
         self._update_runners()

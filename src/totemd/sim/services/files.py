@@ -25,7 +25,8 @@ def is_writable(store: SimulatedStore) -> bool:
 
 
 def read(store: SimulatedStore) -> Snapshot:
-    """Read the highly available services' files from a simulated replica, including unacknowledged writes."""
+    """Read the definitions and state of all highly available services from one node's replica of the shared files."""
+    # The tree includes writes that have been applied, but not yet acknowledged to their clients.
     tree = store.replica.state.tree
     root = tree.find(ROOT)
     entries = () if root is None else tree.below(root)
@@ -69,10 +70,8 @@ class Administrator:
         attempt()
 
     def add(self, name: str, grace_s: float, stop_s: float, watchdog_s: float, prefer: float, failback: float) -> None:
-        """Define a highly available service, or replace its settings.
-
-        `prefer` is the id of its preferred node. That id also becomes part of the name of the service's systemd unit.
-        """
+        """Define a highly available service, or replace its settings. `prefer` is the id of its preferred node."""
+        # The unit name includes `prefer`, so a new preferred node also changes the service's resources.
         resources, terms = Resources((f"{name}-{prefer:g}.service",)), Terms(grace_s, stop_s, int(watchdog_s))
         new = Definition(resources, terms, (int(prefer),), failback=bool(failback))
 

@@ -71,7 +71,7 @@ class SimulatedWitness:
     # Messages
 
     def ask(self, life: Daemon, request: Request) -> None:
-        """Send a node's request to the witness."""
+        """Send `request` from the simulated daemon `life` to the witness."""
         for at in self._arrivals(life, reply=False):
             self._sim.at(at, self._serve, life, request.encode())
 
@@ -131,7 +131,7 @@ class SimulatedWitness:
                 if version < request.config_version and not reverted:
                     text = (
                         f"node {holder} gave the witness's vote back too early: "
-                        f"node {nodeid} still had the outdated configuration version {version} on disk"
+                        f"node {nodeid} could now take the vote and run with outdated configuration version {version}"
                     )
                     self._sim.violated("release after catching up", "WIT-8", text)
 
