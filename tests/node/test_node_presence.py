@@ -128,7 +128,7 @@ def test_a_frozen_store_is_disconnected_but_not_for_a_stall_of_the_daemon(daemon
     world.run(daemon_stalls_s + 1.4)
     assert client.session.closing is None
     world.run(0.7)
-    assert client.session.closing == "the client missed its heartbeat deadline (no presence_confirm request)"
+    assert client.session.closing == "the client is presumed hung because it missed its heartbeat deadline"
     assert Client(world, 1).confirm() == (0, [])
 
 

@@ -65,10 +65,10 @@ class Batching:
         wake_for_messages: Callable[[bool], object],
         idle_s: Callable[[], float] = float,
     ) -> None:
-        """Start with batching turned off.
+        """Set up the batching of incoming ring messages, which saves wake-ups on a busy host. It starts turned off.
 
-        `waited_s` returns the total time that this process has waited for a CPU. `wake_for_messages` turns wake-ups for
-        incoming messages on or off. `idle_s` returns the total idle time of the host's CPUs.
+        Two callbacks measure how busy the host is: `waited_s` returns this process's total wait for a CPU, and `idle_s`
+        the total idle time of all CPUs. `wake_for_messages` sets whether each incoming message wakes the daemon.
         """
         self._waited_s = waited_s
         self._idle_s = idle_s

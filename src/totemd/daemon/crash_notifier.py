@@ -88,9 +88,10 @@ def _bind(sender: socket, source: tuple[object, ...]) -> int | None:
 
 
 def act_as_init(daemon: int) -> list[int]:
-    """Act as a container's init process: forward signals to the daemon and reap orphans.
+    """Install the signal handlers of a container's init process: forward signals to the daemon, reap orphans.
 
-    Return an empty list at once. When the daemon exits, a signal handler appends the exit status to that list.
+    `daemon` is the daemon's pid. Return a list that the caller can poll to wait for the daemon's exit: it is empty
+    while the daemon runs, and then holds the exit status.
     """
     import signal
 
@@ -117,10 +118,10 @@ def act_as_init(daemon: int) -> list[int]:
 
 
 def main(channel: str, daemon: str = "") -> int:
-    """Run the crash notifier process and return its exit status.
+    """Run the helper process that tells the other nodes if the daemon crashes. Return the helper's exit status.
 
-    As PID 1 of a container, the notifier returns the daemon's exit status. If a signal killed the daemon, the status is
-    128 plus the signal number.
+    If totemd is started as PID 1 of a container, the helper acts as init and the daemon runs as its child. The helper
+    then exits with the daemon's status, or with 128 plus the number of the signal that killed the daemon.
     """
     exit_statuses = act_as_init(int(daemon)) if daemon else [0]
     will = wait(socket(fileno=int(channel)))

@@ -139,7 +139,10 @@ class Driver:
             self._clients.flush()
 
     def _may_delay_messages(self, now: float) -> bool:
-        """Return whether messages may wait in the sockets for a few milliseconds without holding up the ring."""
+        """Return whether incoming multicasts can stay unread for a few milliseconds without holding up the ring.
+
+        Reading them later, in one batch, saves CPU time.
+        """
         core = self._node.ring.core
         if not in_force(core):
             return False

@@ -47,9 +47,9 @@ class Stalls:
         self.on_stall(length_s, what)
 
     def look(self, now: float) -> None:
-        """Measure how long the daemon has waited for CPU, memory and disk, and schedule the next measurement.
+        """Trigger the periodic sampling of CPU, memory and disk wait times, and schedule the next sample.
 
-        The `on_sample` callback does the measuring. The figures help to explain why the event loop stalled.
+        The samples help to explain event loop stalls.
         """
         self.sample_at = now + SAMPLE_INTERVAL_S
         self.on_sample()

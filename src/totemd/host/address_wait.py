@@ -45,8 +45,8 @@ def wait_for_own_address(
 ) -> Found:
     """Block, without a timeout, until this host has the node's IP address.
 
-    - `find` is called repeatedly, and returns (address, result). Once the address can be bound, this function returns
-      the result.
+    - `find` is called repeatedly. It returns the address and a value of the caller's choice, such as the parsed
+      configuration. This function returns that value once the address can be bound.
     - `tell` is called with progress messages.
     - `start_search` is called once if the address is missing. It asks the other nodes whether this node has been given
       a new address.

@@ -28,7 +28,10 @@ _USUAL_PAD_BYTES: Final = 128 * 1024
 
 
 def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
-    """Make the C library keep up to `kept_bytes` of free memory, if it supports mallopt."""
+    """Make malloc keep up to `kept_bytes` of freed memory for reuse, instead of returning it to the kernel.
+
+    This avoids page faults when handling large messages. Do nothing if the C library has no mallopt.
+    """
     with suppress(AttributeError):
         choose = ctypes.CDLL(None).mallopt
         choose(_MMAP_THRESHOLD, LARGE_BYTES)

@@ -31,7 +31,11 @@ class Generation:
     """
 
     def __init__(self, device: Path) -> None:
-        """Map the vmclock page. Raise OSError or ValueError if it is not available."""
+        """Map the memory page through which the hypervisor reports that this VM was cloned or restored.
+
+        `device` is the kernel's vmclock device, which exposes that page. Raise OSError if it cannot be mapped, or
+        ValueError if its header is invalid.
+        """
         descriptor = os.open(device, os.O_RDONLY | os.O_CLOEXEC)
         try:
             page = mmap.mmap(descriptor, mmap.PAGESIZE, mmap.MAP_SHARED, mmap.PROT_READ)
@@ -39,7 +43,7 @@ class Generation:
             os.close(descriptor)
         magic, size, _, flags = _HEAD.unpack_from(page)
         if magic != _MAGIC or size < _HEAD.size:
-            raise ValueError(f"{device} is not a vmclock device: its header has the wrong magic number or size")
+            raise ValueError(f"cannot detect VM snapshot restores: {device} reports a wrong magic number or size")
         has_generation = flags & _HAS_GENERATION and size >= _GENERATION_AT + _WORD
         self._words = memoryview(page).cast("Q")
         self._at = (_GENERATION_AT if has_generation else _MARKER_AT) // _WORD

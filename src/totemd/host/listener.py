@@ -93,10 +93,10 @@ def _lock_file(path: Path, opened: ExitStack) -> bool:
 
 
 def _lock_directory(path: Path, opened: ExitStack) -> bool:
-    """Lock the directory of the Unix socket `path`, for mutual exclusion with older totemd releases.
+    """Try to lock the directory of the Unix socket `path`. Return whether this daemon may use the socket.
 
-    Return False if another daemon is using the socket. If the directory stays locked but nothing listens on the socket,
-    return True after a short wait, without the lock.
+    Older totemd releases rely on this lock to detect a running daemon. The result is False only if another process
+    holds the lock and the socket has a listener. A lock without a listener is ignored after a short wait.
     """
     # Older versions have no lock file: they lock the directory, and detect this daemon only by that lock. Anyone who
     # can read a directory can lock it, so the holder counts as a daemon only if it also listens.

@@ -56,8 +56,8 @@ class Pressure:
     def look(self) -> float:
         """Return the daemon's average scheduling delay since the last call, in seconds.
 
-        Call this regularly. `Pressure.during` attributes all waiting time since the last call to a stall of the daemon,
-        so rare calls would inflate its figures.
+        Also take a new baseline of the CPU, memory and disk wait times. Call this regularly, so that old waits are not
+        blamed for the next event loop stall.
         """
         waits = self._cpu_waits()
         self._before = self._waited_s(waits)
@@ -85,9 +85,10 @@ class Pressure:
         return self._cpus * time.monotonic() - busy_s
 
     def during(self, length_s: float) -> dict[str, float]:
-        """Return how much of a daemon stall was spent waiting for CPU, memory and disk, in percent per resource.
+        """Estimate the percentage of an event loop stall that was spent waiting for each of CPU, memory and disk.
 
-        `length_s` is the duration of the stall. Waiting time is counted since the last call of `during` or `look`.
+        `length_s` is the duration of the stall, which has just ended. The estimate can be too high, because it includes
+        all waiting since the last sample taken before the stall.
         """
         before, self._before = self._before, self._waited_s(self._cpu_waits())
         waited = {name: waited_s - before.get(name, waited_s) for name, waited_s in self._before.items()}
@@ -96,8 +97,8 @@ class Pressure:
     def _waited_s(self, waits: tuple[int, int] | None) -> dict[str, float]:
         """Return the total seconds spent waiting for CPU, memory and disk so far, keyed by resource.
 
-        The CPU total is taken from `waits`, the main thread's scheduler statistics: (nanoseconds waited, times
-        scheduled), or None if they are unavailable.
+        The memory and disk totals cover the daemon's cgroup or, failing that, the whole host. The CPU total covers the
+        daemon's main thread. It comes from `waits`: (nanoseconds waited, times scheduled), or None if unknown.
         """
         found = {}
         if waits is not None:

@@ -38,7 +38,10 @@ STATUS_SIZE_MAX: Final = 1000
 
 
 def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) -> None:
-    """Notify the service manager, if NOTIFY_SOCKET is set. Block for at most `wait_s`."""
+    """Send status lines such as "READY=1" to systemd, like sd_notify(3).
+
+    Block for at most `wait_s` seconds. Do nothing if NOTIFY_SOCKET is not set.
+    """
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
         return

@@ -45,8 +45,9 @@ class StateDirectory:
             seq = 0
         elif len(data) != _RING_SEQ.size:
             raise MachineError(
-                f"{self._ring_file} has {len(data)} bytes instead of 8: the node's last ring number is lost. Make sure "
-                "that this node id is unique in the cluster, then remove the damaged file and start again"
+                f"{self._ring_file} has {len(data)} bytes instead of 8: the node's last ring number is lost. "
+                "Ring ids consist of a node id and this number, and must not repeat. Make sure that no other node "
+                "has this node's id, then remove the damaged file and start again"
             )
         else:
             (seq,) = _RING_SEQ.unpack(data)

@@ -50,7 +50,7 @@ def forget(arguments: Namespace) -> int:
         "If that cluster still needs the witness, failover between its nodes will stop working."
     )
     if not arguments.yes and not ask_yes_no(f"{warning}\nDelete the record? [y/N] "):
-        raise CommandError(f"the record of {label} was not deleted; confirm with --yes")
+        raise CommandError(f"not confirmed: to make this witness stop serving {label}, repeat with --yes")
     ask_server(arguments.state_dir, "forget", bytes.fromhex(cluster["id"]))
     print_result(arguments, f"Deleted the record of {label}.", id=cluster["id"], cluster_name=cluster["name"])
     return EXIT_OK

@@ -60,8 +60,9 @@ def takeover(arguments: Namespace) -> int:
         "if it is still running, both nodes have quorum (split brain)."
     )
     if not arguments.yes and not ask_yes_no(f"{warning}\nTake over? [y/N] "):
-        raise CommandError(f"nothing was changed. {warning} Confirm with --yes")
+        raise CommandError(f"the takeover was not confirmed. {warning} To take over, repeat the command with --yes")
     progress(arguments, "asking the witness for its vote")
     ask(arguments, requests.cluster_witness_takeover(), arguments.timeout)
-    print_result(arguments, "This node now holds the witness's vote and continues with its own data.", changed=True)
+    text = "This node now holds the witness's vote. Changes that the other node made while it ran alone are discarded."
+    print_result(arguments, text, changed=True)
     return EXIT_OK

@@ -26,7 +26,8 @@ def add_host_commands(witness: argparse.ArgumentParser) -> None:
         "status",
         "witness.host_commands:status",
         "list the clusters that this witness serves",
-        "List the clusters that this witness serves, which nodes are connected, and which have current data.",
+        "List the clusters that this witness serves. For each, show which nodes are connected and which have "
+        "an up-to-date replica of the shared files.",
         "Exit status: 0 done, 1 the witness is not running or a cluster's record is unusable, 64 usage error.",
     )
     forget = actions.add(
@@ -105,8 +106,9 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
     actions.add(
         "status",
         "witness.node_commands:status",
-        "show the witness and which nodes have current data",
-        "Show the witness's address, whether this node is connected to it, and which nodes have current data.",
+        "show the state of the cluster's witness",
+        "Show the witness's address, whether this node is connected to it, and which nodes have "
+        "an up-to-date replica of the shared files.",
         status_exit,
     )
     remove = actions.add(
@@ -114,8 +116,8 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
         "witness.node_commands:remove",
         "remove the witness from the cluster",
         "Remove the witness from the cluster's configuration. Afterwards, quorum needs both nodes.",
-        "Both nodes must be running, but the witness may be down.\n"
-        f"The witness is also removed automatically when a third node joins.\n{CHANGE_EXIT_HELP}",
+        "To remove the witness, both cluster nodes must be running. The witness itself\nmay be down.\n"
+        f"When a third node joins, the witness is removed automatically.\n{CHANGE_EXIT_HELP}",
     )
     _add_timeout(remove)
     takeover = actions.add(

@@ -111,7 +111,10 @@ class Server:
             connection.socket.sendall(framed(reply.encode()))
 
     def _authenticate(self, peer: socket.socket) -> WitnessLogin:
-        """Read and return the peer's login message, after verifying that the peer owns the matching private key."""
+        """Read and return the peer's login message, which contains its public key.
+
+        Raise OperatorError unless the peer proves that it has the matching private key.
+        """
         login = decode(receive_frame(peer, FIRST_MAX))
         if not isinstance(login, WitnessLogin):
             raise OperatorError("this port belongs to a totemd witness, which accepts only logins from cluster nodes")

@@ -249,7 +249,7 @@ def test_a_manually_changed_config_version_is_corrected(disk: Disk) -> None:
     disk.config.write_text("# mine\n" + with_version(TEXT, 6))
     state = files.look()
     assert not state.edited
-    assert "had the wrong config_version, which has been reset to 1" in state.problem
+    assert "had an edited config_version, which has been reset to the cluster's value 1" in state.problem
     assert disk.config.read_text() == "# mine\n" + TEXT
     assert not files.look().problem
 
@@ -311,7 +311,7 @@ def test_a_damaged_record_is_reported_and_kept(disk: Disk, data: bytes) -> None:
 @pytest.mark.parametrize("name", ["", "../identity", "a/b", ".new", "x" * 80])
 def test_records_have_plain_names(disk: Disk, name: str) -> None:
     files, _ = disk.open()
-    with pytest.raises(MachineError, match="invalid record name"):
+    with pytest.raises(MachineError, match="is not an allowed file name"):
         files.store(name, b"x")
 
 

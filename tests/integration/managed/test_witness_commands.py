@@ -63,7 +63,7 @@ def test_enrolment_removal_and_retirement(machines, witness):
     settled([hake, ling])
     assert "(used)" in witness.ctl("join", text=invitation, status=1)
     assert "was removed from the cluster earlier" in hake.run("config", "rollback", str(version - 1), status=1)
-    assert "confirm with --yes" in witness.ctl("forget", "sea", status=1)
+    assert "repeat with --yes" in witness.ctl("forget", "sea", status=1)
     # A node whose removal notice was lost would reconnect within this time.
     time.sleep(ANSWER_TIMEOUT_S)
     witness.ctl("forget", "sea", "--yes")
@@ -88,7 +88,7 @@ def test_takeover_a_reinstalled_witness_and_leaving(machines, witness):
     hake.stop(9)
     ling.start()
     wait_for_state("stale", ling.socket)
-    assert "Confirm with --yes" in ling.run("witness", "takeover", status=1)
+    assert "repeat the command with --yes" in ling.run("witness", "takeover", status=1)
     assert not ling.status()["quorate"]
     # The witness refuses for a few seconds after the holder's last request.
     wait_until(lambda: "now holds" in ling.run("witness", "takeover", "--yes", status=None), 30, "the takeover")

@@ -256,7 +256,7 @@ def test_a_reply_that_fits_no_frame_is_an_error() -> None:
         world.cmap.set_value(f"key.{number}", b"x" * CMAP_VALUE_MAX)
     code, text = world.client().refused("cmap_list")
     assert code == "too_big"
-    assert "the reply does not fit into one frame" in text
+    assert "cannot send its reply to this request" in text
 
 
 @pytest.mark.parametrize(

@@ -315,8 +315,8 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
             "info",
             "IPC",
             f"also listening for libqb clients on socket files in {directories}, because "
-            f"{SOCKET_FILES_MARKER} exists. Under systemd, totemd's unit then needs PrivateTmp=no and "
-            "ReadWritePaths=/run",
+            f"{SOCKET_FILES_MARKER} tells libqb not to use abstract sockets. If totemd runs under systemd, "
+            "make sure that its unit sets PrivateTmp=no and ReadWritePaths=/run",
         )
         for problem in sockets.make_files(DIRECTORIES):
             node.log("warning", "IPC", f"libqb clients that use socket files cannot connect: {problem}")

@@ -1,8 +1,8 @@
-"""Finds out from the other nodes whether this node's IP address was changed while it was stopped.
+"""Finds out whether the cluster's corosync.conf gave this node a new IP address while it was stopped.
 
-The daemon does this at startup, while its configured address is missing from the host. It authenticates to the other
-nodes and downloads the cluster's current configuration, without joining a ring. See protocol/, chapter "Changing a
-node".
+The daemon checks this at startup if no interface has the address in its local corosync.conf. Using the addresses that
+the host does have, it authenticates to the other nodes and downloads the current configuration, without joining a ring.
+See protocol/, chapter "Changing a node".
 """
 
 import os

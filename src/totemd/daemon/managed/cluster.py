@@ -180,7 +180,7 @@ class ClusterFront:
             witness = self.configuration.quorum.witness
             if witness is None:
                 raise OperatorError("this cluster has no witness")
-            what = f"the witness at {witness.address} is removed"
+            what = f"removal of the witness at {witness.address} from the cluster"
             outcome = await self._proposer.propose("edit", lambda base: drop_witness(base.text), who=who, what=what)
             self._check_accepted(outcome)
             return {"id": witness.ident.hex(), "address": witness.address, "version": outcome.version}
@@ -260,7 +260,7 @@ class ClusterFront:
         if early:
             raise OperatorError(
                 f"{', '.join(early)}: an earlier version of totemd runs there, which knows one network only; install "
-                "this version there first, so that it can use a second link"
+                "the same totemd version as on this node everywhere, then add the link again"
             )
         trial = Trial(
             self._random_bytes(IDENT_SIZE), plan.number, {nodeid: plan.addresses[nodeid] for nodeid in members}
@@ -332,10 +332,10 @@ class ClusterFront:
         return self._removal_reply(plan, outcome)
 
     async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
-        """Prepare to remove the node named in `plan`, by lowering its quorum_votes to 1.
+        """Prepare to remove the node named in `plan`, by lowering its quorum_votes step by step until one is left.
 
-        Each change of corosync.conf takes away only one vote, so that the majorities before and after it always
-        overlap. The removal itself then takes away the last vote.
+        Each step is a separate change of corosync.conf that takes away one vote, so that the majorities before and
+        after the step always overlap.
         """
         while (node := self.configuration.node(plan.nodeid)) is not None and node.quorum_votes > 1:
             votes = node.quorum_votes - 1
@@ -359,8 +359,8 @@ class ClusterFront:
         except (OperatorError, ServiceError) as error:
             self._log(
                 "warning",
-                f"stopping the daemon on {label} because the node could not be removed "
-                f"from the cluster while running: {error}",
+                f"could not remove {label} from the cluster while it was running: {error}; "
+                "stopping its daemon now, after which the removal will continue",
             )
         self._node.set_time(trio.current_time())
         self._node.cfg.kill_node(plan.nodeid, "the node is being removed from the cluster")
@@ -428,11 +428,11 @@ class ClusterFront:
         The host sends test packets to each online member. Each reply contains a secret value, which the host must
         present as proof that the reply arrived.
 
-        Return the test instructions, and the secret values expected for link 0. The values for other links depend on
-        the host's addresses on those links, which it reports later.
+        Return the test instructions for the host, and the secret values expected for link 0.
         """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
+        # A secret value is tied to an address, and the host reports its addresses on the other links only later.
         return order, self.proofs(order, address)
 
     def _order_for(self, number: int, port: int, further: tuple[ProbeOrder, ...] = ()) -> ProbeOrder:
@@ -458,9 +458,10 @@ class ClusterFront:
         )
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Compute the secret values that a joining host must present to prove that it can receive packets at `address`.
+        """Compute the secret values by which a joining host proves that it can receive packets at `address`.
 
-        The host learns them by sending test packets to the members listed in `order`: each reply contains one value.
+        `order` holds the instructions for the host's network test, including which members to contact. Each of those
+        members sends its secret values to `address`, in reply to the host's test packets.
         """
         # Members whose totemd is too old to send such a secret are skipped.
         of_order = (

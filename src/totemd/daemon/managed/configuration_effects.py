@@ -142,9 +142,9 @@ class ConfigurationWriter:
             return str(error)
 
     async def _store(self, effect: StoreChange) -> None:
-        """Save the state of corosync.conf replication to disk, and tell the node whether the write succeeded.
+        """Write a file that records proposed or committed changes of corosync.conf.
 
-        `effect` gives the state file's name and content.
+        `effect` gives the file's name and content. Success or failure is reported to `Node.change_stored`.
         """
         # A failed write of corosync.conf or the key file must be repeated successfully first. The stored version may
         # hold keys that are not in the key file yet, and replacing it with a newer version would lose them.
@@ -188,7 +188,8 @@ class ConfigurationWriter:
         if backup is not None:
             self._log(
                 "warning",
-                f"corosync.conf was edited by hand and has been replaced; the edited file is saved as {backup}",
+                "manual edits of the local corosync.conf were overwritten by the cluster's configuration; "
+                f"the edited file is saved as {backup}",
             )
         return ""
 

@@ -70,9 +70,10 @@ _RECORD_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9._-]{0,63}")
 
 @record
 class FileState:
-    """The result of comparing corosync.conf with the cluster's committed configuration.
+    """The result of comparing the local corosync.conf with the cluster's committed configuration.
 
-    `problem` completes a sentence that starts with the path, or is "". An unreadable file counts as `edited`.
+    `edited` is True if the file was changed by hand or cannot be read. `problem` says what is wrong with the file, or
+    is "" if nothing is. Users see it after `path`: "/etc/corosync/corosync.conf differs from version 7 ...".
     """
 
     path: str
@@ -161,10 +162,7 @@ class ConfigurationFiles:
     def store(self, name: str, data: bytes) -> None:
         """Durably write the file `name` in STATE_DIR/changes, or delete it if `data` is empty. Raises MachineError."""
         if not _RECORD_NAME.fullmatch(name):
-            raise MachineError(
-                f"cannot store configuration state: invalid record name {name!r}: "
-                f"not allowed as a file name in {self._directory}"
-            )
+            raise MachineError(f"internal error: {name!r} is not an allowed file name in {self._directory}")
         objection = self._order.objection(name)
         if objection:
             raise MachineError(f"cannot write {self._directory / name}: {objection}")
@@ -279,8 +277,8 @@ class ConfigurationFiles:
         try:
             replace_file(self.file, corrected.encode(), *self._mode_and_owner())
         except MachineError as error:
-            return f"has the wrong config_version, which could not be reset to {version}: {error}"
-        return f"had the wrong config_version, which has been reset to {version}"
+            return f"has an edited config_version, which could not be reset to the cluster's value {version}: {error}"
+        return f"had an edited config_version, which has been reset to the cluster's value {version}"
 
     def _adopt(self, configuration: Configuration) -> None:
         assert configuration.cluster_id is not None

@@ -74,9 +74,9 @@ def _check(current: str, text: str, remedy: str) -> None:
     if replaced:
         raise ServiceError(
             Code.INVALID_PARAM,
-            f"the proposed configuration would undo the replacement of {', '.join(replaced)}, so a host with the "
-            "old disk could rejoin. Edit the current version instead, and leave the nodelist keys uuid, public_key "
-            "and replaced_in unchanged",
+            f"the proposed configuration would undo the replacement of {', '.join(replaced)} by a new host, "
+            "so the retired host could rejoin the cluster. Edit the current version instead, and leave the nodelist "
+            "keys uuid, public_key and replaced_in unchanged",
         )
     if gone:
         raise ServiceError(
@@ -182,8 +182,8 @@ class ConfigurationFront:
         async def propose() -> dict[str, object]:
             await self._check(
                 text,
-                f"Version {entry.version} was written before that node was removed: "
-                "edit the current version instead of rolling back",
+                f"Rolling back to version {entry.version} would erase the record of a node's removal: "
+                "edit the current version instead",
             )
             deferred_keys = await self._after_restart(text)
             what = f"back to version {entry.version}"
@@ -237,7 +237,7 @@ class ConfigurationFront:
         return [change.key for change in compare(self._node.configuration, parsed).kept]
 
     async def _check(
-        self, text: str, remedy: str = "Copy the list of removed nodes unchanged from the current corosync.conf"
+        self, text: str, remedy: str = "Copy the 'removed' section of the current corosync.conf into your new version"
     ) -> None:
         """Validate a proposed corosync.conf. Raises ServiceError.
 

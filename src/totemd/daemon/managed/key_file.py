@@ -45,10 +45,11 @@ class KeyFile:
         self._path_overridden = False
 
     def open(self, text: str) -> None:
-        """At startup, load the saved hash by which the daemon recognizes its own encryption key file.
+        """At startup, load the saved hash of the cluster's key file. Raise MachineError if the hash is unreadable.
 
-        The hash keeps a key rotation from overwriting an unrelated file. `text` is the content of corosync.conf, and is
-        used to detect whether --keyfile overrides the configured path. Raises MachineError.
+        A key rotation checks the file's content against this hash, to avoid overwriting an unrelated file.
+
+        Also record whether --keyfile overrides the path that is set in the corosync.conf `text`.
         """
         # A daemon started with its own key file ignores the path in the configuration.
         self._path_overridden = _configured_path(text) != self.path
@@ -96,9 +97,9 @@ class KeyFile:
         self._write_next(key_ring)
 
     def follow(self, text: str) -> None:
-        """Follow a change of totem.keyfile by copying the cluster's keys to the new path.
+        """Copy the cluster's keys to the new path if the corosync.conf `text` changes totem.keyfile.
 
-        `text` is the new corosync.conf. The daemon switches to the new path at its next start. Raises MachineError.
+        The daemon switches to that path at its next start. Raise MachineError if the keys cannot be copied.
         """
         self._next_path = self.path if self._path_overridden else _configured_path(text)
         key_ring = self._read(self.path)
@@ -161,10 +162,11 @@ class KeyFile:
 
 
 def _with_new_sending_key(found: bytes, key_ring: bytes) -> bytes:
-    """Return the key file content `found`, updated to use the cluster's new key for outgoing packets.
+    """Merge the cluster's new key for outgoing packets into this node's key file, and return the new content.
 
-    The new key is taken from `key_ring`, which is also in key file format. If either argument is malformed, return
-    `key_ring` unchanged.
+    `found` is the content of the local key file, whose previous sending key stays valid for incoming packets.
+    `key_ring` is the key file received from the cluster. If the two cannot be merged, the received file is used as it
+    is.
     """
     # The older keys in `key_ring` are ignored, because a node keeps only the old keys that it has used itself.
     with suppress(OperatorError):

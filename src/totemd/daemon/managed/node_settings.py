@@ -177,16 +177,17 @@ class NodeEditor:
                 await trio.sleep(POLL_INTERVAL_S)
 
     async def _confirm_address(self, nodeid: NodeId, wanted: NodeChange) -> None:
-        """Wait until the cluster has kept quorum with a node's new address, which rules out automatic rollback.
+        """Wait up to CONFIRM_TIMEOUT_S for the change of a node's address to become permanent.
 
-        Raise OperatorError if that does not happen, or if the address has changed again.
+        Until then, the cluster may undo the change automatically if it loses quorum. Raise OperatorError on timeout, or
+        if the node no longer has the address in `wanted`.
         """
         await self._wait_confirmed()
         if not self._changes.confirmed or self._new_settings(nodeid, wanted):
             raise OperatorError(
-                f"the node's new address {wanted.address} was set but may not stay in effect: either the cluster lost "
-                "quorum before confirming it, or the address was changed again. Keep the old address on the host, "
-                "and check the result with totemctl cluster config history"
+                f"the node's address was changed to {wanted.address}, but the change may not last. Either the cluster "
+                "then lost quorum and may undo the change automatically, or the address was changed again. "
+                "Keep the old address on the host, and check the result with totemctl cluster config history"
             )
 
     # Votes
@@ -231,9 +232,11 @@ class NodeEditor:
     # Provisional addresses
 
     async def commit_provisional(self, next_event: Callable[[], trio.Event]) -> None:
-        """Run the background task that makes local address changes cluster-wide once there is quorum.
+        """Run the background task that copies node address overrides into the cluster's corosync.conf.
 
-        These changes come from `totemctl cluster node set --without-quorum`. Obsolete ones are discarded.
+        `totemctl cluster node set --without-quorum` stores such an override on this host only. It is copied once the
+        cluster has quorum, or discarded if corosync.conf no longer has the address that it overrides.
+
         `next_event()` returns an event that is set at the next change of membership, quorum or configuration.
         """
         propose_at = 0.0
@@ -271,7 +274,7 @@ class NodeEditor:
     async def _commit_addresses(self, pending: list[ProvisionalAddress]) -> None:
         def compose(base: Change) -> str:
             if not applicable(base.text, pending):
-                raise AlreadyCompleted("another node has already committed the new node addresses")
+                raise AlreadyCompleted("nothing to do: another node has already updated the addresses in corosync.conf")
             return with_addresses(base.text, pending)
 
         self._check_releases()

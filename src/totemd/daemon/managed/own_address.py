@@ -22,10 +22,13 @@ QUERY_S: Final = 5.0
 
 
 def own_node(text: str, state_dir: Path, option: str | None) -> str | None:
-    """Find this host's nodelist entry in the corosync.conf `text`, and return a --node value that selects it.
+    """Return the --node value that selects this host's nodelist entry in the corosync.conf `text`.
 
-    `option` is the user's --node value, or None. If `option` matches no entry, search by this host's uuid and return
-    the node id found. In all other cases, return `option` unchanged.
+    `option` is the user's --node value, or None. The result is the first of these that applies:
+
+    - `option`, if it matches a node's name, id or address.
+    - The id of the node that has this host's uuid.
+    - `option` unchanged, even if it is None.
     """
     nodes = EditedText(text).nodes
     naming = ("name", "nodeid", "ring")
@@ -56,9 +59,10 @@ class AddressSearch:
         self.advice = address_advice(configuration.local)
 
     def poll(self) -> None:
-        """Continue asking the other nodes for this node's new address, without blocking.
+        """Check, without blocking, whether the other nodes have a newer corosync.conf with changed node addresses.
 
-        Raises MachineError if their answer cannot be stored.
+        This node may have been given a new address while it was stopped. Any changes are saved in the state directory;
+        raise MachineError if that fails.
         """
         if time.monotonic() >= self._next_query_at:
             self._ask_again()
@@ -78,8 +82,8 @@ class AddressSearch:
             store_provisional(self._state_dir, change)
             if change.nodeid == self._configuration.local.nodeid:
                 self._tell(
-                    f"another node reports that this node has the new address {change.new} "
-                    f"in configuration version {answer.version}"
+                    f"the local node's address was changed to {change.new} in version {answer.version} "
+                    "of the cluster's configuration; totemd will use the new address"
                 )
 
     def _ask_again(self) -> None:
@@ -93,7 +97,7 @@ class AddressSearch:
             self._query = AddressQuery(self._configuration, load_identity(self._state_dir))
 
     def close(self) -> None:
-        """Stop asking the other nodes for this node's current IP address, so that the ring's port is free."""
+        """Close the socket used to ask other nodes for a newer corosync.conf, so that the ring can bind its port."""
         if self._query is not None:
             self._query.close()
             self._query = None

@@ -36,9 +36,10 @@ def log_files(configuration: Configuration) -> list[str]:
 
 
 class PathAllowlist:
-    """Restricts the log file paths and the state directory that the cluster's corosync.conf may set on this host.
+    """Restricts the log file paths and the state directory that the cluster's corosync.conf may set on a host.
 
-    Raises MachineError if the state directory cannot be read or written.
+    The allowed log paths are saved in a file, to survive restarts. The constructor and `open` raise MachineError if
+    they cannot read or write that file.
     """
 
     def __init__(self, state_dir: Path) -> None:
@@ -50,11 +51,11 @@ class PathAllowlist:
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
-        """Record, at daemon startup, the local paths that later versions of corosync.conf may write to.
+        """At daemon startup, determine which paths future versions of corosync.conf may specify.
 
         - The state directory must remain the one in `configuration`.
-        - Log files must be under /var/log. Other log paths stay allowed only if they were configured at the first
-          start, which saves them to disk.
+        - Log files must be under /var/log, except for those already configured when the node first started in this
+          cluster. These exceptions are saved to disk.
         """
         self._state_dir = configuration.system.state_dir
         if self._allowed is None:

@@ -1,7 +1,7 @@
-"""The daemon's additional components for a managed cluster, which is one that replicates its own configuration.
+"""The daemon's additional components for a managed cluster, which replicates its own configuration.
 
-They store the configuration and handle cluster administration. Other clusters never import this module. `Managed` is
-created before the daemon, which then calls its `open`, `attach` and `run` in that order.
+They store the configuration and handle cluster administration. Other clusters never import this module. At startup, the
+daemon is given a `Managed` object and calls `Managed.open`, `Managed.attach` and `Managed.run`, in that order.
 """
 
 import os
@@ -64,9 +64,10 @@ class Managed:
         """
 
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
-        """Open the replicated configuration's files, completing any writes that a crash interrupted.
+        """Load the files that record corosync.conf changes, completing any writes that a crash interrupted.
 
-        Return {file name: content} for the files in STATE_DIR/changes. May raise MachineError or OperatorError.
+        Return {file name: content}. Raise MachineError for an I/O error. Raise OperatorError for invalid content, such
+        as a damaged file or a node uuid that is not this host's.
         """
         check_identity(configuration, self.identity)
         keyfile = None if configuration.seal is None else Path(configuration.seal.keyfile)
@@ -116,10 +117,12 @@ class Managed:
         if box is None:
             return None
         sender = configuration.node(change.proposer)
-        if self.identity is None or sender is None or sender.public_key is None or configuration.cluster_id is None:
+        if self.identity is None:
+            raise BadPacket("bad box", text=f"this node's private key is missing; restore {self._state_dir}")
+        if sender is None or sender.public_key is None or configuration.cluster_id is None:
             raise BadPacket(
                 "bad box",
-                text=f"cannot decrypt the new cluster key: node {change.proposer} or this node has no key pair",
+                text=f"corosync.conf lacks totem.cluster_id or the public_key of the sender, node {change.proposer}",
             )
         return open_box(self.identity, sender.public_key, box, box_context(configuration.cluster_id, change))
 

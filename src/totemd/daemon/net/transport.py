@@ -1,8 +1,7 @@
 """Non-blocking sending and receiving of the ring's datagrams over udp or udpu, in batches of limited size.
 
-On each wake-up the token is read first, followed by any multicasts that must be handled before it. One epoll wait
-covers both the token socket and the multicast socket. The multicasts that this node sends while it holds the token go
-out in one batch.
+One epoll wait covers both the token socket and the multicast socket. The multicasts that this node sends while it holds
+the token go out in one batch.
 """
 
 import select
@@ -245,11 +244,13 @@ class Transport:
     ) -> tuple[list[Datagram], bool]:
         """Read a batch of datagrams. Return (the datagrams, whether the sockets are known to be empty).
 
-        A token comes first in the batch. It may be returned alone if no earlier message is missing. The callback
-        `has_all_up_to(seq)` tells whether this node has every message up to the token's sequence number.
+        If a token has arrived, it is the first datagram. To forward the token sooner, reading may stop there, provided
+        that this node already has every message up to the token's sequence number. The callback `has_all_up_to(seq)`
+        checks that condition.
 
-        Pass `tokens=False` if the token socket is known to be empty, and `data=False` if the message socket is.
+        Pass `tokens=False` if the token socket is known to be empty, and `data=False` if the message socket is empty.
         """
+        # Read the token first, so that the multicasts that arrived before it are read next and can be handled in time.
         # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
         token = self.receive_token() if tokens else None
         if self._reading.is_token_enough(token, has_all_up_to, messages_wait=data):

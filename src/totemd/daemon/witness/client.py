@@ -53,7 +53,8 @@ class _Connection:
     async def run(self, answered: Callable[[Reply], None]) -> str:
         """Connect to the witness, and pass its replies to the callback `answered` until the connection ends.
 
-        Return the reason for the failure, or "" if the connection ended while idle.
+        Return an error message if the connection failed or a request went unanswered. Return "" if an established
+        connection simply ended with no request outstanding.
         """
         failure = f"no answer within {CONNECT_TIMEOUT_S:g} s"
         self._set_timeout(CONNECT_TIMEOUT_S)

@@ -118,7 +118,8 @@ class WitnessEnroller:
 
         self._invitations.tickets.use(ticket.digest, hello.witness_id)
         await self._invitations.store()
-        who, what = f"ticket {ticket.ident} of node {self._node.nodeid}", f"the witness at {hello.address} is added"
+        who = f"ticket {ticket.ident} of node {self._node.nodeid}"
+        what = f"addition of the witness at {hello.address} to the cluster"
         outcome = await self._proposer.propose("edit", compose, who=who, what=what)
         if outcome.undecided:
             return Refused("busy", (explained(outcome, self._name_of),))

@@ -23,15 +23,18 @@ async def witness_objection(node: Node, client: WitnessClient, proposed: Configu
     if reply.record is None:
         return f"{label} has no record of this node; {fix}"
     if reply.record.config_version and (old is None or old.ident != new.ident):
-        return f"{label} was removed from the cluster earlier, so its stored voting state is out of date; {fix}"
+        return (
+            f"the witness at {new.address} was removed from the cluster earlier, "
+            f"so it no longer knows which node may safely receive its vote; {fix}"
+        )
     return ""
 
 
 def _retirement_objection(node: Node, proposed: Configuration) -> str:
-    """Return why a new third node cannot replace the witness of a two-node cluster yet, or "" if it can.
+    """Check whether a two-node cluster may drop its witness, as happens when a third node joins.
 
-    While this node has the witness's tie-breaking vote, its replica of the shared files may be the only current one.
-    Without the witness, one replica is not a majority, so the files would become read-only.
+    Return an error message while this node holds the witness's tie-breaking vote, and otherwise "". A node with that
+    vote may have the only current replica of the shared files, so dropping the witness would make the files read-only.
     """
     if len(proposed.voter_keys) > 2 and node.witness is not None and node.witness.exchange.holds:
         return (

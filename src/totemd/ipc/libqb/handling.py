@@ -16,9 +16,9 @@ def demand_size(message: bytes, size: int) -> None:
 
 
 def fields(layout: Struct, message: bytes) -> tuple[Any, ...]:
-    """Unpack a libqb request's fields with the struct `layout`, which must begin with padding for the request header.
+    """Unpack the fields of a libqb request. Raise ServiceError (INVALID_PARAM) if the request is too short.
 
-    Raises ServiceError (INVALID_PARAM) if the request is too short.
+    `message` includes the request header, so the struct `layout` must skip the header with pad bytes ("x").
     """
     demand_size(message, layout.size)
     return layout.unpack_from(message)

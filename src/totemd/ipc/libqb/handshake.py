@@ -42,7 +42,7 @@ def decode_request(data: bytes) -> int:
 def accept(kind: ConnectionType, message_max: int, connection: int, *paths: str) -> bytes:
     """Encode the libqb handshake reply that accepts a client.
 
-    The last three arguments are the paths of the client's request, response and event channels.
+    `*paths` must be three file paths: those of the client's request, response and event channels.
     """
     request, response, event = (path.encode() for path in paths)
     return _REPLY.pack(AUTHENTICATE, REPLY_SIZE, 0, kind, message_max, connection, request, response, event)

@@ -39,7 +39,7 @@ class Backlog:
         return self.total_bytes > CLIENTS_BACKLOG_BYTES_MAX
 
     def largest(self, count: int) -> list["Account"]:
-        """Return the accounts of the `count` clients with the most queued output, largest first."""
+        """Return the queue size records of the `count` clients with the most unsent output, largest first."""
         return sorted(self._waiting, key=lambda account: -account.queued_bytes)[:count]
 
     def enforce(self) -> None:

@@ -31,7 +31,10 @@ class Subscription(Protocol):
 
 
 class ShutdownCaller:
-    """A placeholder by which the cfg service identifies the client that asked to shut down the daemon."""
+    """Represents a client of totemd's own socket when it asks the cfg service to shut down the daemon.
+
+    The service expects each caller to have a `push` method for events; this class discards them.
+    """
 
     def push(self, event: object) -> None:
         """Do nothing: a client that has asked to shut down the daemon needs no events from the cfg service."""
@@ -116,7 +119,7 @@ class Client:
         try:
             self._send({"id": ident, "ok": value})
         except BadFrame as error:
-            self.refuse(ident, "too_big", f"the reply does not fit into one frame: {error}")
+            self.refuse(ident, "too_big", f"the daemon cannot send its reply to this request: {error}")
 
     def refuse(self, ident: int, code: str, message: str) -> None:
         """Send an error reply to the request with the id `ident`."""

@@ -131,7 +131,7 @@ class FrameDecoder:
             if isinstance(frame, dict):
                 if _TEXT.issuperset(map(type, frame)):
                     return frame
-                text = "map keys must be strings"
+                text = "the top-level keys must be strings"
             else:
                 text = f"the top level must be a map, not {type(frame).__name__}"
         raise self._mark_broken(f"the received frame is not valid msgpack or has an unsupported structure: {text}")

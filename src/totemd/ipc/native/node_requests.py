@@ -66,7 +66,7 @@ def _untrack(services: Services, client: Client, ident: int, given: Arguments) -
     if isinstance(subscription, GroupSubscription):
         raise ServiceError(
             Code.INVALID_PARAM,
-            f"cannot untrack subscription {given['id']}: it is a process group membership; use cpg_leave instead",
+            f"cannot untrack subscription {given['id']}: it was created by cpg_join, so end it with cpg_leave",
         )
     subscription.disconnect()
     del client.subscriptions[given["id"]]

@@ -207,7 +207,7 @@ class ClusterPort(Protocol):
     def revoke(self, ticket: str, done: Done) -> None:
         """Revoke the join ticket with the id `ticket`. Pass "all" to revoke every unused ticket.
 
-        The reply has the key `tickets`.
+        The callback `done` receives the revoked tickets, under the key `tickets`.
         """
 
     def remove(self, node: str, force: bool, who: str, done: Done) -> None:
@@ -220,7 +220,8 @@ class ClusterPort(Protocol):
     def leave(self, who: str, done: Done) -> None:
         """Remove this node from the nodelist, and stop its daemon.
 
-        The reply has the node's `nodeid` and `name`, and the configuration `version`.
+        `who` names the requesting user, for the configuration history. The callback `done` receives the node's `nodeid`
+        and `name`, and the new configuration's `version`.
         """
 
     def set_node(self, change: NodeChange, who: str, done: Done) -> None:

@@ -16,7 +16,10 @@ _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
 
 class _Watch:
-    """A totemd-files client's registration for keepalive monitoring, which ends when the client disconnects."""
+    """A subscription under which the daemon expects regular heartbeats from the local totemd-files process.
+
+    It ends when that process disconnects.
+    """
 
     def __init__(self, presence: PresencePort, pid: int) -> None:
         self._presence = presence
@@ -28,9 +31,7 @@ class _Watch:
 
 def _presence(services: Services) -> PresencePort:
     if services.presence is None:
-        raise ServiceError(
-            Code.NOT_SUPPORTED, "cannot monitor the client's liveness: this node has no failure detector"
-        )
+        raise ServiceError(Code.NOT_SUPPORTED, "this daemon does not support monitoring its clients with heartbeats")
     return services.presence
 
 
@@ -40,7 +41,7 @@ def _watch(services: Services, client: Client, ident: int, given: Arguments) -> 
     if not presence.watch(
         pid,
         given["timeout_ms"] / 1000,
-        lambda: client.close("the client missed its heartbeat deadline (no presence_confirm request)"),
+        lambda: client.close("the client is presumed hung because it missed its heartbeat deadline"),
     ):
         raise ServiceError(Code.EXIST, f"liveness monitoring (presence_watch) is already active for process {pid}")
     client.subscriptions[ident] = _Watch(presence, pid)
@@ -53,22 +54,23 @@ def _confirm(services: Services, client: Client, ident: int, given: Arguments) -
 
 
 def _poll(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    endpoint = client.groups.get(given["prefix"] + given["instance"])
+    group = given["prefix"] + given["instance"]
+    endpoint = client.groups.get(group)
     if endpoint is None:
         raise ServiceError(
             Code.NOT_EXIST,
-            "lease_poll: the client must first join the process group; "
-            "the group's name is the 'prefix' argument followed by the 'instance' argument",
+            "cannot poll the leader election: this client is not a candidate. "
+            f"To become one, join the process group {group.decode(errors='replace')!r}",
         )
     if services.contenders is None:
-        raise ServiceError(Code.NOT_SUPPORTED, "this daemon does not support the lease_poll request")
-    evict = partial(client.close, "the client missed its heartbeat deadline (no lease_poll request)")
+        raise ServiceError(Code.NOT_SUPPORTED, "this daemon does not support leader elections")
+    evict = partial(client.close, "the client is presumed hung because it stopped polling its leader election")
     return services.contenders.poll(endpoint, given["prefix"], given["timeout_ms"] / 1000, evict)
 
 
 def _report(services: Services, client: Client, ident: int, given: Arguments) -> object:
     if len(given["store"]) not in (0, IDENT_SIZE):
-        raise BadRequest(f'witness_report: argument "store" must be empty or have {IDENT_SIZE} bytes')
+        raise BadRequest(f'invalid file system id in argument "store": expected 0 or {IDENT_SIZE} bytes')
     given["state"] = StoreState(given["state"])
     return asdict(StoreView() if services.witness is None else services.witness.report(StoreReport(**given)))
 

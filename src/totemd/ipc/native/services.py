@@ -55,7 +55,8 @@ class NoSharedBuffers:
 
 def _reject_unencrypted() -> None:
     raise ServiceError(
-        Code.NOT_SUPPORTED, "this ring is unencrypted or uses knet: there is no encryption session to renew"
+        Code.NOT_SUPPORTED,
+        "this ring is unencrypted or uses knet: only encrypted udp and udpu rings have session keys to renew",
     )
 
 

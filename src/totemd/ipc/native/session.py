@@ -4,14 +4,15 @@
                                                                          |
     caller: bytes to write <-- take_output() <-- outbox <-- replies, subscriptions' events
 
-If the send queue is full, a multicast that asks for no reply waits here, as do all later requests. The session is then
-`blocked`, and appears in `Services.resumable` when it should retry.
+A client that multicasts without asking for a reply cannot be told that the ring's send queue is full. The session
+therefore holds that multicast, and all later requests, until there is room. Meanwhile it is `blocked`. It appears in
+`Services.resumable` when it should retry.
 
 The caller must:
 
 - Pass every byte that it reads to `receive`, in order.
 - Write what `take_output` returns, in order, and report it with `written`.
-- While `has_pending_input`, stop reading from this client and call `resume` on its next turn.
+- While `has_pending_input`, stop reading from this client and call `resume` after serving the other clients.
 - While the session is `blocked`, stop reading too, and call `resume` when it is resumable.
 - Once `closing` is set, write what the socket takes without blocking, close it, and call `closed` as it would after a
   disconnect (never while a service is delivering an event).

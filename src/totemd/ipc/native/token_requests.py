@@ -21,7 +21,7 @@ Unprivileged requests (`Request.for_readers`) are not listed, because they need 
 
 CHANGES: Final = {
     "readmit": ("operator", "API token {token} requested the readmission of node {nodeid}"),
-    "pause": ("operator", "API token {token} requested a pause of {seconds} s"),
+    "pause": ("operator", "API token {token} announced that this host will be paused for up to {seconds} s"),
     "reload": ("operator", "API token {token} requested a reload of the configuration"),
     "kill": ("admin", "API token {token} requested that node {nodeid} be stopped"),
     "shutdown": ("admin", "API token {token} requested a shutdown"),
@@ -53,7 +53,10 @@ def authorize(services: Services, client: Client, request: Request, given: Argum
         return
     role, change = CHANGES.get(request.name) or (QUERIES.get(request.name), "")
     if role is None:
-        raise ServiceError(Code.ACCESS, f"no API token may send the request {request.name}")
+        raise ServiceError(
+            Code.ACCESS,
+            f"the request {request.name} is not allowed with an API token of any role; use totemctl on a node",
+        )
     if denial := role_denial(token.name, token.role, role):
         raise ServiceError(Code.ACCESS, denial)
     if change:
