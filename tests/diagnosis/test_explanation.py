@@ -186,7 +186,11 @@ def test_a_full_disk_and_a_bad_config_are_reported_until_fixed(cluster):
     node.configuration_read("line 3: no section totme", cluster.now)
     cluster.run(1.0)
     disk, file = cluster.explained(1)
-    assert (disk.cause, disk.nodes, disk.remedy) == ("disk", (2,), "free disk space on node 2: df -h; df -i")
+    assert (disk.cause, disk.nodes, disk.remedy) == (
+        "disk",
+        (2,),
+        "free up disk space on node 2; to see which disk is full: df -h; df -i",
+    )
     assert (file.cause, file.nodes) == ("file", (2,))
     assert file.sentence.endswith("line 3: no section totme")
     node.disk_looked_at(None, cluster.now)

@@ -1,14 +1,15 @@
 """The rules for which problems cause an alert, when the alert is due, and which node sends it.
 
 Each node's alert monitor watches the cluster and applies these rules. All monitors in a partition arrive at the same
-alerts, but only the one with the lowest node id sends them. If it disappears, another resends the last minute's alerts,
-since a duplicate is better than a lost alert. A problem that only one node can see is sent by that node.
+alerts, but only the one with the lowest node id sends them. If that monitor disappears, another resends the last
+minute's alerts, since a duplicate is better than a lost alert. A problem that only one node can see is sent by that
+node.
 
 The node that sent an alert also sends the matching "resolved" notice, unless it has left. After a network split, the
 alerts from both sides therefore get resolved.
 
-Problems are deduplicated by check and subject (`Key`). One alert can cover several. A problem that clears and returns
-fires a new alert, even if its previous alert is still open. Each alert stays open until all its problems are over.
+A continuing problem fires only one alert. A problem that ends and later returns fires a new alert. One alert can cover
+several problems, and stays open until all of them are over.
 
 This module does no I/O; callers supply the current time.
 """
@@ -156,7 +157,7 @@ _ALONE: Final = 0
 
 
 class AlertPolicy:
-    """The alert policy of one node's monitor: it tracks problems, and decides when to alert and which node sends."""
+    """Tracks the problems that this node sees, and decides when an alert is due and which node must send it."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -283,11 +284,10 @@ class AlertPolicy:
         """Update the timers that decide when a reported problem counts as over.
 
         `present` holds the problems that exist now. A timer starts when a problem disappears. If the problem returns
-        before the timer expires, the timer is cancelled and no new alert fires.
-
-        After expiry, a recurrence fires a new alert. The old alert may still be open then, because one alert can cover
-        several problems.
+        before the timer expires, the timer is cancelled and no new alert fires. If the problem returns later, it fires
+        a new alert.
         """
+        # An alert can cover several problems, so it may still be open when one of them recurs and fires a new alert.
         alerted = self._alerted_keys(now)
         open_alerts = Counter(key for trouble in self._open.values() for key in trouble.keys)
         self._clears_at = {

@@ -70,11 +70,7 @@ def is_local(keys: Collection[Key]) -> bool:
 
 
 def check_of(key: Key) -> str:
-    """Return the kind of problem, such as "quorum", from an alert's deduplication key.
-
-    The kind is usually the id of the failed health check. Some checks can fail for several independent reasons, and
-    each of those reasons is a kind of its own.
-    """
+    """Return the kind of problem, such as "quorum" or "absent", from an alert's deduplication key."""
     return key[0].removeprefix(LOCAL).partition("/")[0]
 
 

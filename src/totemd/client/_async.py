@@ -396,7 +396,8 @@ class Client(BaseClient):
     def post_now(self, group: Group, data: bytes, only: int | None) -> bool:
         """Send `data` to `group` without waiting. Return False if nothing could be sent.
 
-        This implements `Group.post_now`. If `only` is given, it is the id of the one node that needs the message.
+        If `only` is a node id, the message goes only to the group members on that node. A daemon that does not support
+        such unicasts sends the message to the whole group instead.
         """
         connection = self._connection
         if connection is None or not connection.may_post:

@@ -159,7 +159,7 @@ class BlockingConnection(Closing):
             raise CannotConnect(where, why_not_connected(where, error, protocol.end)) from None
         except ConnectionLost as error:
             connection.close()
-            raise CannotConnect(where, f"{protocol.end.called} at {where} refused the connection: {error}") from None
+            raise CannotConnect(where, f"cannot connect to {where}: {error}") from None
         except BaseException:
             connection.close()
             raise

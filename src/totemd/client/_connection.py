@@ -50,8 +50,9 @@ _RECEIVE_SIZE_BYTES = 262_144
 
 
 class Backlog:
-    """Counts the bytes of events that the application has not read, so that socket reads can pause while there are
-    too many.
+    """The total size of the events that the application has not read yet.
+
+    While this size exceeds a limit, the client stops reading from the socket.
     """
 
     def __init__(self) -> None:
@@ -322,9 +323,9 @@ async def open_connection(
 ) -> Connection:
     """Connect to the server's Unix socket at `path`, and perform the protocol handshake.
 
-    `name` identifies this client, and `end` says whether the server is totemd or totemd-files. `backlog` counts the
-    bytes of unread events. With `keepalive`, quorum subscriptions request periodic messages in order to detect a frozen
-    daemon.
+    `name` identifies this client, and `end` says whether the server is totemd or totemd-files. `backlog` is the counter
+    object that tracks the size of unread events, for flow control. With `keepalive`, quorum subscriptions request
+    periodic messages in order to detect a frozen daemon.
 
     Raises CannotConnect if the connection fails, and ProtocolError if the server's reply is invalid. Raises Refused
     (code "access") if the user lacks permission.
@@ -342,7 +343,7 @@ async def open_connection(
     except OSError as error:
         raise CannotConnect(path, why_not_connected(path, error, end)) from None
     except ConnectionLost as error:
-        raise CannotConnect(path, f"{end.called} at {path} refused the connection: {error}") from None
+        raise CannotConnect(path, f"cannot connect to {path}: {error}") from None
 
 
 async def _hello(stream: LocalStream, protocol: ClientProtocol) -> Welcome:

@@ -70,7 +70,10 @@ async def poll_lease(
 
 
 class Follower:
-    """A client that watches a file or directory in the shared files, and can update files with compare-and-swap."""
+    """Watches the shared files that record who leads an election or runs a highly available service.
+
+    Candidates also use this class to claim such a role, by updating the role's file with compare-and-swap.
+    """
 
     def __init__(
         self,
@@ -80,10 +83,12 @@ class Follower:
         failed: Failed = lambda error: None,
         trusted: Callable[[Sequence[FileEntry]], Sequence[FileEntry]] = lambda entries: entries,
     ) -> None:
-        """Prepare to watch the shared files at or below `path`, rereading them after each change or write.
+        """Prepare to watch the shared files at or below `path`, and to reread them whenever they may have changed.
 
         `observe(files, started, now)` is called after each read. `files` maps each path to (version, content), and
         `started` is the time at which the read began.
+
+        `failed(error)` is called when connecting, reading or writing fails unexpectedly.
 
         `trusted(entries)` filters the directory listing. Files that the filter omits are reported with empty content.
         """

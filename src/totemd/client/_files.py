@@ -169,9 +169,9 @@ class Files(Closing):
             begin, more = False, contents.more
 
     def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """Return the entries at or below `path` as they were at the wall-clock time `time_ns`. Requires root.
+        """Return the old versions of the entries at or below `path` that were changed or removed after `time_ns`.
 
-        Files, directories and links that are unchanged since then are left out.
+        Each version shows a file, directory or link as it was at that wall-clock time. Requires root.
         """
         return run_plan(_plans.old_at(path, time_ns), self.call)
 

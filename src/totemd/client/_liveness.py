@@ -30,9 +30,9 @@ class Liveness:
 
     @property
     def timeout_s(self) -> float | None:
-        """Seconds of silence after which the client must treat the daemon as frozen, and call `suspend`.
+        """Seconds that the daemon may stay silent before the client tells its subscribers that quorum is lost.
 
-        None if no keepalive has arrived yet, or if no subscription currently reports quorum.
+        None if no keepalive has arrived yet, or if no subscriber currently believes that this node has quorum.
         """
         return self._timeout_s if self._latest and self._quorate() else None
 

@@ -119,7 +119,7 @@ class Lease:
     def is_held(self) -> bool:
         """Return whether the lock is guaranteed to be held now."""
         if not self.lost and self.until <= clock():
-            self.lost = f"its lease could not be renewed for {self.lease_s:g} s"
+            self.lost = f"the lock could not be renewed for {self.lease_s:g} s"
         return not self.lost
 
 
@@ -148,7 +148,11 @@ def _renew_first(name: str, token: int, lease_s: float) -> Plan[None]:
     except TotemdClientError as error:
         with suppress(TotemdClientError):
             yield files.lock_release(name, token)
-        raise Refused("locked", f"lock {name!r} was granted, but its lease could not be renewed: {error}") from None
+        raise Refused(
+            "locked",
+            f"lock {name!r} was not acquired: it was granted after a wait, "
+            f"but the check that it had not already expired failed: {error}",
+        ) from None
 
 
 def keep(lease: Lease, now: Callable[[], float] = clock) -> Plan[None]:

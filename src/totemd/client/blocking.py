@@ -194,8 +194,8 @@ class BlockingClient(BlockingConnection):
     def settle(self, timeout_s: float | None = None) -> None:
         """Wait until the daemon has queued all messages that were sent with `BlockingGroup.post`.
 
-        Call this before making other requests. The daemon handles requests in order, so a request can time out while
-        earlier messages wait for room in the send queue.
+        If you have posted messages, call this before making another kind of request. The daemon handles requests in
+        order, so that request could otherwise time out while the messages wait for room in the send queue.
 
         Raises TryAgain after `timeout_s`. Raises Refused if the daemon rejected a message. Raises ConnectionLost if the
         connection failed before all messages were confirmed.

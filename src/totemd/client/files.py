@@ -142,9 +142,11 @@ class OldPart:
 class PastEntry:
     """An earlier state of a file, directory or symbolic link, from the history of the shared files.
 
+    Versions are values of a counter that increases with every change to the file system.
+
     - `ident`, `parent`: the ids of the entry and of its directory, comparable to inode numbers.
-    - `until_version`: the file system's change counter when this state was replaced.
-    - `same_as`: the file's current version number, or 0 if the file no longer has this content.
+    - `until_version`: the version at which this state was replaced.
+    - `same_as`: if the content is the same as in the file's current version, the number of that version; otherwise 0.
     """
 
     number: int
@@ -184,8 +186,8 @@ class HistoryPart:
     """One page of the list of file changes since a requested time, as returned by `history`.
 
     - `after`: the cursor with which to request the next page; 0 on the last page.
-    - `version`: the last known value of the file system's change counter before the requested time. Read it from the
-      first page.
+    - `version`: the version that the file system had at the requested time, as far as this node knows. Use the value
+      from the first page.
     """
 
     entries: tuple[PastEntry, ...]
@@ -471,8 +473,8 @@ def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
 def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
     """List the old versions that files at or below `path` had at the wall-clock time `time_ns`.
 
-    Only files that have since been changed or removed are listed. Returns one page. To get the next page, pass this
-    page's `after`.
+    Only files that have since been changed or removed are listed. Returns one page. To get the next page, call again
+    with `after` set to the reply's `after` field.
     """
 
     def decode(value: object) -> OldPart:
@@ -489,10 +491,12 @@ def old_content(path: str, version: int) -> Request[bytes]:
 
 
 def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Request[HistoryPart]:
-    """Return one page of this node's log of the file changes made since `time_ns`, by this node's clock.
+    """Return one page of this node's log of the file changes made since `time_ns`.
 
-    Each log entry describes a file as it was just before a change. So the oldest entry for a file shows its state at
-    `time_ns`.
+    `time_ns` is a time on this node's wall clock. Each log entry describes a file as it was just before a change, so
+    the oldest entry for a file shows its state at `time_ns`.
+
+    To get the next page, call again with `after` set to the reply's `after` field.
     """
 
     def decode(value: object) -> HistoryPart:

@@ -275,9 +275,9 @@ FAMILIES: Final = (
     Family(
         "totemd_warnings",
         ("kind",),
-        "number of warnings in `totemctl status`, by the label `kind`. For kind `refused`, the value is the number "
-        "of nodes that refuse to admit this node. For kind `kept out`, it is 1 while this node is excluded from "
-        "the ring",
+        "number of warnings in `totemctl status`, by the label `kind`. Each node that refuses to admit this node "
+        "counts as one `refused` warning. This node's own decision to stay out of the ring counts as one "
+        "`kept out` warning",
         _warnings,
     ),
     Family(

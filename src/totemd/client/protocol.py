@@ -196,16 +196,17 @@ class ClientProtocol:
         self._decoder.append(data)
 
     def take(self) -> Incoming | None:
-        """Return the next complete message from the received bytes, or None.
+        """Return the next complete message from the received bytes, or None if more bytes are needed.
 
-        Raises ProtocolError, Refused or CutOff, after which the connection is unusable.
+        Raises ProtocolError for invalid data, Refused if the server rejects the handshake, and CutOff if the server
+        disconnects this client. The connection is unusable after any of these errors.
         """
         while True:
             before = self._decoder.buffered_bytes
             try:
                 frame = self._decoder.take()
             except BadFrame as error:
-                raise ProtocolError(f"{self.end.called} sent an invalid frame: {error}") from None
+                raise ProtocolError(f"cannot decode the data from {self.end.called}: {error}") from None
             if frame is None:
                 return None
             incoming = self._read(frame, before - self._decoder.buffered_bytes)

@@ -253,8 +253,8 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
     """Ask whether nodes with a majority of the votes still count this node as a member. Return (term, nodes).
 
     - `term` is a number that changes whenever the majority is lost. If two calls return the same nonzero term, this
-      node had a majority for the whole time in between. A term of 0 means that the daemon cannot confirm a majority for
-      the caller now.
+      node had a majority for the whole time in between. A term of 0 means that the daemon cannot give this guarantee
+      now.
     - `nodes` lists the nodes that currently count this node as a member.
 
     The request also serves as a heartbeat. A client that has called `presence_watch`, as totemd-files does, is

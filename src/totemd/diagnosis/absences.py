@@ -83,7 +83,7 @@ ABSENT: Final = {
     "unknown": AbsenceTexts(
         "{nodes} is running but absent from the ring: cause unknown",
         "{nodes} are running but absent from the ring: cause unknown",
-        "run `totemctl why` on that node, and compare the logs: journalctl -u totemd",
+        "run `totemctl why` on each absent node, and look for errors in that node's log: journalctl -u totemd",
     ),
     "unseen": AbsenceTexts(
         "{nodes} has not been seen since the daemon here started",
@@ -147,7 +147,8 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
     case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
     waits = case is not None and case.state == "waiting"
     repair = (
-        f"{_CABLE}; after the repair, `totemctl cluster readmit {nodeid}` lets the node rejoin sooner"
+        f"{_CABLE}. Node {nodeid} must wait before it may rejoin; "
+        f"once the network works, end the wait with `totemctl cluster readmit {nodeid}`"
         if waits
         else _CABLE
     )
@@ -226,8 +227,8 @@ def _recorded_while_away(
 ) -> list[HistoryEvent]:
     """Return the history events that a node recorded itself shortly before and during its absence from the ring.
 
-    `left` and `joined` are the membership changes in which it left and returned. The result starts with the last ring
-    that the node was in before leaving.
+    `left` and `joined` are the membership changes in which the node left and returned. The period covered begins at the
+    last membership change before the node left.
     """
     shared = [
         each

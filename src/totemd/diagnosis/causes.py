@@ -67,7 +67,10 @@ def _is_slow(path: PathEvidence) -> bool:
 
 _SAME_ENCRYPTION: Final = "set the same secauth, crypto_cipher and crypto_hash on all nodes; restart those you change"
 _OPEN_PORT: Final = "allow the ring's UDP port in both directions (nft list ruleset; firewall-cmd --list-all)"
-_STOP_CLONE: Final = "stop the daemon on the cloned or replaced host; that host can then join as a new node"
+_STOP_CLONE: Final = (
+    "stop the daemon on the host that should not have this node id (the copy after cloning, or the old host after a "
+    "replacement); that host can then join as a new node"
+)
 
 RULES: Final = (
     Rule(
@@ -143,9 +146,10 @@ RULES: Final = (
     Rule(
         "firewall",
         lambda path: path.prohibited or (_is_one_way(path) and path.port_closed),
-        "packets to the ring's port of {who} are rejected by a firewall",
+        "Totem packets to {who} are rejected by a firewall",
         _OPEN_PORT,
-        "the firewall may be on the node's host, on a router, or on another host with the same address",
+        "the firewall may be on the node's host or on a router; "
+        "an IP address conflict could also be sending the packets to the wrong host",
     ),
     Rule(
         "multicast",

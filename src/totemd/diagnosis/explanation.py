@@ -108,7 +108,8 @@ def explain(
     """Explain the cluster's current problems or, if it is healthy, the most recent change in its state.
 
     Return at least one explanation, the most important first. `events` are the latest history events, in order. `now`
-    is the wall-clock time. Unless `all_checked` is true, the text does not claim that the cluster is healthy.
+    is the wall-clock time. Pass `all_checked=False` if some health checks could not be evaluated; the text then does
+    not claim that the cluster is healthy.
     """
     events = in_ring_order(events)
     found = current_problems(status, nodes, events, now)
@@ -402,10 +403,15 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
         sentence = f"there is no quorum ({quorum_blocker(status) or 'although enough votes are present'})"
         return [replace(found[0], sentence=f"{sentence}: {found[0].sentence}"), *found[1:]]
     if lease := lease_text(status):
-        remedy = "wait: quorum returns by itself when this node hears from enough members again, or a new ring forms"
+        withheld = status.lease is not None and bool(status.lease.withheld_by)
+        remedy = (
+            "wait: a withheld vote counts again automatically when the delay ends"
+            if withheld
+            else "wait: quorum returns by itself when this node hears from enough members again, or a new ring forms"
+        )
         lost = Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy)
         # A withheld vote is a cause. A lapsed lease is only a symptom.
-        return [lost if status.lease and status.lease.withheld_by else _unexplained(lost, status), *found]
+        return [lost if withheld else _unexplained(lost, status), *found]
     count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
     if votes.total >= votes.quorum > 0:
         return _inquorate_despite_votes(status, found)
@@ -417,7 +423,10 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
         and 0 < votes.total == sum(each.votes for each in status.members)
     ):
         sentence = f"there is no quorum: {count}; expected_votes exceeds the votes of all nodes in the nodelist"
-        remedy = "if the cluster has nodes outside the nodelist, start them; otherwise correct quorum.expected_votes"
+        remedy = (
+            "correct quorum.expected_votes; or, if it deliberately includes the votes of nodes that corosync.conf "
+            "does not list, start those nodes"
+        )
         return [Explanation("no_quorum", sentence, remedy)]
     if not found:
         why = (
@@ -432,10 +441,10 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
 
 
 def _without_witness(sentence: str, remedy: str, found: list[Explanation]) -> list[Explanation]:
-    """Explain that a two-node cluster has no quorum because this node lacks the witness's tie-breaking vote.
+    """Explain that a two-node cluster has no quorum because both the other node and the witness fail to vote.
 
-    `sentence` and `remedy` describe the witness problem. Return the diagnoses `found`, with both texts added to the
-    first diagnosis (the reason why the other node is absent).
+    `found` lists the diagnosed problems, starting with the other node's absence. `sentence` and `remedy` describe the
+    witness problem. Return the list with its first entry extended to name both causes and both remedies.
     """
     if not found:
         return [Explanation("witness", sentence, remedy)]
@@ -467,7 +476,7 @@ def _unexplained(symptom: Explanation, status: Status) -> Explanation:
 
 def _disk_failures(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
     for event in _latest_of_each(events, ("disk_failed", "disk_works"), ("disk_failed",)):
-        remedy = f"free disk space on node {event.node}: df -h; df -i"
+        remedy = f"free up disk space on node {event.node}; to see which disk is full: df -h; df -i"
         yield Explanation("disk", event.text, remedy, "", (event.node,), (event,))
 
 
@@ -681,8 +690,14 @@ def _last_change(events: Sequence[HistoryEvent], all_checked: bool) -> Explanati
     caveat = "no problem was found, but some checks could not be evaluated"
     if not changes:
         if all_checked:
-            return Explanation("nothing", "nothing is wrong, and the history shows no changes", "")
-        return Explanation("nothing", f"{caveat}; the history shows no changes", "")
+            return Explanation(
+                "nothing",
+                "nothing is wrong, and the cluster's event history shows no membership or configuration changes",
+                "",
+            )
+        return Explanation(
+            "nothing", f"{caveat}; the cluster's event history shows no membership or configuration changes", ""
+        )
     last = changes[0]
     # Quorum may have been regained because a node rejoined; if so, report the rejoin.
     came = changes[1] if last.kind == "quorum_gained" and len(changes) > 1 else last

@@ -23,13 +23,19 @@ def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Exp
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Report each node that recently failed to write a shared file, and kept the new content on its local disk."""
+    """Report each node on which a write to a shared file failed recently.
+
+    Such a node tries to save the unwritten content on its local disk, so that an administrator can recover it.
+    """
     # Only each node's latest failure is reported, and only if the other nodes learned of it within the last ten
     # minutes.
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
-    remedy = "on that node, compare the local rescue copy with the shared file, and restore the copy if you need it"
+    remedy = (
+        "if node {node} saved the unwritten content to a local file (the problem report gives the path), "
+        "compare that file with the shared file, and copy over what you need"
+    )
     return tuple(
-        Explanation("file_rescued", event.text, remedy, "", (node,), (event,))
+        Explanation("file_rescued", event.text, remedy.format(node=node), "", (node,), (event,))
         for node, event in latest.items()
         if _known_since(event, events) > now - RECENT_S
     )

@@ -38,7 +38,7 @@ def witness_fault(witness: WitnessStatus) -> tuple[str, str] | None:
         ),
         "retiring": (
             f"the witness at {witness.address} is being removed",
-            "keep both nodes running until the witness is removed",
+            "keep both nodes running until the cluster has finished removing the witness",
         ),
     }.get(witness.state)
 
@@ -60,4 +60,4 @@ def missing_vote(status: Status) -> tuple[str, str] | None:
         "only if the other node is powered off and lost for good, run `totemctl cluster witness takeover --yes`. "
         "This node then continues alone, and the other node's latest writes are discarded"
     )
-    return f"this node is stale and cannot get the witness's vote, because {reason}", remedy
+    return f"the witness refuses to vote for this node, whose shared files may be stale: {reason}", remedy

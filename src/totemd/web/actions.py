@@ -67,7 +67,8 @@ _CLUSTER_ACTIONS: Final = (
     Offer(
         "Download a report",
         "Collect this node's state and history for a support request.",
-        "The report contains names and addresses, but no keys. The cluster is not affected.",
+        "The report contains host names and IP addresses, but no encryption keys. "
+        "Creating the report changes nothing in the cluster.",
         "totemctl report",
         "GET /report",
         "viewer",
@@ -82,7 +83,8 @@ _CLUSTER_ACTIONS: Final = (
     Offer(
         "Reload",
         "Make all members read their configuration file again.",
-        "In a manually configured cluster, nodes whose corosync.conf files differ end up with different settings.",
+        "In a manually configured cluster, copy corosync.conf to all nodes before you reload: "
+        "each node reads only its own file.",
         "totemctl reload",
         "POST /reload",
         "operator",
@@ -97,7 +99,7 @@ _CLUSTER_ACTIONS: Final = (
     Offer(
         "Roll back the configuration",
         "Restore an earlier version of corosync.conf. You can also do this on the Configuration page.",
-        "Takes effect on all nodes at once. All changes since that version are undone.",
+        "The rollback takes effect on all nodes at once. It undoes all changes made after the version you restore.",
         "totemctl cluster config rollback",
         destructive=True,
     ),
@@ -119,7 +121,7 @@ _CLUSTER_ACTIONS: Final = (
 _KILL: Final = Offer(
     "Stop the daemon",
     "Make this node's daemon exit, so that the node leaves the ring at once.",
-    "The node's services are not stopped before its daemon exits.",
+    "This action ends the daemon without first stopping the highly available services that run on the node.",
     "totemctl kill NODE",
     "POST /nodes/NODE/kill",
     destructive=True,
@@ -135,7 +137,7 @@ _READMIT: Final = Offer(
 _REMOVE: Final = Offer(
     "Remove",
     "Delete this node from the cluster, and replace the encryption key. Stop its daemon first.",
-    "Permanent: the removed host can only rejoin as a new node, with a ticket.",
+    "Removal cannot be undone. To return, the host must be invited again and join as a new node.",
     "totemctl cluster remove NODE",
     "DELETE /nodes/NODE",
     destructive=True,

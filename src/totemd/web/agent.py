@@ -63,7 +63,7 @@ class Agent:
         self.is_there = True
 
     async def serve(self) -> None:
-        """Read the results of web UI commands from the `totemctl web login --act` process until it disconnects."""
+        """Read command output from the helper process that runs the web UI's commands, until the helper disconnects."""
         try:
             while line := await self._lines.take():
                 await self._send_answer.send(line)
@@ -72,9 +72,10 @@ class Agent:
             self._send_answer.close()
 
     async def run(self, command: str, nodeid: object) -> str:
-        """Have the user's `totemctl web login --act` process run a command chosen in the web UI, and return the output.
+        """Run a command chosen in the web UI, and return its output.
 
-        Raise ConnectionLost if no valid reply arrives.
+        The command is sent to a helper process that has the user's privileges. The user starts this helper with
+        `totemctl web login --act`. Raise ConnectionLost if no valid reply arrives.
         """
         async with self._lock:
             self._number += 1
@@ -97,7 +98,10 @@ class Agent:
                     "`totemctl web login --act` has exited: run it again to use commands in the web UI"
                 ) from None
             except (ValueError, KeyError, TypeError) as error:
-                raise ConnectionLost(f"invalid reply from totemctl web login --act: {error}") from None
+                raise ConnectionLost(
+                    f"the helper process that runs the web UI's commands sent an invalid reply ({error}); "
+                    "restart the helper with: totemctl web login --act"
+                ) from None
 
 
 def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:

@@ -1,6 +1,7 @@
 """A connection limit that keeps a client with many connections from locking out the others.
 
-The HTTP server waits a long time for incomplete requests and has no limit on their number.
+This module is needed because the underlying HTTP server would accept any number of connections, and wait a long time
+for each to complete its request.
 """
 
 import os

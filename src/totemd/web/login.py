@@ -54,7 +54,7 @@ def _print_link(reply: dict[str, Any]) -> None:
     else:
         port, host = reply["port"], socket.gethostname()
         print(
-            "To connect from another host, first open an SSH tunnel on that host:\n"
+            "If your browser runs on another computer, first run this on that computer to open an SSH tunnel:\n"
             f"  ssh -N -L {port}:127.0.0.1:{port} root@{host}"
         )
 
@@ -140,7 +140,10 @@ class _Service:
             raise self._failure(error) from None
 
     def receive(self) -> dict[str, Any]:
-        """Return the next message, or an empty dict at the end of the stream. Raise CommandError on failure."""
+        """Return the next JSON message from the web server, or an empty dict if the server has disconnected.
+
+        Raise CommandError if the message cannot be read.
+        """
         try:
             reply = json.loads(self._answers.readline(ANSWER_BYTES_MAX) or b"{}")
         except (OSError, ValueError) as error:

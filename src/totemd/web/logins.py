@@ -79,8 +79,8 @@ class Logins:
     def link(self, user: str, now: float, agent: Agent | None = None, token: str = "") -> str:
         """Create a single-use link that logs `user` in to the web UI, and return the link's secret.
 
-        If an API `token` is given, the session gets that token's rights. If an `agent` is given, the web UI runs the
-        user's commands through that helper process (see `totemctl web login --act`).
+        If an API `token` is given, the session gets that token's rights. `agent` is an optional helper process, started
+        by the user, that runs commands for which the web server itself lacks the privileges.
         """
         return self._links.give(user, now, agent, token)
 

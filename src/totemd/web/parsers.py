@@ -31,7 +31,9 @@ examples:
   totemctl web login --role admin""",
         common=own,
     )
-    login.add_argument("--role", choices=API_ROLES, help="give the session the rights of an API token with this role")
+    login.add_argument(
+        "--role", choices=API_ROLES, help="log in with this role, which decides what you may do in the web UI"
+    )
     login.add_argument(
         "--act",
         action="store_true",

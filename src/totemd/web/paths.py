@@ -1,4 +1,4 @@
-"""The paths, port and group shared by the web server and the commands that talk to it."""
+"""The file paths, TCP port and Unix group shared by the web server and the commands that talk to it."""
 
 from typing import Final
 

@@ -117,7 +117,11 @@ class LeaderWatch:
         return self.next_leader()
 
     def next_leader(self, timeout_s: float | None = None) -> Leader | None:
-        """Wait for a change, and return the new leader or None. Raises TimeoutError after `timeout_s`."""
+        """Wait until the leader changes, and return the new leader.
+
+        Returns None if no leader is connected now, or if this node has no quorum. Raises TimeoutError after
+        `timeout_s`.
+        """
         return self._portal.call(self._next, timeout_s)
 
     async def _next(self, timeout_s: float | None) -> Leader | None:
@@ -129,11 +133,13 @@ class LeaderWatch:
 class Election(_BaseElection):
     """A leader election for blocking code. At most one process in the cluster is the leader at any time.
 
-    Create it as `Election(path, grace_s=3, stop_s=2, socket=None, files_socket=None)`. `path` names a shared file,
-    which the first leader creates. The election's IO runs in a background thread.
+    Create it as `Election(path, grace_s=3, stop_s=2, socket=None, files_socket=None)`. `path` names the shared file
+    that records who the leader is; the first leader creates the file. The election's IO runs in a background thread.
 
-    If the daemon stops confirming quorum, the leader keeps its role for `grace_s` seconds, and must then stop within
-    `stop_s` seconds. With asyncio or trio, use `AsyncElection`, which takes the same arguments.
+    If the leader's node loses quorum or its daemon stops answering, the leader keeps its role for `grace_s` seconds. It
+    must then stop within `stop_s` seconds.
+
+    With asyncio or trio, use `AsyncElection`, which takes the same arguments.
     """
 
     @contextmanager

@@ -215,7 +215,10 @@ class Candidate:
         return False
 
     def _needs_administrator(self) -> bool:
-        """Return whether the election's leader has disconnected, and only an administrator may allow a successor."""
+        """Return whether the leader election is blocked until an administrator intervenes.
+
+        This happens when the leader has disconnected but could still be running in another partition with quorum.
+        """
         # The rule is OWN-8 in the specification.
         found, lease = self._ownership.record, self._lease
         if found is None or lease.present is None or found.owner.instance in ("", *lease.present):
@@ -227,11 +230,15 @@ class Candidate:
         if not self._lease.quorate:
             return "this node has no quorum, or its daemon is down"
         if found is None or found.owner.instance in ("", self._me.instance):
-            return "the shared files are not writable, or the file that records the leader has just been removed"
+            return (
+                "this process cannot record itself as the leader yet: either the shared files are not writable, "
+                "or the election file was just removed and the previous leader is being given time to stop"
+            )
         if not self._needs_administrator():
             return f"a process on node {found.owner.nodeid} is the leader"
         return (
-            f"the leader on node {found.owner.nodeid} has disconnected, and there is no automatic takeover because "
-            f"{self._lease.overlap or 'two partitions could have had quorum when the leader was last seen'}. "
+            f"the elected leader on node {found.owner.nodeid} has disconnected, but may still be running in another "
+            "partition. There is no automatic takeover because "
+            f"{self._lease.overlap or 'that partition could also have quorum'}. "
             f"If the leader has died, allow a new election with: totemctl files rm {self._state.path}"
         )

@@ -1,10 +1,14 @@
-"""The protocol with which `totemctl cluster doctor`, run on several nodes, tests the network between them. No I/O.
+"""The protocol with which `totemctl cluster doctor`, run on several nodes, tests the network between them.
+
+The nodes exchange test packets, called probes, with this layout:
 
     "TOTEMDOC" | u16 length | msgpack map | zeros up to the probe's size
 
 A probe carries its sender, its send time, and whether it is multicast or unicast. For each other node, it also reports
 how many small and full-size probes were received and when the last one arrived. Probes are neither encrypted nor
 signed, because they affect only a report.
+
+This module does no I/O.
 """
 
 from collections.abc import Mapping

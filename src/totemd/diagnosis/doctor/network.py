@@ -31,10 +31,10 @@ PORT_DISTANCE: Final = 10
 
 
 def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: float) -> tuple[str, ...]:
-    """Exchange test packets with `totemctl cluster doctor` on other nodes for `seconds`, and return any send errors.
+    """Exchange test packets with `totemctl cluster doctor` on other nodes, and return any send errors.
 
-    The results are recorded in `exchange`. A test of up to a minute ends early once all results are in. Raises
-    MachineError if the port is in use.
+    The test runs for `seconds` and records its results in `exchange`. If `seconds` is 60 or less, the test ends early
+    once all results are in; longer tests run for the full time. Raises MachineError if the port is in use.
     """
     sockets = RingSockets(replace(settings, port=port))
     refused: dict[str, None] = {}

@@ -47,7 +47,10 @@ def quorum_margin(state: Measured) -> Observation:
     if not essential:
         return Observation(Outcome.PASSED, f"quorum would survive the failure of any one node: {vote_summary}")
     if status.witness is not None and (holder := status.witness.holder) is not None:
-        text = f"the cluster depends on node {holder}, which holds the witness's vote: new data may be on its disk only"
+        text = (
+            f"the cluster depends on node {holder}, which continued alone with the witness's vote: "
+            f"recent changes to the shared files may exist only on node {holder}"
+        )
         advice = "keep the surviving node running, start totemd and totemd-files on the other node, and let it catch up"
         return Observation(Outcome.FAILED, text, advice)
     if votes.total >= votes.expected:
@@ -96,7 +99,10 @@ def witness(state: Measured) -> Observation:
     if not seen.reachable:
         return Observation(Outcome.UNKNOWN, seen.message)
     if not seen.covers_files and state.store is not None and len(state.store.copies) > 1:
-        text = "the witness's vote does not cover the shared files and locks, so they need both nodes to be up"
+        text = (
+            "shared files cannot be written or locks acquired if either node fails, "
+            "because totemd-files has not registered with the witness on both nodes"
+        )
         advice = "make sure that both nodes run an up-to-date totemd-files; see totemctl files status"
         return Observation(Outcome.FAILED, text, advice, me)
     return Observation(Outcome.PASSED, f"the witness at {seen.address} answers")
@@ -124,7 +130,10 @@ def clock_skew(state: Measured) -> Observation:
     if not skewed:
         return Observation(Outcome.PASSED, f"the clocks of {len(offsets)} members differ by at most {spread_s:.3f} s")
     if 2 * len(skewed) >= len(offsets):
-        text = f"the clocks of {listed(tuple(skewed))} differ by up to {spread_s:.0f} s; no majority agrees on the time"
+        text = (
+            f"the clocks of {listed(tuple(skewed))} differ by up to {spread_s:.0f} s; "
+            "cannot tell which clock is wrong, because no majority agrees on the time"
+        )
     else:
         text = "; ".join(
             f"the clock of node {node} is {abs(gap):.0f} s {'ahead of' if gap > 0 else 'behind'} the others"

@@ -39,7 +39,9 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
     if survey is not None and (waiting := _ids(each for each in survey.stores if each.silent_s is not None)):
         return Observation(Outcome.UNKNOWN, f"totemd-files on {listed(waiting)} has not reported its status yet")
     if survey is not None and survey.undelivered_s is not None:
-        return Observation(Outcome.UNKNOWN, "the status request has not reached all replicas of the shared files yet")
+        return Observation(
+            Outcome.UNKNOWN, "not all replicas of the shared files could be queried in time; run the check again"
+        )
     reporting = {each.nodeid for each in store.reports if each.disk_write_s is not None}
     if any(copy.here and copy.nodeid not in reporting for copy in store.copies):
         text = "totemd-files on some nodes is too old to report the state of its replica"
@@ -77,7 +79,10 @@ def writable(state: Measured) -> Observation:
     if (accepted := accepts_writes(store)).outcome is Outcome.FAILED:
         return accepted
     if commit is None:
-        return Observation(Outcome.UNKNOWN, "writes were not tested: the shared files have only just become writable")
+        return Observation(
+            Outcome.UNKNOWN,
+            "writes were not tested: the shared files were still read-only when this check began; run it again",
+        )
     if commit.outcome is not Outcome.FAILED:
         return commit
     text = f"writes to the shared files are stalled: {commit.evidence}"
@@ -111,7 +116,7 @@ def disks(store: StoreStatus) -> list[Observation]:
     text = (
         f"the slowest recent disk write of any replica took {slowest_s:.3f} s"
         if slowest_s
-        else "no replica has written to disk recently"
+        else "no disk problem is reported; there were no recent writes to measure"
     )
     return [*filter(None, map(_disk_fault, store.reports))] or [_passed_if_all_reported(store, text)]
 
@@ -139,4 +144,4 @@ def space(store: StoreStatus) -> Observation:
     if store.entries <= FULL * limits.entries and store.bytes <= FULL * limits.total_bytes:
         return Observation(Outcome.PASSED, usage)
     advice = "delete unneeded files or raise the limit: totemctl files limits"
-    return Observation(Outcome.FAILED, f"the shared files are nearly full: {usage}", advice)
+    return Observation(Outcome.FAILED, f"the shared files have nearly reached their quota: {usage}", advice)

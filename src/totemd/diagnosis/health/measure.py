@@ -63,8 +63,7 @@ def measure(
         reply = replace(reply, nodes=(status.nodeid,))
     if store and store.survey and store.survey.is_stalled and delivery.outcome is not Outcome.FAILED:
         text = (
-            f"a status request from totemd-files has not reached all ring members "
-            f"after {store.survey.undelivered_s:.0f} s"
+            f"a multicast from totemd-files has not reached all ring members after {store.survey.undelivered_s:.0f} s"
         )
         delivery = Observation(Outcome.FAILED, text)
     services = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")

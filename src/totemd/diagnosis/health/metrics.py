@@ -93,7 +93,7 @@ GAUGES: Final = (
     Gauge(
         "totemd_problem",
         ("check", "severity", "subject"),
-        "one series with the value 1 for each problem that a health check has found; "
+        "always 1; each problem that a health check has found gets its own series, and "
         "the label `subject` names the affected nodes or service, or the whole cluster",
         _problems,
     ),
@@ -104,7 +104,8 @@ GAUGES: Final = (
     ),
     _of_vitals(
         "totemd_progress_token_overdue_seconds",
-        "seconds by which the token is overdue, allowing for the token hold time of an idle ring",
+        "seconds since this node last saw the token, minus the time for which an idle ring normally holds the token; "
+        "never below 0",
         lambda vitals: vitals.token_overdue_s,
     ),
     _of_vitals(
@@ -148,7 +149,7 @@ GAUGES: Final = (
     _of_store("totemd_files_replicas_offline", "number of offline replicas", lambda store: len(store.offline)),
     _of_replicas(
         "totemd_files_replica_lag",
-        "number of changes to the shared files by which the node's disk is behind the most current replica",
+        "number of changes to the shared files that the node has yet to write to its disk",
         _lag,
     ),
     _of_replicas(

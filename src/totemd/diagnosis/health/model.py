@@ -82,7 +82,10 @@ class SurveyResults:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the status request to all file replicas is still undelivered after UNRESPONSIVE_S seconds."""
+        """Whether the ring has failed to deliver a multicast from totemd-files within UNRESPONSIVE_S seconds.
+
+        The multicast in question asks all replicas for their status.
+        """
         return (self.undelivered_s or 0.0) >= UNRESPONSIVE_S
 
     @property

@@ -32,7 +32,7 @@ class Verdict(IntEnum):
 
 @record
 class Check:
-    """A health check. Users depend on its id, which is also its heading in the manual."""
+    """A health check. Its id must never change, because users' scripts and links to the manual contain it."""
 
     id: str
     severity: Severity
@@ -92,7 +92,7 @@ CHECKS: Final = (
     _area_check("state_disk", "no daemon reports a disk error"),
     _area_check("configuration_file", "no node has rejected its configuration file"),
     _area_check("links", "no link is reported down or lossy"),
-    _area_check("daemon_warnings", "the daemon has no warnings beyond those that other checks cover"),
+    _area_check("daemon_warnings", "the daemon reports no miscellaneous warnings"),
     _area_check("ring_stability", "no repeated crashes, and no unexplained token loss"),
     Check("quorum_device", Severity.WARNING, checks.quorum_device),
     Check("witness", Severity.WARNING, checks.witness),

@@ -150,7 +150,8 @@ async def restore_file(call: Call, path: _Path, version: _Version, if_match: ETa
 async def _old_rights(store: AsyncFiles, path: str, kind: str, version: int | None = None) -> dict[str, object] | None:
     """Return the path, mode, owner and group that a shared file or directory had in an earlier `version`.
 
-    The default is the most recent earlier version. Return None if this node no longer keeps it.
+    `kind` says whether to look for a file or a directory. If `version` is None, use the most recent earlier version.
+    Return None if this node no longer keeps that version.
     """
     for old in await store.old_versions(path):
         if (old.path, old.kind) == (path, kind) and version in (None, old.version):

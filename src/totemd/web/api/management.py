@@ -112,7 +112,7 @@ async def readmit_node(call: Call, nodeid: NodeNumber) -> None:
 
 async def kill_node(call: Call, nodeid: NodeNumber) -> None:
     """Stop a node's daemon, without stopping its services first."""
-    await (await call.daemon()).kill(nodeid, "requested through the HTTP API")
+    await (await call.daemon()).kill(nodeid, "an HTTP API client asked to stop this daemon")
 
 
 async def shut_down(call: Call) -> None:

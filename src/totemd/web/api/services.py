@@ -20,7 +20,12 @@ from totemd.web.callers import blocking_daemon_as, blocking_store_as
 T = TypeVar("T")
 
 WAIT_S: Final = 30.0
-_Wait = Annotated[float, Meta(ge=0, le=60, description="Seconds to wait for the nodes to act. 0 returns at once.")]
+_Wait = Annotated[
+    float,
+    Meta(
+        ge=0, le=60, description="Seconds to wait for the change to the services to take effect. 0 means do not wait."
+    ),
+]
 _DEFAULTS: Final = Terms()
 
 
