@@ -228,7 +228,7 @@ def test_a_lapsed_lease_is_the_reason_until_the_minority_forms_a_ring():
     NETWORK_ACTIONS["split"](world.network, "1,2,3|4,5")
     node = node_of(world, 5)
     assert world.run(5.0, lambda: not node.quorum.get_quorate())
-    assert "the quorum lease has lapsed" in summary(node)
+    assert "count towards quorum" in summary(node)
     world.run(3.0)
     assert summary(node).endswith("votes: 2, needed: 3")
 

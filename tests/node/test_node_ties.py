@@ -46,7 +46,7 @@ def test_the_other_half_finds_no_majority_by_taking_a_node_out(halves):
     assert quorate(halves) == [1, 2]
     (warning,) = [each for each in halves.lives[3].node.nodelists.warnings() if each.kind == "options"]
     assert warning.nodes == (2,)
-    assert "one more vote" in warning.text
+    assert "raised by one vote" in warning.text
 
 
 def test_the_other_half_finds_no_majority_with_a_new_node(halves):

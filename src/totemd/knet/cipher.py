@@ -26,13 +26,16 @@ class Cipher(Protocol):
     """The interface for encrypting and authenticating knet datagrams."""
 
     def close(self, data: bytes, /) -> bytes:
-        """Return the datagram to send for the plaintext `data`, encrypted and authenticated. `open` is the inverse."""
+        """Encrypt and sign a plaintext packet, and return the datagram to send.
+
+        The method is named `close` because it is the inverse of `open`, which decrypts.
+        """
 
     def open(self, data: bytes, /) -> bytes | None:
         """Verify and decrypt a datagram. Return None if it is not authentic."""
 
     def room(self, size: int, /) -> int:
-        """Return how many bytes of plaintext fit into a datagram of `size` bytes, after the encryption overhead."""
+        """Given a datagram size in bytes, return how much plaintext fits beside the encryption overhead."""
 
 
 class Clear:

@@ -186,7 +186,7 @@ class Knet:
         """Set the ciphers with which to try decrypting received datagrams.
 
         The sending cipher is always included. `other` is a second cipher to accept during a key change. Set `is_next`
-        if `other` uses the upcoming key rather than the previous key.
+        if `other` has the upcoming key; `on_next` is then called whenever a peer is seen using that key.
         """
         ways = [self._cipher.open] if other is None else [self._cipher.open, other.open]
         self._open_next = ways[-1] if is_next and other is not None else None

@@ -58,9 +58,9 @@ class Peer:
         return 0 < (self._highest - number) % SEQUENCE_MAX <= SEQUENCE_MAX // 2
 
     def has_sent(self, number: int) -> None:
-        """Record the peer's report that its latest knet packet had the sequence number `number`.
+        """Advance duplicate detection to `number`, which the peer reports as its latest sequence number.
 
-        This keeps duplicate detection in step with the peer's numbering, even if its packets went to other nodes.
+        The peer uses one counter for all receivers, so the counter can run far ahead of the packets seen here.
         """
         # Messages up to that number may still be in flight.
         ahead = (number - self._highest) % SEQUENCE_MAX

@@ -1,7 +1,7 @@
-"""Monitors all links of a node, for knet and for encrypted rings with redundant networks.
+"""Detects failures of the redundant links to other nodes. Used by knet and by encrypted udp or udpu.
 
-A retransmitted token indicates packet loss. The monitor then pings the links to the token's receiver, and packets are
-briefly sent over all links at once. If a ping goes unanswered, the monitor pings all other links too.
+A retransmitted token indicates packet loss. The monitor then pings the token's receiver on each link, and packets are
+briefly sent over all links at once. If a ping goes unanswered, the links to the remaining nodes are pinged too.
 """
 
 from collections.abc import Callable, Iterable

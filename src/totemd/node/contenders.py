@@ -18,9 +18,9 @@ from totemd.totem.core import Core, State
 
 
 class Contenders:
-    """Tells local clients whether they may keep running a highly available service or acting as elected leader.
+    """Answers the polls of local clients that run highly available services or take part in leader elections.
 
-    A client that stops polling is disconnected.
+    Each client must ask regularly whether it may stay active. A client that stops asking is disconnected.
     """
 
     def __init__(
@@ -45,10 +45,12 @@ class Contenders:
         """A unique serial number for each cpg endpoint whose client has called `poll`."""
 
     def poll(self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]) -> dict[str, object]:
-        """Answer a client that asks whether it may keep running its service or acting as leader (`lease_poll`).
+        """Answer a `lease_poll` request from a client that competes to run a service or to be elected leader.
 
-        All candidates for that role are in cpg groups whose names begin with `prefix`. The client must poll again
-        within `timeout_s`; otherwise `evict` is called to disconnect it.
+        The reply says whether this node has quorum and which competitors are present. From this, the client decides
+        whether it may be active. Competitors are the members of cpg groups whose names begin with `prefix`.
+
+        The client must poll again within `timeout_s`; otherwise `evict` is called to disconnect it.
         """
         context, presence = self._context, self._presence
         serial = self._watch(endpoint, timeout_s, evict)
@@ -80,8 +82,8 @@ class Contenders:
             self._forget_departed()
             if self._serials.pop(endpoint, 0):
                 text = (
-                    "disconnecting a client that runs highly available services or takes part in a leader election: "
-                    f"it was unresponsive for {timeout_s:g} s"
+                    "a local high-availability or leader election client "
+                    f"was unresponsive for {timeout_s:g} s; disconnecting it"
                 )
                 self._context.log("warning", "MAIN", text)
                 evict()
@@ -109,7 +111,8 @@ class Contenders:
             "auto_tie_breaker is set": settings.breaks_ties,
             "the cluster uses a quorum device": settings.device_model is not None,
             "the configuration has no nodelist": not votes,
-            "a member runs corosync or totemd 0.1.0, or has totem.silence set to 0": without_lease(self._core),
+            "heartbeat failure detection is off, as a member runs corosync or totemd 0.1.0, "
+            "or has totem.silence set to 0": without_lease(self._core),
             "the nodes' nodelists may differ": unmanaged and (self._nodelists.waits_for or not electorate.agreed),
             "an operator has overridden the expected votes": self._votequorum.forced.reported is not None,
             "the expected votes are below the sum of all votes": settings.expected_votes < total

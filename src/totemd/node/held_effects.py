@@ -22,9 +22,8 @@ class HeldEffects:
     def __init__(self, perform: Callable[[NodeEffect], None], write: Callable[[int], None], stored: int) -> None:
         """Create an empty queue for IO requests that must wait until the ring sequence number is on disk.
 
-        - `perform` is a callback that executes an IO request. For a `PersistRingSeq`, it must call `self.persist`.
-        - `write` is a callback that starts writing a ring sequence number to disk. Afterwards, the caller must call
-          `self.written` on success or `self.refuse` on failure, and then `self.resume`.
+        - `perform` is a callback that executes an IO request.
+        - `write` is a callback that starts writing a ring sequence number to disk.
         - `stored` is the ring sequence number that is already on disk.
         """
         self.holding = False
@@ -34,7 +33,9 @@ class HeldEffects:
         # This can be true although no IO request waits for the write.
         self.writing = False
         """Whether a disk write of the ring sequence number is in progress."""
+        # For a `PersistRingSeq` request, `perform` must call `self.persist`.
         self._perform = perform
+        # When a write ends, the caller must call `self.written` (or `self.refuse` on failure), then `self.resume`.
         self._write = write
         self._stored = stored
         self._wanted = stored

@@ -148,19 +148,20 @@ class Node:
         """Create a node.
 
         - `stored_ring_seq` is the ring sequence number saved by the daemon's last run.
-        - `ring_seq_margin` is how far the saved number is kept ahead of the one in use.
+        - `ring_seq_margin` is added to that number when it is saved, so that most new rings need not wait for the disk.
         - `load_file` returns a service's state file by name. It is called during construction.
         - `incarnation` is a string unique to this run of the daemon.
         - `own_uid` is the daemon's user, who may connect as a client.
         - `emit` receives the node's IO requests. It must not call back into the node.
-        - `seal` enables encryption for udp and udpu. The caller must then pass each received datagram through
-          `sealing.open`, and the data of each Broadcast and Unicast through `sealing.wrap`.
-        - `knet` is required for the knet transport. The caller must then pass all datagrams through `Node.knet`.
-        - `stored_changes` holds the state files of a replicated corosync.conf, if there is one. It must include
-          "committed", whose text matches `configuration`. Corrupt files raise BadPacket.
+        - `seal` creates the encryption layer for udp and udpu. If it is given, the caller must decrypt received
+          datagrams with `Node.sealing.open`, and encrypt outgoing ring packets with `Node.sealing.wrap`.
+        - `knet` creates the knet transport. If it is given, the caller must pass all datagrams through `Node.knet`.
+        - `stored_changes` is for clusters that replicate corosync.conf. It maps the names of the replication state
+          files to their contents. The file named "committed" is required, and must match `configuration`. Corrupt files
+          raise BadPacket.
         - `open_box` decrypts the cluster keys that arrive with a change to corosync.conf.
-        - `boot` is a string that changes on every host boot. Without it, the node has no cluster history.
-        - `tracked_expected_votes`, if given, replaces the stored value of expected_votes_tracking.
+        - `boot` identifies the current boot of the host. Without it, the node keeps no history of cluster events.
+        - `tracked_expected_votes`, if given, overrides the vote count that expected_votes_tracking saved on disk.
         """
         context = NodeContext(configuration, emit, now)
         self.context = context
@@ -561,9 +562,10 @@ class Node:
         return True
 
     def use_token(self, now: float) -> None:
-        """Send queued messages without waiting for the token's next rotation. Call after each batch of inputs.
+        """Send queued messages as soon as possible if the ring is idle. Call after each batch of inputs.
 
-        If another node has the idle token, this node first asks that node for the token.
+        On an idle ring, the token rests at one node. A node with messages to send can borrow the token from that node,
+        instead of waiting for a rotation.
         """
         if self.ring.core.lending.wanted:
             self.context.now = now

@@ -1,8 +1,8 @@
-"""Tells the local totemd-files (the server for shared files and locks) whether the cluster sees it as alive.
+"""Tells the local totemd-files (the server for shared files and locks) when it may renew locks on its own.
 
-While a totemd-files process is seen as alive, other nodes do not expire the locks of its clients. The process can
-therefore renew those locks without a multicast, even if the ring is stalled (docs/locks.md, "Why two holders never
-overlap").
+Renewing a lock normally takes a multicast, which is impossible while the ring is stalled. The multicast is unnecessary
+as long as no other node can have declared the process dead and expired its locks. This module tracks whether that still
+holds (docs/locks.md, "Why two holders never overlap").
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -66,9 +66,10 @@ class Presence:
         self._evict: dict[int, Callable[[], None]] = {}
 
     def witness_changed(self, holder: NodeId, granted: Collection[NodeId] | None) -> None:
-        """Record that the witness's tie-breaking vote now belongs to node `holder`, or to no node if that is 0.
+        """Record that node `holder` now has the witness's tie-breaking vote (0 for no node), and recheck quorum.
 
-        `granted` lists the members whose votes this node may count towards quorum. None means all members.
+        The check counts the votes of `granted`: the members that have recently confirmed being in this node's ring.
+        None means all members.
         """
         self._witness_holder = holder
         self.grants_changed(granted)
@@ -108,9 +109,9 @@ class Presence:
         return self._last_term
 
     def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool:
-        """Expect keepalives from the totemd-files process `pid`. Return False if they are expected already.
+        """Start monitoring the totemd-files process `pid`. Return False if it is already being monitored.
 
-        After `timeout_s` without one, call `evict` to disconnect the process.
+        If the process sends no keepalive for `timeout_s`, call `evict` to disconnect it.
         """
         if pid in self._terms:
             return False
@@ -136,14 +137,14 @@ class Presence:
         evict()
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
-        """Handle a keepalive from totemd-files, and decide whether that process may renew locks without a multicast.
+        """Handle a keepalive from totemd-files, and tell that process whether it may renew locks on its own.
 
-        Such renewals are allowed only while the cluster still counts the process as alive. If they are allowed, return
-        (term, nodes):
-        - term: a number that changes whenever other nodes might have declared the process dead.
-        - nodes: the members that currently promise not to form a quorum without this node.
+        It may do so while other nodes cannot declare it dead and expire its locks. In that case, return (term, nodes):
 
-        Otherwise return (0, ()).
+        - term: a number that changes whenever this guarantee was interrupted.
+        - nodes: the members that provide the guarantee, by promising not to form a quorum without this node.
+
+        Otherwise return (0, ()); the process must then send its renewals through the ring.
         """
         # The keepalive also restarts the process's liveness timeout.
         if pid not in self._terms:

@@ -43,7 +43,8 @@ stored in BOUND_FILE before its vote counts, so a lower value shortens that wait
 class NodeVoting:
     """The failure detector's interface to votequorum. It answers whether a set of nodes would be quorate.
 
-    It also records on disk how long other nodes may keep counting this node's vote, for use after a restart.
+    It also saves on disk how long this node must wait before voting after a restart. Other nodes count a crashed node's
+    vote until a timeout expires, so voting earlier could make the vote count in two partitions.
     """
 
     # Implements `totem.detector.state.Voting`. Without a quorum provider, quorum is a majority of the nodelist's votes.
@@ -157,7 +158,7 @@ class NodeVoting:
         def stored(error: str | None) -> None:
             if error is not None:
                 text = (
-                    f"cannot store {BOUND_FILE}: {error}; "
+                    f"the restart delay ({BOUND_FILE}) was not saved: {error}; "
                     "after a restart, two partitions may briefly both count this node's vote towards quorum"
                 )
                 self._context.log("err", "TOTEM", text)
@@ -178,10 +179,10 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._shorten_restart_wait)
 
     def _shorten_restart_wait(self) -> None:
-        """Lower the restart delay that is saved on disk, if a shorter delay is now safe.
+        """Lower the restart delay that is saved on disk, if the ring's current timeouts allow a shorter one.
 
-        After a restart, this node waits for that long before its vote counts towards quorum. The delay must last until
-        its former ring has stopped counting the vote.
+        Other nodes count a crashed node's vote until a timeout expires. A restarted node waits out the delay before it
+        votes, so that its vote never counts in two partitions.
         """
         # A restarted node waits for the stored duration before its vote counts, so a lower value shortens that wait.
         needed_s = self._ring.needed_bound_s(self._context.now)

@@ -135,8 +135,8 @@ class Handshake:
     ) -> tuple[bytes, Credentials] | None:
         """Handle a decrypted control message from another daemon.
 
-        Handshake messages are processed here, and the result is None. For part of a corosync.conf transfer, return
-        (data, sender's credentials) to the caller.
+        If the message carries a piece of corosync.conf, return (data, sender's credentials). If it is a handshake
+        message, process it and return None.
 
         - `session` is the sender's authentication state, or None if the sender is not authenticated.
         - `retired` is true if the message was encrypted with a key that has since been replaced.
@@ -224,7 +224,7 @@ class Handshake:
             verdict = refused(
                 Reason.STALE,
                 "uses a retired encryption key",
-                "the outdated node fetches the newer configuration automatically",
+                f"wait for node {peer.nodeid} to fetch the newer configuration automatically",
             )
         self.on_judged(peer.nodeid, presented, verdict)
         if session is None:

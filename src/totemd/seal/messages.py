@@ -178,7 +178,7 @@ def _decode_ruling(data: bytes) -> Ruling:
     text = _text(data, _RULING.size, length)
     remedy_at = _RULING.size + length + 2
     if len(data) < remedy_at:
-        raise BadPacket("control message truncated", "the peer's handshake result ends before its last text field")
+        raise BadPacket("control message truncated", "the peer's reply to this node's handshake is truncated")
     remedy = _text(data, remedy_at, int.from_bytes(data[remedy_at - 2 : remedy_at], "little"))
     return Ruling(session, nonce, ADMITTED if code == 0 else Verdict(REASON_OF_CODE[code], text, remedy))
 

@@ -123,10 +123,10 @@ class Peer:
         """
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
-        """Look up the encryption session that a datagram from this peer belongs to; None if it is not authenticated.
+        """Return this peer's authenticated encryption session with the id `ident`, or None if there is none.
 
-        A session lasts for one run of the peer's daemon, and `ident` is its id. `retired` says whether the datagram
-        uses an old cluster key, which a key rotation has replaced.
+        A session lasts for one run of the peer's daemon. Set `retired` to look for a session that uses an old cluster
+        key, which a key rotation has replaced.
         """
         # `candidate` is not returned, because it has yet to replace the admitted session.
         full = self.full
@@ -136,8 +136,10 @@ class Peer:
         return limited if limited is not None and limited.ident == ident else None
 
     def sessions(self) -> list[Session]:
-        """Return the authenticated encryption sessions with this peer, whether or not they may carry ring traffic."""
-        # These are the admitted session, and any that were rejected only for an older or newer configuration.
+        """Return the authenticated encryption sessions with this peer.
+
+        This includes sessions that may only transfer corosync.conf, because one side's configuration is outdated.
+        """
         found = (self.full, self.dealings[False].limited, self.dealings[True].limited)
         return [session for session in found if session is not None]
 

@@ -85,8 +85,11 @@ class Seal:
     ) -> None:
         """Create the encryption layer for one run of a daemon.
 
-        `suite` is the cipher's name, such as "aes256". `session` identifies this run, and must be 16 random bytes that
-        were never used before. `log` is called with a level and a text.
+        - `suite` is the cipher's name, such as "aes256".
+        - `session` identifies this run, and must be 16 random bytes that were never used before.
+        - `credentials` returns the identity and configuration version that this node presents in a handshake.
+        - `judge` decides from a peer's credentials whether to admit that peer.
+        - `log` is called with a level and a text.
         """
         self.counters: Counter[str] = Counter()
         """Counts of dropped datagrams and rejected sessions, by reason."""
@@ -365,7 +368,10 @@ class Seal:
 
     @property
     def on_judged(self) -> Callable[[NodeId, Credentials, Verdict], None]:
-        """The callback that runs just before this node admits or rejects another node."""
+        """The callback that is told each decision to admit or reject a peer, before the decision takes effect.
+
+        The node uses it to notice peers that have a newer corosync.conf.
+        """
         return self._handshake.on_judged
 
     @on_judged.setter
@@ -409,9 +415,9 @@ class Seal:
 
 
 def _control_session(peer: Peer) -> Session | None:
-    """Return the encryption session to use for a corosync.conf download to or from `peer`, or None.
+    """Return the encryption session in which to send `peer` a control message; None if `peer` has no session.
 
-    A peer that has restarted can have several sessions. The session in which the peer last sent is preferred.
+    A peer that has restarted can have several sessions. The session that the peer used last is preferred.
     """
     sessions = peer.sessions()
     if peer.talking in sessions:

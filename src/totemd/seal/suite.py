@@ -42,8 +42,8 @@ class Suite:
     def session(self, key: Key, nodeid: NodeId, session: bytes, receiver: NodeId = TO_ALL) -> Aead:
         """Return the cipher for datagrams from node `nodeid` to node `receiver`.
 
-        Its key is derived from the shared cluster key `key` and from `session`, a random id that the sender picks anew
-        at every start.
+        The encryption key is derived from the cluster's shared secret (`key`) and from `session`, a random id that the
+        sender picks at every start.
         """
         extracted = self._extracted.get(key.secret)
         if extracted is None:

@@ -22,7 +22,7 @@ class Window:
     __slots__ = ("_highest", "_slots")
 
     def __init__(self, start: int) -> None:
-        """Create a window in which all counters up to `start` count as seen."""
+        """Create a replay protection window that treats all packet sequence numbers up to `start` as already seen."""
         # The array has a fixed size of 32 KiB; a list of as many integers would take five times that.
         self._slots = array("Q", (start,)) * WINDOW_SIZE
         self._highest = start

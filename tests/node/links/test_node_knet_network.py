@@ -185,7 +185,7 @@ def test_unlisted_nodes_and_wrong_addresses_are_reported(pair):
         (datagram,) = stranger.wrap_will(b"", 0)[:1]
         assert node.links.open(datagram, f"10.78.0.{nodeid + 7}", 0, pair.now) is None
     assert told == [
-        ("10.78.0.9", "node 2 is listed in the nodelist with a different address for link 0"),
+        ("10.78.0.9", "the source address is not node 2's ring0_addr in the nodelist"),
         ("10.78.0.10", "source address is not in the nodelist"),
     ]
 

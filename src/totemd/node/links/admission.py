@@ -123,7 +123,8 @@ class Admission:
             return refused(
                 Reason.REMOVED,
                 f"was replaced by another host in configuration version {entry.replaced_in}",
-                "stop the old host's daemon; that host can return only as a new node: totemctl cluster join --replace",
+                "stop the daemon on the replaced host; to set aside its old state and add it as a new node, "
+                "run on that host: totemctl cluster join --replace",
             )
         if mine.cluster_id is not None and shown.config_version > mine.config_version:
             # This node may have missed a replacement.
@@ -151,21 +152,21 @@ class Admission:
         if theirs == 0 and shown.features & ASKS_FOR_ADDRESS:
             return refused(
                 Reason.STALE,
-                "is waiting for its configured address, which its host does not have",
+                "cannot start, because none of its network interfaces has its configured address",
                 f"if the address has changed, run totemctl cluster node set {shown.nodeid} --address NEW_ADDRESS",
             )
         if theirs < mine:
             return refused(
                 Reason.STALE,
                 f"has version {theirs} of the configuration, and the cluster has version {mine}",
-                "the outdated node fetches the newer configuration automatically",
+                f"wait for node {shown.nodeid} to fetch the newer configuration automatically",
             )
         if theirs > mine:
             me = self.configuration.local.nodeid
             return refused(
                 Reason.NEWER,
                 f"has version {theirs} of the configuration, and node {me} has version {mine}",
-                f"node {me} fetches the newer configuration automatically",
+                f"wait for node {me} to fetch the newer configuration automatically",
             )
         if UNKNOWN_DIGEST not in (self.digest, shown.config_digest) and self.digest != shown.config_digest:
             return refused(

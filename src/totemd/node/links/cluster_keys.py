@@ -29,8 +29,8 @@ class ClusterKeys:
     def file_after_change(self, received: bytes) -> bytes:
         """Return the new content of this node's key file after a key rotation has delivered the keys `received`.
 
-        On an encrypted udp or udpu ring, return all keys that the node now holds. On other rings, return `received`
-        unchanged.
+        The default is `received` itself. The subclass for encrypted udp and udpu tracks its own set of keys, and
+        returns that whole set.
         """
         return received
 

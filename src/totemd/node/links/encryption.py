@@ -211,8 +211,8 @@ class EncryptedEnvelope(Envelope):
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
         """Encrypt `body` and send it directly to node `nodeid`, bypassing the ring. Return whether it was sent.
 
-        The recipient must have passed the encryption handshake. The one exception is a node that is allowed to download
-        a newer corosync.conf.
+        The recipient must have authenticated itself. It must also have been admitted, or refused only because one of
+        the two nodes has an outdated configuration.
         """
         sent = self.seal.send_control(nodeid, body)
         self._send(None)

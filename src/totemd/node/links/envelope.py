@@ -130,7 +130,10 @@ class Envelope:
         """
 
     def version_changed(self) -> None:
-        """Tell the transport that a new version of the cluster's replicated configuration is active."""
+        """Handle a new version of corosync.conf. The default is to do nothing.
+
+        Encrypted udp and udpu override this to retry the handshake with nodes that rejected the previous version.
+        """
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
         """Apply the knet key in `settings`, which was reread from disk after some datagrams failed to decrypt.
@@ -174,14 +177,15 @@ class OneLink(Protocol):
         """
 
     def wrap(self, data: bytes, nodeid: NodeId | None, /) -> bytes:
-        """Return the datagram to send for a ring packet, encrypting it if encryption is on. `nodeid` is the
-        receiver, or None for all nodes.
+        """Return the datagram to send for a ring packet, encrypting the packet if encryption is on.
+
+        The second argument is the receiver's node id, or None for all nodes.
         """
 
     def wrap_will(self, data: bytes, /) -> bytes:
-        """Return the datagram that tells all nodes that this daemon has crashed (its "last will").
+        """Prepare the "last will": the datagram that a helper process sends to all nodes if this daemon crashes.
 
-        The datagram is prepared in advance. It must be sent only after this node's last packet.
+        The datagram must not be sent while the daemon can still send packets of its own.
         """
 
 

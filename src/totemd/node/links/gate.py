@@ -4,8 +4,8 @@ A datagram must be a valid packet and come from an address in the nodelist. The 
 address or, in an encrypted ring, be the authenticated sender. Without encryption, these checks stop accidents and
 foreign nodes, but not an attacker who uses a listed address.
 
-A packet may also name only nodes from the nodelist. An unlisted node has no known address, so the token could not be
-sent to it, and a ring that included it could never form (protocol/, chapter "Membership").
+In addition, every node id in a packet must be in the nodelist. An unlisted node has no known address, so the token
+could not be sent to it, and a ring that included it could never form (protocol/, chapter "Membership").
 """
 
 from collections import Counter
@@ -193,7 +193,7 @@ class Gate:
         if claimed not in self._listed or (isinstance(packet, Join) and claimed not in self._may_join):
             raise BadPacket(
                 "node is not in the nodelist",
-                f"the packet names node {claimed} as its sender, but that node is not allowed in the ring",
+                f"the packet names node {claimed} as its sender, but that node is not in the active nodelist",
             )
         if isinstance(packet, Mcast):
             if packet.sender != packet.system_from:

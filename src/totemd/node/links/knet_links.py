@@ -110,7 +110,7 @@ class KnetLinks(Envelope):
         cfg.on_crypto_reconfig = self.rekeying.ordered
 
     def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
-        """Do nothing. Only the other transports need to fill the cmap's knet keys with default values."""
+        """Do nothing: with knet in use, the cmap gets the actual knet settings and needs no placeholder values."""
 
     def add_statistics(self, statistics: Statistics) -> None:
         self.links_changed = KnetSource(self.knet, statistics).links_changed
@@ -198,7 +198,7 @@ class KnetLinks(Envelope):
     def _on_unlisted(self, source: str, number: int, nodeid: NodeId) -> None:
         """Report a datagram whose sender is not in the nodelist, or is listed with another address."""
         if nodeid in self.knet.peers:
-            reason = f"node {nodeid} is listed in the nodelist with a different address for link {number}"
+            reason = f"the source address is not node {nodeid}'s ring{number}_addr in the nodelist"
             if number == min(self._ports):
                 self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_ADDRESS, source)
         elif self._context.configuration.node(nodeid) is None:
@@ -209,7 +209,10 @@ class KnetLinks(Envelope):
         self._unlisted_peers.dropped(source, reason)
 
     def _reread_key(self) -> None:
-        """Request that the key be reread from disk, with exponential backoff between requests."""
+        """Request that the cluster's key file be reread, in case a peer's undecryptable packets use a new key.
+
+        Such packets may keep arriving, so the requests are rate-limited with exponential backoff.
+        """
         now = self._context.now
         if now >= self._reread_key_at:
             self._reread_key_at = now + self._reread_interval_s

@@ -59,6 +59,6 @@ class KnetNetwork:
 
 
 def _with_scope_id(address: str) -> str:
-    """Format a link address as corosync's tools do, by appending "%2" to an IPv6 address without a scope id."""
+    """Format a link address as corosync's tools do: an IPv6 address without a scope id gets a dummy one."""
     # Those tools show IPv6 addresses with the suffix "%2", whatever the interface.
     return f"{address}%2" if ":" in address and "%" not in address else address

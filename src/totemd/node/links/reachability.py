@@ -237,7 +237,7 @@ class LinkQuality:
                     peer.clock.add(beat.wall_clock_us / 1e6, received, round_trip_s)
 
     def _wall_clock(self) -> float:
-        """Return the current Unix time, or 0 if this node has no wall clock."""
+        """Return the current Unix time, or 0 if no real-time clock was supplied, as in a simulation."""
         ahead_s = self._context.clock_ahead_s()
         return self._context.now + ahead_s if ahead_s else 0.0
 

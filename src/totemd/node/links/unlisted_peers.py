@@ -110,14 +110,13 @@ class UnlistedPeers:
         return found
 
     def _is_explained(self, source: str) -> bool:
-        """Return whether dropped datagrams from the address `source` need no status warning.
+        """Return whether to omit the status warning about dropped datagrams from the address `source`.
 
-        They need none in these cases:
-        - The sender is a ring member.
-        - The sender has rejected this node, which is reported separately.
-        - This node is alone and has been rejected, so its own nodelist may be out of date.
+        The warning is omitted if the sender is a ring member, or if a refused handshake already explains the drops.
+        Refused handshakes are reported separately.
         """
         nodeids = [node.nodeid for node in self._context.configuration.nodes]
+        # A node that is alone and was refused by a peer may have an outdated nodelist, so it blames no sender.
         if any(map(self._is_rejected_by, nodeids)) and sum(map(self._context.in_ring, nodeids)) <= 1:
             return True
         # Undecryptable packets from such a node need no warning. A rejection already states its reason.
@@ -144,7 +143,7 @@ class UnlistedPeers:
         self._context.log("warning", "TOTEM", text)
 
     def _advice(self, reason: str) -> str:
-        """Return the probable cause and remedy for a drop reason, or "" if none is known."""
+        """Return advice for the operator about datagrams that were dropped for `reason`, or "" if there is none."""
         if reason == OTHER_PROTECTION:
             return "give all nodes the same key file, crypto_cipher, crypto_hash and transport"
         if reason not in (UNLISTED_SOURCE, OTHER_KEY):
@@ -159,7 +158,8 @@ class UnlistedPeers:
         if configuration.cluster_id is None:
             return (
                 "the sender is missing from the nodelist, or its cluster uses the same multicast address and port. "
-                f"Add the sender to the nodelist, or change the mcastport or the name ({name}) of one cluster"
+                f"Add the sender to the nodelist, or change the mcastport or the name ({name}) of one cluster; "
+                "the name determines the default multicast address"
             )
         return (
             f"another cluster uses the name {name}, or the same multicast address and port. To add the sender "

@@ -11,10 +11,11 @@ from totemd.wire.nodelists import Nodelist, StatedNode
 
 
 def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[StatedNode, ...]:
-    """Choose the nodelist that node `me` should use when the nodes' nodelists differ. Return its entries, by id.
+    """Choose the nodes with which node `me` should form a ring when the nodes' nodelists differ.
 
-    `stated` maps each node id to that node's own nodelist. Node `me` must appear in `stated[me]`, and always appears in
-    the result.
+    `stated` maps each node id to that node's own nodelist; `stated[me]` must include `me`. One list is chosen,
+    preferring the list of a quorate ring, then the newest. Return its entries in id order, without the nodes that will
+    form another ring. The result always includes `me`.
     """
     # The lists are ranked by quorum, version and votes, and the best one applies to all nodes in it. The nodes that it
     # omits repeat the choice among their own lists, so that they can still form a ring of their own.
@@ -50,12 +51,13 @@ def _best_nodelist(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the nodes that cannot join a proposed ring, because their nodelists lack all its other members.
+    """Return the proposed members of a ring that would reject the packets of every other member.
 
     - `group`: the proposed members.
-    - `best`: the nodelist chosen for the ring. A node that lists the same nodes agrees with this choice, and so is
-      never returned.
+    - `best`: the nodelist chosen for the ring.
     - `stated`: the nodelist that each node has announced, by node id.
+
+    A node is returned if its own nodelist differs from `best` and contains none of the other members.
     """
     # Such a node would drop the others' packets, so it cannot join them. Only nodes that have announced a nodelist are
     # considered.

@@ -2,8 +2,8 @@
 
 Each node appends its nodelist to its join messages, and multicasts it to the ring after a reload. While all lists are
 equal, this module has no visible effect. If they differ, a quorate ring keeps its current list until its members agree
-on another. If no ring is quorate, the nodes rank the announced lists, and the best list applies to every node that it
-names (protocol/, chapter "Nodelists").
+on another. If no ring is quorate, the newest list wins, and ties go to the list backed by the most votes. Every node on
+the winning list adopts that list (protocol/, chapter "Nodelists").
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -223,7 +223,11 @@ class Nodelists:
             self._update_agreement()
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Record a nodelist that a member multicast: either its own, or the one that it proposes for the whole ring."""
+        """Record a nodelist that a member has multicast.
+
+        The message holds either the list in the member's corosync.conf, or the list that the quorate ring is using. The
+        two can differ while an edit has reached only some nodes.
+        """
         nodelist = decode_statement(message)
         if self._managed or sender not in self._members:
             return
@@ -330,7 +334,10 @@ class Nodelists:
         self._refresh_statement()
 
     def retry_pending(self) -> bool:
-        """Retry multicasting the nodelists that did not fit into the send queue. Return False if it is still full."""
+        """Retry the nodelist announcements that did not fit into the send queue. Return whether all were queued.
+
+        At most two are pending: the list in the local corosync.conf, and the list that the ring is using.
+        """
         send = self._multicast
         if self._unsent:
             self._unsent = not send(encode_statement(self._own.stated(unconfirmed=self._must_confirm)))
@@ -398,8 +405,8 @@ class Nodelists:
     def waits_for(self) -> tuple[NodeId, ...]:
         """The configured nodes that have not yet confirmed having the same nodelist and quorum options as this node.
 
-        Confirmation is needed only when the nodes' corosync.conf files may differ. two_node and auto_tie_breaker are
-        suspended until every node has confirmed.
+        Confirmation is needed after a reload changes those settings, or after a node announces different ones. two_node
+        and auto_tie_breaker are suspended until every node has confirmed.
         """
         return tuple(node.nodeid for node in self._configuration.nodes if self._must_confirm and not self._agrees(node))
 
@@ -414,9 +421,10 @@ class Nodelists:
     # --- internals
 
     def _has_conflict(self) -> bool:
-        """Return whether the local corosync.conf conflicts with the nodelist in effect, or with another node.
+        """Return whether the local corosync.conf disagrees with the rest of the cluster.
 
-        Another node conflicts if it has announced a different nodelist or transport.
+        That is the case if another node has announced a different nodelist or transport. It is also the case while this
+        node, to match the others, uses a nodelist that differs from its file.
         """
         return self.in_force is not self._configuration or bool(self._differing)
 
@@ -486,7 +494,10 @@ class Nodelists:
         return bool(self._ring_nodes) and self._has_quorum()
 
     def _follow_members(self) -> None:
-        """Add nodes to the ring's nodelist, or remove them, once the members' corosync.conf files agree on it."""
+        """Update the set of nodes allowed in the ring, following the nodelists in the members' corosync.conf.
+
+        A node is added or removed only when the files of all other members have that change.
+        """
         # A node is added once all members list it. It is dropped once no other member lists it.
         ring = {node.nodeid: node for node in self._ring_nodes}
         lists = {member: self._member_lists.get(member) for member in self._members}
@@ -550,7 +561,10 @@ class Nodelists:
             )
 
     def _choose(self, *, at_once: bool = False) -> None:
-        """Choose the nodelist to use, based on this node's list and those of other nodes, and put it into effect.
+        """Choose one of the nodelists that the nodes have announced, including the local one, and put it into effect.
+
+        Nodes need a common list to form a ring, even if their corosync.conf files differ. The list of a quorate ring is
+        preferred, then the newest list.
 
         With `at_once`, packets from removed members are dropped immediately, instead of after the next ring forms.
         """

@@ -25,15 +25,16 @@ class Difference:
     in_force: bool
 
     def __str__(self) -> str:
-        """Describe which members' nodelists lack the node, whether it may still be in the ring, and the remedy."""
-        state = (
-            f"node {self.nodeid} stays in the ring until all nodelists agree"
+        """Return the warning that node `nodeid` is missing from some nodelists, with the consequence and the remedy."""
+        consequence = (
+            f"node {self.nodeid} stays in the ring until it is removed from every nodelist"
             if self.in_force
             else f"node {self.nodeid} cannot join the ring until it is in every nodelist"
         )
-        files = ", ".join(map(str, self.without))
+        without = ", ".join(map(str, self.without))
         return (
-            f"node {self.nodeid} is not in the nodelist of node {files}: {state}; make the nodelists match and reload"
+            f"node {self.nodeid} is not in the nodelist of node {without}; {consequence}; "
+            "make the nodelists match and reload"
         )
 
 
@@ -45,8 +46,9 @@ def differences(
 ) -> Iterator[Difference]:
     """Yield a `Difference` for each node that is missing from the corosync.conf of some ring members.
 
-    `told` maps members to the nodelists that they have reported. A member that has not reported is assumed to list the
-    nodes in `ring`. `in_force` is the nodelist that this node currently uses.
+    - `told`: the nodelist that each member has reported.
+    - `ring`: the default nodelist, assumed for members that have not reported one.
+    - `in_force`: the nodes currently allowed in the ring. Each `Difference` records whether its node is among them.
     """
     lists = {
         member: {node.nodeid for node in told[member].nodes} if member in told else set(ring) for member in members
@@ -100,22 +102,22 @@ def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     those nodes quorum.
     """
     text = (
-        "the votes removed from the quorum device still count towards expected votes "
+        "the quorum device was removed or given fewer votes, but its old votes count towards expected votes "
         f"until node {_id_list(waits_for)} has the same change in its configuration"
     )
     return RingWarning("options", waits_for, text)
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the status warning that quorum temporarily needs one extra vote after a change of the nodelist.
+    """Return the status warning that the quorum threshold is temporarily one vote higher after a nodelist change.
 
-    The nodes in `waits_for` have not confirmed the new nodelist yet. Until they do, auto_tie_breaker could give their
-    partition quorum under the old list.
+    The nodes in `waits_for` may still use the old nodelist. If the network split now, auto_tie_breaker could give them
+    quorum with only half of the old votes. The higher threshold keeps both sides from having quorum at once.
     """
     text = (
-        f"quorum needs one more vote until node {_id_list(waits_for)} confirms that it has the same nodelist "
-        "and quorum options as this node: "
-        "with auto_tie_breaker, another partition may still have quorum under the previous nodelist"
+        f"the quorum threshold is raised by one vote until node {_id_list(waits_for)} confirms that it has "
+        "the same nodelist and quorum options as this node; "
+        "otherwise auto_tie_breaker could give quorum to a second partition that still uses the previous nodelist"
     )
     return RingWarning("options", waits_for, text)
 

@@ -97,7 +97,8 @@ class Peer:
     def host_answered(self, now: float, *, port_closed: bool) -> None:
         """Record that the node's host is up, because it has sent an ICMP "port unreachable".
 
-        `port_closed` means that the error was for the ring's UDP port, so no daemon is listening there.
+        Set `port_closed` if the error was for the daemon's UDP port, which shows that the daemon is not listening.
+        Otherwise the error answers a probe that was sent to another port to test the host.
         """
         self._host_at = now
         if port_closed:
@@ -109,7 +110,7 @@ class Peer:
         return len(self.host_probes) > 1 and -inf < self._host_at < self.host_probes[-2]
 
     def answered_tcp(self, now: float) -> None:
-        """Record that the host has answered over TCP. Missing ICMP replies then do not show that it is down."""
+        """Record that the host answered over TCP at time `now`, so it was up even if it ignored earlier probes."""
         self._tcp_at = now
 
     def prohibited(self, now: float) -> None:

@@ -47,7 +47,10 @@ class Rounds:
         self._rounds: deque[Round] = deque(maxlen=ROUNDS_MAX)
 
     def begin(self, number: int, now: float, slots: Collection[int]) -> None:
-        """Record that a batch of diagnostic pings was sent. `number` identifies the batch, and `slots` its pings."""
+        """Record that a batch of diagnostic pings was sent.
+
+        `number` identifies the batch. `slots` holds the index of each sent ping within the batch.
+        """
         self._rounds.append(Round(number, now, slots))
 
     def answered(self, number: int, slot: int, now: float) -> bool:
@@ -65,7 +68,7 @@ class Rounds:
 
     @property
     def last_was_answered(self) -> bool:
-        """Whether the node answered at least one small ping in the latest batch sent to its ring port."""
+        """Whether the peer's daemon answered the most recent test of basic connectivity."""
         return bool(self._rounds and self._rounds[-1].answered & SMALL)
 
     def shows_fault(self, now: float) -> bool:

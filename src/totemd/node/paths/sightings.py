@@ -69,7 +69,10 @@ class Sightings:
             self._duplicate_at[nodeid] = now
 
     def note_source(self, source: str, anomaly: Anomaly) -> None:
-        """Record a mismatch (`anomaly`), such as missing encryption, in a packet from the node at address `source`."""
+        """Record that a packet from the address `source` contradicts this node's configuration.
+
+        `anomaly` says how: for example, the packet was unencrypted although encryption is on.
+        """
         for node in self._context.configuration.nodes:
             if node.address == source:
                 self.note(node.nodeid, anomaly, source)

@@ -21,11 +21,16 @@ from totemd.wire.heartbeat import Condition
 
 QUARANTINE: Final = "quarantine"
 """Identifier of the status warning that a node is quarantined: kept out of the ring because its links are bad."""
-_WHY_WITHHELD: Final = "after a restart or membership change, this delay keeps a vote from counting in two partitions"
+_WHY_WITHHELD: Final = (
+    "after a restart or membership change, a node waits until its previous ring can no longer count its vote"
+)
 
 
 def without_lease(core: Core) -> list[NodeId]:
-    """Return the members on which totemd's failure detector is unsupported or turned off."""
+    """Return the members that give no quorum lease (a time-limited promise not to vote in another partition).
+
+    Leases are part of totemd's failure detector, which these members lack or have turned off.
+    """
     return [
         nodeid
         for nodeid in core.membership.memb
@@ -79,7 +84,7 @@ def missing_grants(core: Core, now: float) -> str | None:
     if counted is None or not held.members:
         return None
     if held.forfeited:
-        return "a new ring is forming, and no votes count until it is installed (the quorum lease has lapsed)"
+        return "a new ring is forming, and no votes count towards quorum until it is installed"
     parts = []
     if core.me in held.withheld:
         wait_s = ceil(max(0.0, held.owes(held.members) - now))
@@ -89,7 +94,8 @@ def missing_grants(core: Core, now: float) -> str | None:
         parts.append(f"{listed(others)} {withhold} ({_WHY_WITHHELD})")
     if lapsed := tuple(sorted(set(held.members) - counted - held.withheld)):
         parts.append(
-            f"votes from {listed(lapsed)} were not confirmed in time and do not count (the quorum lease has lapsed)"
+            f"{listed(lapsed)} did not confirm ring membership in time, and unconfirmed votes do not count towards "
+            "quorum"
         )
     return "; ".join(parts) or None
 

@@ -1,4 +1,7 @@
-"""Status warnings about broken links that exclude nodes (protocol/, chapter "Partial connectivity")."""
+"""Status warnings about nodes that cannot join the ring because of a broken network link.
+
+See protocol/, chapter "Partial connectivity".
+"""
 
 from collections.abc import Collection, Iterator
 
@@ -33,14 +36,14 @@ def link_warnings(
     `cuts` lists the broken paths as (sender, receiver). Only paths between one of this ring's `members` and an outside
     node are considered.
 
-    `here` is True if this ring is the prevailing side of the split, usually the larger one. The warnings always name
-    the nodes on the losing side as excluded.
+    If `here` is True, this ring is the cluster's main ring, and the outside node is reported as excluded. Otherwise the
+    member is reported as excluded.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):
         who = "this node" if nodeid == me else f"node {nodeid}"
-        stays = f"{who} is excluded from the ring until the link works: {LOOK_AT}"
+        stays = f"{who} is excluded from the ring until packets get through in both directions: {LOOK_AT}"
         if unheard := sorted(sender for sender, receiver in crossing if receiver == nodeid):
             text = f"node {nodeid} does not hear node {_listed(unheard)}"
             yield RingWarning(DEAF, (nodeid, *unheard), f"{text}; {stays}")

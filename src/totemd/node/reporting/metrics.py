@@ -168,12 +168,32 @@ METRICS: Final = (
     _ring("retransmits_requested", "packets requested for retransmission", mapped=False),
     _ring("duplicate_tokens", "duplicate tokens received", mapped=False),
     _ring("implausible_tokens", "tokens dropped because their contents were implausible", mapped=False),
-    _ring("token_ask_tx", "requests sent to get the token out of turn while the ring is idle", mapped=False),
-    _ring("token_ask_rx", "requests received from nodes that want an idle ring's token out of turn", mapped=False),
-    _ring("token_loan_tx", "tokens sent out of turn to a node that wants to send on an idle ring", mapped=False),
-    _ring("token_loan_rx", "tokens received out of turn in order to send on an idle ring", mapped=False),
-    _ring("token_return_rx", "tokens that came back after being sent out of turn on an idle ring", mapped=False),
-    _ring("direct_mcast_tx", "message packets multicast without waiting for the rotating token", mapped=False),
+    _ring(
+        "token_ask_tx",
+        "requests sent to borrow the token, which rests at one node while the ring is idle",
+        mapped=False,
+    ),
+    _ring(
+        "token_ask_rx",
+        "requests received to lend the token, which rests at one node while the ring is idle",
+        mapped=False,
+    ),
+    _ring(
+        "token_loan_tx",
+        "times this node lent the token so that another could send without waiting for a rotation",
+        mapped=False,
+    ),
+    _ring("token_loan_rx", "times this node borrowed the token to send without waiting for a rotation", mapped=False),
+    _ring(
+        "token_return_rx",
+        "times this node got the token back after lending it to a node with messages to send",
+        mapped=False,
+    ),
+    _ring(
+        "direct_mcast_tx",
+        "message packets multicast while this node held the token between rotations",
+        mapped=False,
+    ),
     _ring("alive_tx", "heartbeats sent to diagnose a stalled ring or to test an excluded node", mapped=False),
     _ring("laps", "token rotations that this node began as the ring's representative", mapped=False),
     Metric(
@@ -182,7 +202,7 @@ METRICS: Final = (
     ),
     Metric(
         "ring.time_since_token_last_received", _GAUGE,
-        "time since the token was last seen; 0 while no token is circulating",
+        "time since the token was last seen; reported as 0 when no token is expected, as while a ring forms",
         _token_age_ms, unit="ms", key="stats.srp.time_since_token_last_received",
     ),
     Metric(

@@ -297,7 +297,7 @@ class Reporter:
             self._context.timers.set(_LINKS, self._context.now + LINKS_S, self._note_links)
 
     def _note_links(self) -> None:
-        """Record the collected link up and down changes in the cluster history."""
+        """Record in the cluster history which links have gone up or down since the last call."""
         # If the last link to a node fails, that node leaves the ring. The membership change is recorded instead.
         changed, self._links = self._links, {}
         events: dict[tuple[EventKind, int, str], list[NodeId]] = {}
@@ -404,11 +404,11 @@ def history_warnings(
     for nodeid, verdict in sorted(envelope.refusals.items()):
         if not context.in_ring(nodeid):
             reason = refusal_sentence(f"node {me}", verdict.text)
-            text = f"node {nodeid} refuses node {me}: {reason}; to do: {verdict.remedy}"
+            text = f"node {nodeid} refuses to let node {me} join: {reason}; to fix this: {verdict.remedy}"
             yield RingWarning("refused", (me,), text)
     excluded = mtu_exclusion.status()
     if excluded is not None:
-        text = f"node {me} is excluded from the ring: {excluded['text']}; to do: {excluded['remedy']}"
+        text = f"node {me} is excluded from the ring: {excluded['text']}; to fix this: {excluded['remedy']}"
         yield RingWarning("kept out", (me,), text)
 
 

@@ -48,7 +48,7 @@ class _SelfExclusion(Protocol):
 
 
 class WarningSources(Protocol):
-    """The attributes of `Node` needed to report its warnings, and why other nodes refuse to admit it."""
+    """The attributes of `Node` from which status warnings and reports of refused handshakes are built."""
 
     @property
     def nodeid(self) -> NodeId: ...

@@ -37,10 +37,11 @@ class Exchange:
 
     @property
     def is_recorded_holder(self) -> bool:
-        """Whether the witness has given its vote to this node, according to the witness's latest reply.
+        """Whether the witness's latest reply names this node as the holder of the witness's vote.
 
-        This alone does not allow counting the vote, because this node may since have asked to release the vote.
+        The reply can be out of date. Use `holds` to decide whether the vote counts towards quorum.
         """
+        # This node may have sent a release request after that reply.
         return self.record is not None and self.record.holder == self._own_key
 
     @property
@@ -56,10 +57,11 @@ class Exchange:
 
     @property
     def peer_revoked_at(self) -> int:
-        """The revision number of the witness server's state, as proof that the peer lacks the witness's vote.
+        """The revision of the witness's latest known state, if the peer lacks the witness's vote in that state.
 
-        This node sends the number to its peer in the two-node cluster, to make the peer stop counting that vote. The
-        value is 0 if the peer does have the vote, or if the witness has not replied yet.
+        This node sends the number to its peer in the two-node cluster. A peer that got the vote at an earlier revision
+        thus learns that it has lost the vote. The value is 0 if the peer has the vote, or if the witness has not
+        replied yet.
         """
         return 0 if self.record is None or self.peer_holds else self.record.number
 

@@ -1,4 +1,7 @@
-"""Tracks the local replica of the shared files, to decide when this node needs the witness's vote."""
+"""Decides when the shared files of a two-node cluster need the vote of the witness (a tie-breaking server).
+
+Writes normally go to both nodes. A node may accept writes alone only while it holds the witness's vote.
+"""
 
 from math import inf
 from typing import Final
@@ -41,15 +44,20 @@ class LocalReplica:
         self._report, self._valid_until = report, now + REPORT_VALID_S
 
     def taken_over(self) -> None:
-        """Mark the local replica of the shared files as not in sync, after `totemctl cluster witness takeover`.
+        """Stop assuming that both nodes have the same shared files, until totemd-files reports that they do.
 
-        That command forces this node to continue alone, although the other node may have newer writes.
+        Call this after `totemctl cluster witness takeover`, which forces this node to continue alone although the other
+        node may have newer writes.
         """
         if self._report.state is StoreState.SETTLED:
             self._report = replace(self._report, state=StoreState.SYNCING)
 
     def is_registered(self, now: float) -> bool:
-        """Return whether totemd-files is running, and its file system id matches the one stored at the witness."""
+        """Return whether totemd-files is running and serves the shared file system that is registered at the witness.
+
+        The witness (the tie-breaking server) stores the file system's unique id, so that a newly created file system
+        cannot be mistaken for the original.
+        """
         record = self._exchange.record
         return now < self._valid_until and record is not None and record.store == self._report.store != b""
 
@@ -63,23 +71,22 @@ class LocalReplica:
 
     @property
     def permits_release(self) -> bool:
-        """Whether the state of the shared files allows this node to give back the witness's vote.
+        """Whether the other node of a two-node cluster has every file write that this node accepted alone.
 
-        The other node must be known to have every write that this node accepted on its own.
+        To write alone, a node acquires the vote of the witness (a tie-breaking server). It must keep that vote until
+        this property is true.
         """
         # A SETTLED report never expires, because the store has to send another one before it can write alone.
         record = self._exchange.record
         return record is not None and (not record.files_alone or self._report.state is StoreState.SETTLED)
 
     def position(self, now: float) -> tuple[bytes, int]:
-        """Return the (file system id, version) of the shared files, to report to the tie-breaking witness.
+        """Return the unique id and the version of the shared file system, to report to the tie-breaking witness.
 
-        Return (b"", 0) unless the local replica is known to be up to date. That is known in two cases:
-
-        - Both nodes' replicas are in sync.
-        - This node has the witness's vote, and is running the file system whose id the witness has on record.
+        Return (b"", 0) unless the local replica is known to be up to date.
         """
         settled = now < self._valid_until and self._report.state is StoreState.SETTLED
+        # The replica is up to date if both replicas are in sync, or if it is the one that the witness lets write alone.
         if settled or (self._exchange.holds and self.is_registered(now)):
             return self._report.store, min(self._floor, self._report.floor)
         return b"", 0

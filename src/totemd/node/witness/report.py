@@ -9,7 +9,7 @@ from totemd.node.witness.exchange import Exchange
 from totemd.wire.witness import Result
 
 UNKNOWN: Final = (
-    "the witness has no record of this node, so it cannot vote for it; with both nodes running, run "
+    "the witness has no record of this node and cannot give it a vote; with both nodes running, run "
     "`totemctl cluster witness remove` and add the witness again"
 )
 HOLDER_IS_RUNNING: Final = (
@@ -47,7 +47,10 @@ def describe(
     if record is None:
         return "connecting", "waiting for the first reply from the witness"
     if exchange.peer_holds and context.in_ring(peer):
-        return "stale", f"{other} holds the witness's vote; this node cannot continue alone until it has caught up"
+        return "stale", (
+            f"{other} holds the witness's vote; this node cannot continue alone "
+            f"until it has the latest configuration and shared files from {other}"
+        )
     if exchange.peer_holds or (config_version < record.config_version):
         cause = (
             f"{other} holds the witness's vote and may have accepted writes that this node lacks"
@@ -66,12 +69,18 @@ def describe(
 
 def _holding_message(context: NodeContext, exchange: Exchange, peer: NodeId, other: str) -> str:
     if not context.in_ring(peer):
-        return f"this node holds the witness's vote until {other} has joined the ring and caught up"
+        return f"this node holds the witness's vote until {other} has rejoined and has this node's latest data"
     if not exchange.is_usable:
-        return f"this node holds the witness's vote until it can tell the witness that {other} is back"
+        return (
+            f"{other} is back, but this node cannot release the witness's vote until the witness responds; "
+            f"meanwhile, {other} cannot take over if this node fails"
+        )
     if exchange.record is not None and exchange.record.files_alone:
-        return f"this node holds the witness's vote until {other} has caught up; totemd-files must run on both nodes"
-    return f"this node holds the witness's vote until {other} has caught up"
+        return (
+            f"this node holds the witness's vote until the latest shared files are copied to {other}; "
+            "for that, totemd-files must run on both nodes"
+        )
+    return f"this node holds the witness's vote until {other} has the same configuration and can vote again"
 
 
 def status(configuration: Configuration, exchange: Exchange, state: str, message: str) -> dict[str, object]:

@@ -133,15 +133,16 @@ class WitnessService:
         elif self._context.in_ring(self._peer):
             done(f"node {self._peer} is a member of this node's ring, so no takeover is needed")
         elif self._takeover_done is not None:
-            done("another takeover of the witness's vote is in progress")
+            done("`totemctl cluster witness takeover` is already running on this node; wait for it to finish")
         else:
             self._takeover_done = done
             self.review()
 
     def _finish_takeover(self, recorded_version: int) -> None:
-        """Raise config_version after taking the witness's vote by force, so that this node's corosync.conf prevails.
+        """Complete `totemctl cluster witness takeover`, which forces this node to continue without the other node.
 
-        The other node may return with changes of its own. `recorded_version` is the last version that the witness knew.
+        The other node may return with its own changes to corosync.conf. To make the local file win, raise its
+        config_version well above both its current value and `recorded_version`, the last version known to the witness.
         """
         done, self._takeover_done = self._takeover_done, None
         assert done is not None, "a takeover request is pending only while its client waits"
@@ -149,8 +150,8 @@ class WitnessService:
         def committed(outcome: Outcome) -> None:
             why = "; ".join(filter(None, [outcome.why, *outcome.reasons.values()]))
             error = (
-                "the takeover is incomplete: this node got the witness's vote, but could not make its corosync.conf "
-                f"the cluster's newest version ({why}); try again"
+                "the takeover is incomplete: this node got the witness's vote, but could not raise config_version "
+                f"({why}); try again, or the other node's corosync.conf may override this node's when that node returns"
             )
             done(None if outcome.accepted else error)
 
@@ -213,7 +214,8 @@ class WitnessService:
 
     @property
     def _peer(self) -> NodeId:
-        """The other node that has a vote; 0 if there is none, as while a node is being replaced."""
+        """The id of the other node of this two-node cluster, ignoring nodes without votes; 0 if there is none."""
+        # There is no other voter while a node is being replaced.
         return next((each for each in self._context.configuration.voter_keys if each != self._context.nodeid), 0)
 
     @property
@@ -263,7 +265,7 @@ class WitnessService:
             self._context.timers.set(_TIMER, self._context.now, self.review)
 
     def review(self) -> None:
-        """Decide whether this node needs the witness's vote, and request or return the vote accordingly.
+        """Request the witness's vote if this node needs it, or release the vote if it is no longer needed.
 
         Also update the quorum calculation, and announce any change to the other members.
         """
@@ -308,16 +310,20 @@ class WitnessService:
         return Action.CLAIM if needed or exchange.is_recorded_holder else Action.POLL
 
     def _witness_has_newer_config(self) -> bool:
-        """Return whether the witness (tie-breaking server) has a newer config_version than this node.
+        """Return whether the witness (tie-breaking server) has recorded a newer config_version than this node has.
 
-        The versions are compared only while neither node has the witness's vote; otherwise the result is False. A True
-        result can trigger a request to release the vote, and a vote that is in use has its own release rule.
+        Always False while either node holds the witness's vote.
         """
         record = self.exchange.record
+        # True can trigger a RELEASE request, which must not be sent for a vote that the peer holds.
         return record is not None and not record.holder and record.config_version > self._changes.current().version
 
     def _may_release(self) -> bool:
-        """Return whether the witness's vote can be given back, because both nodes are up to date and able to vote."""
+        """Return whether this node may hand the tie-breaking vote back to the witness.
+
+        The witness must be reachable. Both nodes must be able to vote, and must have the same corosync.conf and shared
+        files.
+        """
         votes_count = self._core.detector.lease.withheld.isdisjoint((self._context.nodeid, self._peer))
         up_to_date = self._shared_version() > 0 and self._replica.permits_release
         return votes_count and up_to_date and self.exchange.is_usable
