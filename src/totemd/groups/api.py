@@ -30,7 +30,8 @@ class RingPort(Protocol):
 
         The packet `preface` is sent first, to make receivers discard the fragments that they already have.
 
-        Service synchronization and ordinary messages have separate send queues. This affects only the queue now in use.
+        This method looks only at the active send queue: the synchronization queue while services synchronize, and the
+        regular queue otherwise.
         """
 
     def synchronized(self) -> None:

@@ -1,6 +1,6 @@
 """The groups layer, which carries messages for named groups in the ring's packets (protocol/, chapter "Groups").
 
-    upper.message_delivered <- Reassembly <- packet_delivered        multicast -> Packer -> ring.submit
+`Packer` turns outgoing messages into packets, and `Reassembly` turns delivered packets back into messages.
 
 A new ring goes through two phases. Each has its own send queue and reassembly buffers.
 
@@ -16,15 +16,15 @@ All nodes switch phases at the same position in the message order, so packets al
 
 This layer also prevents four errors that corosync has:
 
-- The sender's switch could split a message between the queues. So the packer never holds part of a message.
+- The sender's switch could split a message between the queues. So all fragments of a message are queued at once.
 - A message could be sent partly on one ring and partly on the next, whose new members never get its start. So it is
   resent whole, after a packet that makes the old members discard their part.
 - A packet could still be in the phase 1 queue at the last barrier, and stay there until the next synchronization.
 - A node that delivers the last barrier late could send a phase 1 packet after it. The other nodes would reassemble
   that packet in their phase 2 buffers.
 
-To prevent the last two errors, ordinary messages are held back until synchronization has ended:
-`multicast(..., after_sync=True)`.
+To prevent the last two errors, ordinary messages wait for phase 2 (`multicast(..., after_sync=True)`). The phase 1
+queue then holds only synchronization messages. A node's barrier is the last of these, so no packet can follow it.
 """
 
 from collections import Counter, deque
@@ -280,13 +280,10 @@ class Groups:
         return available >= size // self._per_packet + 1
 
     def _may_send(self) -> bool:
-        """Return whether a new message may enter the send queue now.
+        """Return whether a new message may be queued now without overtaking messages that must go first.
 
-        During service synchronization, ordinary messages are set aside in a backlog. Synchronization messages are meant
-        to overtake them, so the result is True.
-
-        Afterwards, the backlog must go first. This method moves it to the send queue, and returns False if it does not
-        all fit.
+        Ordinary messages are postponed during service synchronization. Once it has ended, this method moves them to the
+        send queue, and returns False if some do not fit. In every other case it returns True.
         """
         if self._held and self._synchronized:
             self._release()

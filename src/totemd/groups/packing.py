@@ -1,13 +1,14 @@
 """Packs outgoing messages into ring packets (protocol/, chapter "Groups").
 
-Small messages share a packet, and large ones are fragmented. Two extra rules waste some space in packets, but ensure
-that packing never causes the loss of a message:
+Small messages share a packet, and large ones are fragmented. Three rules waste some space in packets, but ensure that a
+membership change never loses a message:
 
-- All fragments of a message are produced at once, by one call of `add`. A message is therefore never split between two
-  send queues when the ring switches queues.
-- Each fragment gets its own packet, and a message that fits into one packet is never fragmented. This matters because a
-  corosync node that joins in mid-message discards the whole packet that holds the last fragment. It also allows a
-  partly sent message to be resent from the start on a new ring.
+- All fragments of a message are queued at once. The ring uses a separate send queue during service synchronization, and
+  a message must not be split between two queues.
+- A fragment never shares its packet with another message. A corosync node that has missed the start of a message
+  discards the whole packet that holds the last fragment. Separate packets also let the sender restart a partly sent
+  message on a new ring.
+- A message that fits into one packet is never fragmented.
 """
 
 from typing import Final

@@ -82,10 +82,11 @@ class SyncEngine:
 
     - `send` multicasts a body to the group "sync". If it returns False (queue full), the engine retries after the next
       token.
-    - `request_token` asks for the token, in case an idle ring is holding it.
+    - `request_token` makes the token come to this node, even if it has stopped rotating because the ring is idle.
     - `completed` receives the ring id when all services have been synchronized.
     - `log` takes the name of a syslog priority and a text.
-    - `can_at_once` returns whether the given members are known to support synchronizing all services at once.
+    - `can_at_once` returns whether the given members are known to support a faster procedure, in which services share
+      a barrier instead of having one each.
     """
 
     def __init__(
@@ -181,7 +182,7 @@ class SyncEngine:
             message = decode_sync(body)
         except BadPacket as error:
             self.stats.malformed += 1
-            self._log("debug", f"sync: ignoring a malformed message from node {sender}: {error}")
+            self._log("debug", f"sync: ignoring data from node {sender}: {error}")
             return
         if message.ring != self._ring or sender not in self._members:
             self.stats.strays += 1

@@ -72,7 +72,7 @@ _TEMPLATES: Final = {
     CauseKind.SILENT: "node {nodes} is down: no member heard from it within the failure timeout",
     CauseKind.SICK: "node {nodes} keeps stalling the ring",
     CauseKind.ISOLATED: "this node is isolated and cannot keep quorum: no answer from node {nodes}",
-    CauseKind.REFUSED: "node {nodes} has quarantined this node",
+    CauseKind.REFUSED: "node {nodes} is keeping this node out of its ring because of network faults",
     CauseKind.READMITTED: "node {nodes} is reachable again",
     CauseKind.NO_PROPOSAL: "consensus was reached but no commit token arrived",
     CauseKind.RECOVERY_STALLED: "recovery stalled",
@@ -84,7 +84,7 @@ _TEMPLATES: Final = {
     CauseKind.MTU_CHANGED: "the MTU of {0} is now {1} bytes",
     CauseKind.MTU_TRIED: "rejoining to test whether the MTU problem is fixed",
     CauseKind.REQUESTED: "a new membership was requested (runtime.force_gather)",
-    CauseKind.EXCLUDED: "node {nodes} is not allowed in the ring",
+    CauseKind.EXCLUDED: "node {nodes} may not join the new ring: not in this node's nodelist",
     CauseKind.UNLISTED: "node {nodes} was removed from the nodelist",
     CauseKind.VERSION_TAKEN: "configuration version {0} was received",
     CauseKind.VERSION_REVERTED: "this node is rolling back from configuration version {0}",
@@ -112,7 +112,7 @@ class Cause:
 class Departure(Enum):
     """The way in which a member departed, as far as the other members can tell.
 
-    Clients see the values, so they must not change (protocol/, chapter "History").
+    Do not change this enum's string values, which are part of the client API (protocol/, chapter "History").
     """
 
     LEFT = "left"

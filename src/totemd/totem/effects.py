@@ -32,8 +32,11 @@ class PersistRingSeq:
     Later requests, such as to send packets, must wait for the write. The exception is a write with `ahead` set, which
     only reserves numbers for future rings.
 
-    To write asynchronously, return True from `emit`, the callback that receives this request. Call
-    `Ring.effects_performed` once the write and all waiting requests are done.
+    A caller that writes asynchronously must:
+
+    1. Return True from the callback that received this request.
+    2. Finish the write, and then carry out any requests that had to wait.
+    3. Call `Ring.effects_performed`.
     """
 
     seq: int

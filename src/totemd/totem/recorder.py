@@ -21,11 +21,11 @@ sent, message packets received, and retransmissions requested.
 
 
 class Recorder:
-    """A flight recorder that keeps token statistics for each recent second, in a circular buffer.
+    """A flight recorder that keeps token statistics in a circular buffer, with one entry per second.
 
     Each time the token arrives, the caller must:
-    - Call `turn` to start a new second, if the time `ends_at` has passed.
-    - Increment `visits`.
+    - Call `turn` to begin the next entry, if the current entry's end time (`ends_at`) has passed.
+    - Increment `visits`, the number of token arrivals.
     - Update `longest_s`, the longest time between two arrivals.
     """
 

@@ -140,7 +140,7 @@ class Ring:
         """Handle a run of in-order multicast messages on the fast path. Return how many were handled.
 
         The run starts at `datagrams[begin]`. It ends before the first datagram that is not a member's next message in
-        sequence; that datagram has no side effects. `senders` maps source addresses to node ids.
+        sequence. The caller must handle the remaining datagrams. `senders` maps source addresses to node ids.
         """
         core = self._core
         core.now = now
@@ -240,7 +240,8 @@ class Ring:
     def renounce_grants(self, now: float) -> None:
         """Tell the other members that this node has stopped counting their votes towards quorum.
 
-        Call this before this node is removed from the cluster, so that the others need not wait for it to time out.
+        To prevent split brain, they cannot use their votes in a new ring while this node might still count them in the
+        old one. Call this before this node is removed from the cluster, to spare them waiting for a timeout.
         """
         # The others can then form their ring without waiting for this node's quorum leases to expire.
         core = self._core
@@ -251,7 +252,8 @@ class Ring:
     def note_release(self, join: Join, now: float) -> None:
         """Handle a join or leave message from a node that is not allowed in the ring. Call this instead of `receive`.
 
-        The message is used only to learn whether its sender has stopped counting this node's vote towards quorum.
+        The message matters only if its sender is leaving or lists this node as failed. Such a sender no longer relies
+        on this node for quorum, so the next ring can form without waiting for the sender to time out.
         """
         core = self._core
         core.now = now
@@ -272,7 +274,10 @@ class Ring:
             self._core.emit(self._core.membership.will)
 
     def exclude(self, nodes: Collection[NodeId], now: float) -> None:
-        """Leave `nodes` out of the next ring, without declaring them failed. An operational ring keeps running."""
+        """Leave `nodes` out of the next ring, without declaring them failed.
+
+        This call does not start a membership change. It applies to the change in progress, or else to the next one.
+        """
         core = self._core
         core.now = now
         gather.exclude(core, nodes)
@@ -307,9 +312,10 @@ class Ring:
         return self._core.detector.guards
 
     def check_lease(self, now: float) -> None:
-        """Stop counting expired votes. A member's vote expires unless that member renews it in time.
+        """Stop counting the votes of members whose quorum leases have expired.
 
-        Call this before handling any other input, because a vote may have expired while this process was suspended.
+        A lease lets this node count a member's vote for a limited time, and is renewed by the token or by heartbeats.
+        Call this before handling any other input, because a lease may have expired while this process was suspended.
         """
         core = self._core
         if now >= core.detector.lease_deadline:
@@ -317,9 +323,11 @@ class Ring:
             grants.report(core)
 
     def assume_previous_grants(self, bound_s: float, now: float) -> None:
-        """After a restart, assume that the other nodes still count this node's vote, for about `bound_s` more seconds.
+        """At startup, withhold this node's vote for about `bound_s` seconds from any incomplete ring.
 
-        `bound_s` is the result of `needed_bound_s` that was saved to disk before the restart.
+        A configured node that is absent from the ring may not have noticed the restart, and may still count this node's
+        vote in the old ring. `bound_s` is the longest time that it could take to notice, as saved on disk before the
+        restart.
         """
         self._core.now = now
         grants.assume_previous_grants(self._core, bound_s)
@@ -334,11 +342,10 @@ class Ring:
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Tell the ring that `Voting.store_bound` has finished writing the value `seconds` to disk.
+        """Tell the ring that `seconds`, a new upper bound on the length of quorum leases, has been saved to disk.
 
-        `seconds` limits how long peers may count this node's vote without hearing from this node. It is the failure
-        timeout plus any planned pause (`totemctl pause`). After a restart, the node withholds its vote for about that
-        long from any ring that lacks some of the configured nodes.
+        A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know
+        how long to wait for its old leases to expire.
         """
         self._core.now = now
         grants.bound_stored(self._core, seconds)
@@ -371,9 +378,10 @@ class Ring:
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
-        """Resume the protocol after the ring sequence number has been written to disk.
+        """Resume the protocol, which was waiting for the ring sequence number to be written to disk.
 
-        The ring's later IO requests ("effects") queue up behind that write. Perform all of them before calling this.
+        The caller must first finish that write, then perform the IO requests ("effects") that were queued behind the
+        write, and finally call this method.
         """
         core = self._core
         core.now = now

@@ -66,7 +66,7 @@ class State:
     - `digest`: a hash of the settings after that change.
     - `highest`: the highest config_version that the sender has ever accepted.
     - `accepted_*`: the change that the sender has accepted but not committed, and the ring in which it was proposed.
-      `accepted_seq` is 0 if there is none. `accepted_ident` is all zeros for a proposal that changes nothing.
+      `accepted_seq` is that ring's sequence number, or 0 if there is no such change.
     """
 
     ring: RingId
@@ -78,7 +78,7 @@ class State:
     accepted_seq: int
     accepted_number: int
     accepted_version: int
-    accepted_ident: bytes
+    accepted_ident: bytes  # All zeros for an empty proposal, which only supersedes earlier ones.
     accepted_members: tuple[NodeId, ...]
 
 
@@ -163,7 +163,8 @@ class Revert:
     """A message that tells the members to roll back to the previous corosync.conf.
 
     It is sent if the cluster stays inquorate for too long after a configuration change. `version` is the config_version
-    to abandon. The rollback is provisional until quorum returns.
+    to abandon. The members undo the rollback if they later learn that the rest of the cluster has confirmed that
+    version.
     """
 
     ring: RingId

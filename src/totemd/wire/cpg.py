@@ -89,7 +89,8 @@ class DownList:
 class Mcast:
     """A message that a client multicasts to a cpg group.
 
-    Only the sending node uses `nodeid` and `cookie`. Receivers take the sender's id from the Totem header.
+    `nodeid` and `cookie` are corosync's way to identify the sending node and the client's connection on that node.
+    Receivers ignore both, and take the sender's id from the Totem header.
     """
 
     group: bytes

@@ -108,10 +108,13 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """Recognize a packet that holds only the next fragment of a large message, and return the fragment's number.
+    """Return the fragment number if packet `payload` simply continues a large message, and 0 otherwise.
 
-    Return 0 for any other packet, and for the message's last fragment. `continuation` is the number of the sender's
-    previous fragment. The fragment's data starts at offset PART_OVERHEAD in `payload`.
+    The packet qualifies if all of the following are true:
+
+    - It contains one fragment and nothing else. The fragment's data starts at offset PART_OVERHEAD.
+    - It directly follows fragment number `continuation`, the last one received from the same sender.
+    - It does not complete the message.
     """
     size = len(payload) - PART_OVERHEAD
     # Compiled code reads single bytes without allocating an object.

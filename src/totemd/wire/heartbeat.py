@@ -107,7 +107,10 @@ class Heartbeat:
     """A packet that shows that the sender is alive, and reports the quality of its link from each peer.
 
     Nodes send heartbeats while the token is stalled. They also send them to test the network of an excluded node before
-    it rejoins. A heartbeat can also renew the sender's quorum vote, which would otherwise expire.
+    it rejoins.
+
+    Unlike corosync, totemd counts a member's vote only for a limited time (the quorum lease). A heartbeat can renew
+    that lease.
     """
 
     sender: NodeId

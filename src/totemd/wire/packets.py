@@ -283,7 +283,7 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """How far a stopped token should travel around the ring: not at all, once, or continuously.
+    """A request to resume the token's rotation: not at all, for one rotation, or continuously.
 
     On an idle ring, the token stops at the representative. A member that wants to send borrows the token, and returns
     it together with one of these values.
@@ -469,7 +469,7 @@ def unpack_plain_token(data: bytes) -> tuple[int, int, int, int, int, NodeId, No
     """Decode a token without retransmit requests into a tuple of its fields, in wire order.
 
     `data` must have PLAIN_TOKEN_SIZE bytes and start with PLAIN_TOKEN_HEAD. The ring id appears as two items, rep and
-    seq. The tuple ends with the length of the retransmit list.
+    seq. The last item is the number of retransmit requests, which is 0 unless the token is malformed.
     """
     return _TOKEN_FIELDS.unpack(data)
 
@@ -687,13 +687,14 @@ def _decode_loan(data: bytes) -> TokenLoan:
     if len(data) < _LOAN_SIZE:
         raise BadPacket(
             "loan truncated",
-            text=f"a packet that passes the token out of turn has {len(data)} bytes, expected at least {_LOAN.size}",
+            text=f"truncated token handover packet: {len(data)} bytes, expected at least {_LOAN.size}",
         )
     (_, _, _, _, sender, _, rep, ring_seq, token_seq, seq, base, age_us, lap) = _LOAN.unpack_from(data)
     if lap > Lap.BUSY:
         raise BadPacket(
             "loan with an unknown wish",
-            text=f"a packet that passes the token out of turn has the invalid rotation mode {lap}, expected 0 to 2",
+            text=f"malformed token handover packet: the instruction for the token is {lap}, "
+            "expected 0 (hold), 1 (rotate once) or 2 (keep rotating)",
         )
     count = min((len(data) - _LOAN_SIZE) // 4, LOAN_WAITING_MAX)
     waiting = unpack_from(f"<{count}I", data, _LOAN_SIZE) if count else ()

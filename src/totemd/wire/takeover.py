@@ -1,10 +1,11 @@
-"""The file system version that marks a manual takeover by one node of a two-node cluster.
+"""The marker that records a manual takeover by one node of a two-node cluster.
 
-The witness, the cluster's tie-breaker, stores the lowest version that a replica needs in order to continue alone.
-`totemctl cluster witness takeover` overwrites the stored version with a marker.
+The witness, the cluster's tie-breaker, stores a minimum version of the replicated files. A node with older files may
+not continue alone. `totemctl cluster witness takeover` overrides this rule by replacing the minimum with a marker.
 
-Like any version, the marker consists of an epoch and a counter. Its counter is the maximum, and its epoch is higher
-than any that the other node can have used. When totemd-files sees the marker, it continues in the next epoch.
+Like any version, the marker consists of an epoch and a counter. The counter has its maximum value, which identifies the
+marker. The epoch jumps far ahead, so that the other node's files count as out of date. totemd-files on the surviving
+node continues in the epoch after the marker's.
 """
 
 from typing import Final
@@ -15,17 +16,18 @@ _FLOOR_MAX: Final = 2**63 - 1
 
 
 def takeover_floor(floor: int) -> int:
-    """Return the file system version that `totemctl cluster witness takeover` stores on the witness server.
+    """Return the new minimum file version to store on the witness when one node takes over by force.
 
-    `floor` is the version stored there now. The result is higher than any version that the other node of the two-node
-    cluster can have written.
+    The witness, a two-node cluster's tie-breaker, treats replicated files below the minimum version as out of date.
+    `floor` is the current minimum. The result skips so many versions that the other node cannot have reached it.
     """
     return min(_FLOOR_MAX, (floor | _COUNTER_MAX) + _SKIPPED_EPOCHS * (_COUNTER_MAX + 1))
 
 
 def is_takeover(floor: int) -> bool:
-    """Return whether `floor`, the file system version stored on the witness, was set by a manual takeover.
+    """Return whether `floor`, a minimum file version, was set by `totemctl cluster witness takeover`.
 
-    Normally it is the version of a committed write. `totemctl cluster witness takeover` stores a special value instead.
+    The witness, a two-node cluster's tie-breaker, treats replicated files below the minimum version as out of date. A
+    takeover marks the version by setting all of its low 36 bits.
     """
     return floor & _COUNTER_MAX == _COUNTER_MAX

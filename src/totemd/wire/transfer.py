@@ -1,4 +1,4 @@
-"""Chunks of data that is too large for one message (protocol/, chapter "Services", section transfer)."""
+"""Encodes and decodes the chunks in which large payloads are sent (protocol/, chapter "Services", section transfer)."""
 
 from struct import Struct
 from typing import Final
@@ -14,9 +14,9 @@ _HEAD_SIZE: Final = SERVICE_HEADER_SIZE + _PIECE.size
 
 @record
 class Piece:
-    """One chunk of data that is too large for a single message.
+    """A message that carries one chunk of a large payload.
 
-    `offset` is the chunk's position. `size` and `digest` are the length and the SHA-256 hash of the complete data.
+    `offset` is the chunk's position. `size` and `digest` are the length and the SHA-256 hash of the whole payload.
     """
 
     digest: bytes

@@ -95,11 +95,13 @@ class WitnessRecord:
 
     @staticmethod
     def decode(data: bytes) -> "WitnessRecord":
-        """Parse a record. Raise BadPacket if `data` is invalid."""
+        """Parse the state that the witness server keeps for one cluster. Raise BadPacket if `data` is invalid."""
         fields = _Fields(data, "record")
         nodes, number, holder = fields.nodes(), fields.number(), fields.blob(0, KEY_SIZE)
         if holder and holder not in nodes:
-            raise fields.invalid("the witness's vote is assigned to a node that is not in the cluster")
+            raise fields.invalid(
+                f"the witness's vote is assigned to public key {holder.hex()}, expected the key of a cluster node"
+            )
         return WitnessRecord(nodes, number, holder, *fields.versions(), fields.flag())
 
 
@@ -110,9 +112,9 @@ class Request:
     These fields are values for the server to save:
 
     - `nodes`: the public keys of the cluster's nodes.
-    - `config_version`: the lowest corosync.conf version that is not out of date.
+    - `config_version`: a corosync.conf version. The server will treat a node with an older one as out of date.
     - `store`: the id of the replicated file system.
-    - `floor`: the lowest version of that file system that is not out of date.
+    - `floor`: a version of that file system. A replica with an older one will count as out of date.
     - `files_alone`: whether the node with the witness's vote may accept file writes without its peer.
     """
 
@@ -168,9 +170,10 @@ class Reply:
 
 @record
 class PeerState:
-    """A message that reports a node's stored config_version, and whether the node counts the witness's vote.
+    """A message by which the two nodes of a cluster coordinate their use of the witness, their tie-breaker.
 
-    Each voting node multicasts this message whenever a field changes.
+    It says whether the sender counts the witness's vote. It also gives the sender's config_version, so that the nodes
+    can tell the witness which version both have stored. Each node multicasts the message whenever a field changes.
     """
 
     ring_seq: int
@@ -292,13 +295,17 @@ class _Fields:
     def blob(self, *sizes: int) -> bytes:
         value = next(self._rest, None)
         if not isinstance(value, bytes) or (sizes and len(value) not in sizes):
-            raise self.invalid("a binary field is missing or has the wrong length")
+            found = f"{len(value)} bytes" if isinstance(value, bytes) else "no binary data"
+            lengths = " or ".join([str(size) for size in sizes]) or "any number of"
+            raise self.invalid(f"expected a key, id or other binary field of {lengths} bytes, found {found}")
         return value
 
     def nodes(self) -> tuple[bytes, ...]:
         keys = next(self._rest, None)
         if not isinstance(keys, list) or len(keys) > 2 or any(type(k) is not bytes or len(k) != KEY_SIZE for k in keys):
-            raise self.invalid(f"expected at most two public keys of {KEY_SIZE} bytes")
+            raise self.invalid(
+                f"the list of cluster nodes is malformed: expected at most two public keys of {KEY_SIZE} bytes each"
+            )
         return tuple(keys)
 
     def versions(self) -> tuple[int, bytes, int]:

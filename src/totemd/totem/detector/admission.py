@@ -37,8 +37,8 @@ def is_strict(core: Core) -> bool:
 def is_waiting(core: Core, case: Case) -> bool:
     """Return whether a node that was excluded for network faults must still wait before it tries to rejoin.
 
-    The end of the wait is stored in `case`, the record of the exclusion. The wait is waived if the ring lacks quorum or
-    a majority of all votes.
+    The end of the wait is stored in `case`, the record of the exclusion. The wait is waived if the ring needs more
+    votes (see `is_strict`).
     """
     return core.now < case.not_before and is_strict(core)
 
@@ -119,11 +119,11 @@ def _is_left_behind(core: Core, member: NodeId) -> bool:
 
     That happens in two cases:
 
-    - The nodelist excludes `member`.
-    - The current ring is a minority, and this node can form a majority with outside nodes that refuse `member`.
-
-    Such a member gets no say in which outside nodes are admitted.
+    - `member` has been removed from the nodelist.
+    - The current ring is a minority. This node could reach a majority by joining other nodes, but those nodes refuse to
+      share a ring with `member`.
     """
+    # The caller ignores such a member's objections to readmitting a node.
     if member in core.membership.barred:
         return True
     if core.detector.is_majority(core.membership.memb):
@@ -173,7 +173,10 @@ def admit(core: Core, nodeid: NodeId) -> bool:
 
 
 def note_present(core: Core, nodeid: NodeId) -> None:
-    """Record that the excluded node `nodeid` is alive, as seen by this node or reported by another."""
+    """Record a sign of life from node `nodeid`, if it is being kept out of the ring for network faults.
+
+    This node may have heard from `nodeid` directly, or through another node's report.
+    """
     case = core.detector.quarantine.cases.get(nodeid)
     if case is not None:
         case.heard_at = core.now
@@ -247,7 +250,10 @@ def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Meas
 
 
 def ready_to_return(core: Core) -> list[NodeId]:
-    """Readmit the nodes that were removed for network faults and may now rejoin the ring. Return their ids."""
+    """Return the ids of the nodes that are ready to rejoin the ring after being removed for network faults.
+
+    As a side effect, mark those nodes as admitted.
+    """
     # A node qualifies when it has passed its link test and no node objects. It waits briefly for other nodes that are
     # about to pass, so that they all rejoin in one membership change.
     now, timing, cases = core.now, core.detector.timing, core.detector.quarantine.cases

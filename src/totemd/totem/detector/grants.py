@@ -23,11 +23,12 @@ SHORTEN_HEARTBEATS: Final = 3
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """At startup, assume that the other nodes still count this node's vote from before the restart.
+    """At startup, withhold this node's vote for about `bound_s` seconds from any incomplete ring.
 
-    This keeps the vote from counting in two rings at once. The assumption lasts about `bound_s` seconds: the longest
-    failure timeout in use before the restart, plus any `totemctl pause`.
+    A configured node that is absent from the ring may not have noticed the restart, and may still count this node's
+    vote in the old ring. Withholding the vote keeps it from counting in two rings at once.
     """
+    # `bound_s` is the longest failure timeout in use before the restart, plus the length of any planned pause.
     # The restart has lost the record of which nodes were really granted a quorum lease.
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
@@ -68,18 +69,20 @@ def report(core: Core) -> None:
 
 
 def may_grant(core: Core, holder: NodeId) -> bool:
-    """Return whether member `holder` may be given more time to count this node's vote towards quorum.
+    """Return whether this node may renew the quorum lease of member `holder`.
 
-    Return False for a member that this node considers failed.
+    A quorum lease lets `holder` count this node's vote for a limited time. A member that this node considers failed
+    gets no renewal.
     """
     membership = core.membership
     return holder in membership.proc and holder not in membership.failed
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return for how many seconds member `holder` may count this node's vote towards quorum.
+    """Return the duration, in seconds, of the quorum lease to give to member `holder`.
 
-    `asked_at` is the time at which `holder` asked to count the vote.
+    A quorum lease lets `holder` count this node's vote for a limited time. The duration runs from `asked_at`, the time
+    at which `holder` requested the lease.
     """
     # The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
     # if quorum needs this node's vote. It never exceeds the maximum recorded on disk, because a restarted daemon waits
@@ -95,12 +98,12 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """Record that node `holder` has stopped counting this node's vote towards quorum.
+    """Record that node `holder` has given up its quorum lease before the lease expired.
 
-    A vote must never count in two rings at once. After this call, `holder` no longer prevents this node from voting in
-    another ring.
+    A quorum lease lets `holder` count this node's vote for a limited time. While the lease lasts, this node cannot vote
+    in a ring without `holder`.
 
-    `ring_seq` identifies the ring in which `holder` stopped counting. `gone` means that `holder` has left or crashed.
+    `ring_seq` identifies the ring in which `holder` gave up the lease. `gone` means that `holder` has left or crashed.
     """
     # Nothing is released if this node has granted `holder` a quorum lease in a newer ring.
     detector = core.detector
@@ -113,8 +116,8 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
     """Return the time until which this node delays forming a ring of `candidates`, or -inf for no delay.
 
-    Nodes left out of the new ring may still have permission to count this node's vote. The delay lasts until that
-    permission expires.
+    A node that is cut off goes on counting this node's vote for a limited time, called its quorum lease. The delay
+    lasts until the leases of all nodes left out of the new ring have expired.
     """
     # A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
     # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
@@ -132,12 +135,13 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether it is crash-safe to let other nodes count this node's vote for `bound_s` seconds.
+    """Return whether this node can safely give out quorum leases that last about `bound_s` seconds.
 
-    It is safe if a restarted daemon would wait at least that long before voting in a ring without those nodes. The
-    daemon waits for the failure timeout or for a delay saved on disk, whichever is longer.
+    A quorum lease lets a peer count this node's vote for a limited time. After a crash, the daemon must wait for its
+    old leases to expire, so it needs to know their length. A length above the configured failure timeout is therefore
+    safe only once it is saved on disk.
 
-    If that wait is too short, also start saving `bound_s` as the new delay.
+    When returning False, also start saving `bound_s`.
     """
     # `bound_s` is the failure timeout plus any planned pause (`totemctl pause`).
     # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
@@ -147,9 +151,10 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return about how many seconds other nodes could go on counting this node's vote if it crashed now.
+    """Return the length in seconds of this node's longest quorum lease, without the margin for renewal.
 
-    The value is saved on disk, so that a restarted daemon knows how long to wait before it votes in another ring.
+    A quorum lease lets a peer count this node's vote for a limited time. The result is saved on disk, so that a
+    restarted daemon knows how long to wait for its old leases to expire.
     """
     # The value is a failure timeout plus any planned pause, in seconds. It must cover both existing leases and new
     # ones.
@@ -162,10 +167,10 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Record that a new restart delay of `seconds` has been saved to disk.
+    """Record that `seconds`, a new upper bound on the length of quorum leases, has been saved to disk.
 
-    A restarted daemon waits about this long before it votes in a ring that lacks some of the configured nodes. The
-    delay is the failure timeout plus any planned pause (`totemctl pause`).
+    A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know how
+    long to wait for its old leases to expire.
     """
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:

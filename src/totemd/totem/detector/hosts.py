@@ -1,8 +1,9 @@
-"""Pings that tell a failed host from a failed daemon (protocol/, chapter "Failure detection", section "Hosts").
+"""Probes that tell a failed host from a failed daemon (protocol/, chapter "Failure detection", section "Hosts").
 
-ICMP replies are only hints. They help explain why a node left, and a hung daemon gets a longer timeout if its host
-still answers. They never get a node declared failed sooner, because a firewall may send "port unreachable" while the
-daemon is running.
+A host shows that it is up by answering a ping, or by answering a UDP packet with ICMP "port unreachable". Such replies
+help explain why a node left, and give a hung daemon a longer timeout.
+
+No reply ever shortens a timeout, because a firewall may send "port unreachable" while the daemon is running.
 """
 
 from collections.abc import Collection
@@ -95,8 +96,10 @@ class Hosts:
             self._answers.pop(nodeid, None)
 
     def all_heard(self) -> None:
-        """Discard all ICMP replies from hosts, because the token has visited every member and so all daemons are
-        running."""
+        """Forget the ping results that were collected to diagnose silent members.
+
+        Call this when the token has visited every member, which proves that none is silent any more.
+        """
         self._answers, self._asked = {}, {}
 
     def is_up(self, nodeid: NodeId) -> bool:

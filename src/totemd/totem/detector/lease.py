@@ -12,9 +12,10 @@ As a result, while node A claims quorum, no newer ring without A can claim it to
 
 1. Both would count a majority, so both would count the vote of some node G.
 2. G's vote counts in the newer ring only after G's grant to A has expired, or A has given it up.
-3. By then, A has stopped counting G. A starts timing a grant before G does, and stops using it before giving it up.
-4. G gives A another grant only in a still newer ring that includes A. That cannot revive A's old claim: a node that
-   lacks quorum while a ring forms counts no votes until a ring is installed.
+3. In both cases, A has already stopped counting G's vote. A grant expires on A first, because A starts its timer before
+   G does. And A always stops counting a vote before it gives up the grant.
+4. A cannot regain quorum in its old ring through a later grant from G. G gives that grant only when both are forming
+   another ring together. Having lost quorum, A counts no votes until it has installed a new ring.
 
 This argument assumes only that clock rates differ by less than DRIFT. It needs no bound on delay, loss or stalls. See
 protocol/, chapter "Quorum lease", and the model in protocol/lease.pml.
@@ -80,7 +81,7 @@ class Lease:
         """The start time of the token's most recent complete rotation. Every member has handled it since then."""
 
     def check(self) -> None:
-        """Assert the invariants: only members' votes are counted, and the token timestamps are in order."""
+        """Assert that the state is consistent, for example that no vote from outside the ring is counted."""
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
         assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
@@ -98,27 +99,28 @@ class Lease:
         self._passed_at = self.lap_begun_at = -inf
 
     def token_arrived(self, now: float, rested_s: float) -> None:
-        """Record that the token has completed a rotation, which extends the time for which the members' votes count.
+        """Record that the token has completed a rotation, which renews the members' quorum leases.
 
-        `rested_s` is a lower bound on how long the representative held the token before this rotation, because the ring
-        was idle.
+        A quorum lease lets one node count another's vote for a limited time.
+
+        `rested_s` is a lower bound on how long the representative held the idle token before this rotation. It is used
+        to calculate when the other members' leases expire.
         """
         self.lap_begun_at = self._passed_at
         self._passed_at = self._visited_at = now
         self._rested_s = rested_s
 
     def token_released(self, now: float) -> None:
-        """Record that a token rotation starts at `now`, after this node has held the token on an idle ring.
+        """Record that this node has stopped holding an idle ring's token, so that a rotation starts at `now`.
 
-        The start time matters because the members' votes expire a fixed time after the start of the last completed
-        rotation.
+        If the token comes back, that proves that every member was still in the ring at `now`.
         """
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Extend the time for which this node and the other members may count each other's votes.
+        """Renew the quorum leases between this node and the other members, based on the last token rotation.
 
-        The extension is based on the last token rotation, which showed that all members were still in the ring.
+        A quorum lease lets one node count another's vote for a limited time.
         """
         # This is done on demand rather than at each visit, to keep token handling fast.
         self._record_promises()
@@ -137,10 +139,13 @@ class Lease:
     # The grantor
 
     def restarted(self, nodes: Collection[NodeId], until: float, ring_seq: int) -> None:
-        """After a restart, assume that all `nodes` may still count this node's vote, up to the time `until`.
+        """After a restart, assume that all `nodes` hold a quorum lease from this node up to the time `until`.
 
-        This is the safe assumption, because the daemon no longer knows which nodes it had promised its vote to.
-        `ring_seq` must exceed every ring sequence number used before the restart.
+        A quorum lease lets a peer count this node's vote for a limited time. The restarted daemon no longer knows which
+        peers really hold one.
+
+        `ring_seq` must exceed every ring sequence number used before the restart, so that a delayed message from an old
+        ring cannot cancel these leases.
         """
         for nodeid in nodes:
             self._promise(nodeid, until, ring_seq)
@@ -169,7 +174,10 @@ class Lease:
             self._given[holder] = max(until, known_until), max(ring_seq, known_seq)
 
     def promised_until(self, holder: NodeId) -> float:
-        """Return the time until which this node has allowed node `holder` to count its vote; -inf if it has not."""
+        """Return when the quorum lease that this node gave to node `holder` expires; -inf if there is none.
+
+        A quorum lease lets `holder` count this node's vote for a limited time.
+        """
         self._record_promises()
         return self._given[holder][0] if holder in self._given else -inf
 
@@ -182,9 +190,10 @@ class Lease:
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
-        """Record that node `holder` has stopped counting this node's vote, as of ring number `ring_seq`.
+        """Cancel the quorum lease of node `holder`, which gave the lease up in ring number `ring_seq`.
 
-        If this node has promised its vote to `holder` again in a newer ring, do nothing and return False.
+        A quorum lease lets `holder` count this node's vote for a limited time. If `holder` has since received a lease
+        in a newer ring, do nothing and return False.
         """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
@@ -195,20 +204,20 @@ class Lease:
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
-        """Record that node `holder` will stop counting this node's vote by the time `until`.
+        """Make the quorum lease of node `holder` expire no later than the time `until`.
 
-        `holder` announced this in ring number `ring_seq`. The announcement is ignored if this node has promised its
-        vote to `holder` again in a newer ring.
+        A quorum lease lets `holder` count this node's vote for a limited time. `holder` announced the earlier expiry in
+        ring number `ring_seq`. A lease from a newer ring is left unchanged.
         """
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
 
     def release_outsiders(self) -> None:
-        """Cancel the quorum leases that let nodes outside the current ring count this node's vote.
+        """Let this node's vote count in the current ring at once, without waiting for former members to time out.
 
-        Normally, the vote counts in the current ring only after those leases expire. This call makes it count at once.
-        Call it only if no node outside the ring can still have quorum.
+        The wait normally prevents split brain: a former member may not have noticed the partition, and may still count
+        this node's vote. Call this only if no node outside the ring can still have quorum.
         """
         # That is certain once other members with a majority of the votes have granted this node leases.
         self._record_token()
@@ -262,20 +271,22 @@ class Lease:
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
     def renounce(self, grantor: NodeId) -> None:
-        """Stop counting the vote of member `grantor` for the rest of this ring.
+        """Stop counting the vote of member `grantor` towards quorum until the next ring is installed.
 
-        Only after this call may `grantor` be told that it is free to vote in another ring.
+        Call this before telling `grantor` that its vote is no longer counted here. Otherwise `grantor` could join
+        another ring while its vote still counts in this one.
         """
         self._together_since.pop(grantor, None)
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return the time at which each other member's vote expires on this node, by node id.
+        """Return the expiry time of the quorum lease that each other member has given to this node, by node id.
 
-        The time is -inf for a member that has not promised its vote to this node. The result includes the members in
-        `self.withheld`, whose votes do not count yet.
+        A lease lets this node count that member's vote for a limited time. The expiry time is -inf if there is no
+        lease.
         """
         self._record_token()
+        # This includes the members in `self.withheld`, whose votes do not count yet.
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
 
     def granted(self, now: float) -> set[NodeId]:

@@ -1,4 +1,7 @@
-"""Measures loss and delay on the network path from a peer to this node (protocol/, "Failure detection")."""
+"""Measures loss and delay on the network path from a peer to this node.
+
+See the chapter "Failure detection" of the specification in protocol/.
+"""
 
 from math import inf
 from typing import Final
@@ -35,7 +38,8 @@ class Arrivals:
     def note(self, number: int, *, arrived: bool) -> bool:
         """Record whether the packet with sequence number `number` has arrived, for measuring packet loss.
 
-        Return False for a late or repeated number. Return True if the number advances or restarts the sequence.
+        Return False for a duplicate or reordered packet, and True otherwise. If `number` differs from the newest number
+        by more than REORDERED_MAX, the measurement starts afresh and the result is True.
         """
         ahead = (number - self.newest) % self._numbers
         behind = (self.newest - number) % self._numbers

@@ -40,10 +40,10 @@ def join_received(core: Core, join: Join) -> None:
 
 
 def recovery_begins(core: Core) -> None:
-    """Prepare the failure detector for the new ring when this node enters RECOVERY.
+    """Make the new ring's token renew quorum leases, in place of the old ring's. Called on entering RECOVERY.
 
-    If all members run totemd's failure detector, quorum votes expire unless they are renewed regularly. From now on,
-    each rotation of the new ring's token renews the members' votes.
+    A quorum lease lets one node count another's vote for a limited time. Leases are used only if all members run
+    totemd's failure detector.
     """
     membership = core.membership
     members = membership.new_memb if membership.recovery.timeouts else ()
@@ -91,9 +91,10 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
 
 
 def _start_quarantine(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Temporarily bar a failed node from rejoining the ring, and return the diagnosed fault.
+    """Keep a removed node from rejoining until its network works, so that it cannot disrupt the ring again.
 
-    The diagnosis uses `measured`, the measurements of the network paths between the nodes.
+    Return the kind of fault, such as a cut or flapping link. The fault is diagnosed from `measured`, the measurements
+    of the network paths between the nodes.
     """
     detector, ring = core.detector, core.membership.new_memb
     # A fault between two excluded nodes is no evidence against either.

@@ -31,7 +31,7 @@ class Voting(Protocol):
         """Restrict which members' votes count towards quorum, so that no vote counts in two rings at once.
 
         `granted` lists the members whose votes count; None means all. `withheld` lists the members whose votes do not
-        count yet, because a node outside this ring may still be counting them.
+        count yet, because a node in their previous ring may not have noticed that they left.
         """
 
     def holds_witness(self) -> bool:
@@ -44,10 +44,10 @@ class Voting(Protocol):
         """
 
     def store_bound(self, seconds: float) -> None:
-        """Start saving `seconds` to disk: how long peers may keep counting this node's vote after losing contact.
+        """Start saving `seconds`, an upper bound on the length of quorum leases, to disk.
 
-        The value is the failure timeout plus any planned pause (`totemctl pause`). A restarted daemon needs it to avoid
-        voting in two rings at once.
+        A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know
+        how long to wait for its old leases to expire.
 
         The implementation must call `Ring.bound_stored` once the write is durable.
         """
@@ -66,7 +66,7 @@ class NoVoting:
         return False
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Do nothing, because no votes are counted without a quorum service."""
+        """Ignore this update of which members' votes count towards quorum, because there is no quorum service."""
 
     def holds_witness(self) -> bool:
         return False
@@ -218,9 +218,12 @@ class Detector:
     def note_progress(self, now: float, aru: int, seq: int, rested_s: float) -> None:
         """Record that the token has arrived, and check whether the ring is making progress.
 
-        The ring makes progress if the token's `aru` has advanced or has reached `seq`. Persistently slow rotations do
-        not count as progress. `rested_s`, the time for which the idle token was held on purpose, is subtracted from the
-        rotation time.
+        Progress requires both of the following:
+
+        - The token's `aru` has advanced or has reached `seq`.
+        - At least one of the last SLOW_LAPS rotations finished within `timing.slow_lap_s`.
+
+        `rested_s`, the time for which the idle token was held on purpose, does not count as rotation time.
         """
         self.visited_at = now
         self.token_seq = seq
@@ -238,7 +241,7 @@ class Detector:
         self.watchdog_nodes = frozenset(nodes)
 
     def wake(self, now: float) -> None:
-        """Make the failure detector's timer fire now, unless it is already firing regularly to send heartbeats."""
+        """Make the failure detector check its peers now, unless it is already checking them periodically."""
         if not self.active:
             self.deadline = now
 

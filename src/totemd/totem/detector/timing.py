@@ -28,7 +28,10 @@ class Timing:
     """A ring's intervals and timeouts, in seconds. All members derive the same values."""
 
     def __init__(self, timeout_s: float, members: int, listed: int = 0) -> None:
-        """Derive all values from the failure timeout. `listed` is the size of the nodelist."""
+        """Derive the failure detector's intervals and timeouts from the failure timeout, `timeout_s`.
+
+        `members` is the number of nodes in the ring, and `listed` is the number in the nodelist.
+        """
         self.timeout_s = timeout_s
         """The failure timeout: how long a node may be unreachable without losing its membership or quorum."""
         self.rest_s = min(REST_MAX_S, timeout_s / 4)

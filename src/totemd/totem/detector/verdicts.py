@@ -3,9 +3,10 @@
 The failure detector can reach four verdicts, in any state of the ring:
 
     isolated  This node hears from too few members to keep quorum, and continues with those that still respond.
-    down      No member has heard from a node for so long that its vote has expired (see `Timing.lease_s`).
+    down      No member has heard from a node for the failure timeout plus a margin (`Timing.lease_s`).
     sick      Network measurements show that a node has stalled the ring several times.
     disputed  GATHER cannot reach consensus, because a node from another ring lists some participants as failed.
+              Either the accuser or the accused nodes are left out.
 """
 
 from collections.abc import Collection
@@ -128,7 +129,7 @@ def _evict_unresponsive(core: Core, nodes: list[NodeId]) -> bool:
     contacts = _contact_deadlines(core)
     deaf = [n for n in nodes if contacts.get(n, inf) <= core.now and not evidence.gets_long_timeout(core, n)]
     if deaf:
-        core.log("warning", f"node {_listed(deaf)} is running but does not answer this node; continuing without it")
+        core.log("warning", f"node {_listed(deaf)} has stopped answering this node; continuing without it")
         give_up(core, Cause(CauseKind.NO_ANSWER, tuple(deaf)))
     return bool(deaf)
 
@@ -157,8 +158,11 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
     """Handle a join message in which a node from another ring lists some of this node's `peers` as failed.
 
-    Such a join blocks consensus in GATHER, so either the sender or the listed nodes are left out of the next ring.
-    `answering` are the peers that still respond to this node. Return whether any node was left out.
+    Such a join blocks consensus in GATHER, so either the sender or the accused nodes are left out of the next ring.
+    Members of the current ring are always kept. Between two non-members, the one with better connectivity is kept.
+
+    `answering` are the peers that still respond to this node; only they can be preferred to the sender. Return whether
+    any node was left out.
     """
     # Members of this node's ring are never dropped. Plain Totem ignores such claims by non-members, and would wait for
     # the consensus timeout.
@@ -176,8 +180,8 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
             continue
         core.log(
             "notice",
-            f"node {accuser} has declared node {_listed(accused)} failed; "
-            f"to resolve the disagreement, this node is forming a ring without node {_listed(cause.nodes)}",
+            f"node {accuser} has declared node {_listed(accused)} failed, so they cannot share a ring; "
+            f"this node has to choose between them, and continues without node {_listed(cause.nodes)}",
         )
         gather.give_up(core, cause, unilateral=False)
         return True
@@ -207,8 +211,8 @@ def _stalled_daemon_s(core: Core) -> float:
 def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     """Find the nodes that are stalling the ring, and evict those that have stalled it repeatedly.
 
-    The `silent` peers, which no member can hear, are blamed if there are any. Otherwise the network measurements
-    decide.
+    The `silent` peers, which no member can hear, are blamed if there are any. Otherwise, each faulty link that the ring
+    depends on is blamed on the end with the worse connectivity.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     measured = {} if silent else evidence.paths(core, peers)

@@ -1,6 +1,7 @@
-"""The failure detector's timer, which sends heartbeats and evicts failed nodes (protocol/, "Failure detection").
+"""The failure detector's timer (protocol/, chapter "Failure detection").
 
-The timer is idle while the ring is healthy and no quarantined node is trying to rejoin.
+The timer starts firing when the ring stalls, or when a node that was removed for network faults tries to rejoin. It
+then probes the peers with heartbeats, and evicts those that have failed.
 """
 
 from math import inf
@@ -85,9 +86,10 @@ def _is_late(core: Core) -> bool:
 
 
 def _lease_expires_soon(core: Core) -> bool:
-    """Return whether a member's vote is about to stop counting because it has not been confirmed recently.
+    """Return whether one of this node's quorum leases is about to expire.
 
-    Votes are normally confirmed by each token rotation, or by heartbeats if the token is late.
+    A lease lets this node count another member's vote for a limited time. The member renews the lease by forwarding the
+    token or by answering a heartbeat.
     """
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s

@@ -47,7 +47,11 @@ HOPS_MAX: Final = 4
 
 
 def packets_max(core: Core) -> int:
-    """Return how many more packets may be multicast before the token must rotate around the ring again."""
+    """Return how many more packets may be multicast while the token's rotation is paused.
+
+    On an idle ring, totemd stops the token's rotation and lends the token directly to nodes that ask to send. At this
+    limit, the token must rotate again to collect acknowledgements.
+    """
     ordering, lending = core.ordering, core.lending
     # Packets that this node has not received, or has yet to send, may have the maximum size.
     missing = max(0, lending.seq - ordering.aru)
@@ -56,10 +60,11 @@ def packets_max(core: Core) -> int:
 
 
 def want_token(core: Core) -> None:
-    """Request the token on an idle ring, where it has stopped rotating.
+    """Arrange for this node to get the token on an idle ring, where the token has stopped rotating.
 
-    If the token can be sent directly to this node, the request is deferred: `use_token` makes it once the current input
-    has been handled. Otherwise, restart the rotation with a token hold cancel, as corosync does.
+    With token lending, a sender can borrow the token from the node that holds it. In that case, only set a flag, so
+    that `use_token` runs after the current input. Without lending, restart the rotation with a token hold cancel, as
+    corosync does.
     """
     lending = core.lending
     if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):
@@ -88,7 +93,10 @@ def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
 
 
 def use_token(core: Core) -> None:
-    """On an idle ring, multicast the queued packets if this node has the token, or else request it if needed."""
+    """Multicast this node's queued packets on an idle ring, or ask to borrow the token in order to do so.
+
+    On an idle ring, totemd stops the token's rotation and lends the token directly to nodes that ask to send.
+    """
     ordering, lending = core.ordering, core.lending
     lending.wanted = False
     if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:
@@ -309,7 +317,10 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
 
 
 def handle_taken(core: Core, taken: TokenTaken) -> None:
-    """Stop retransmitting a token sent out of ring order, now that its recipient has acknowledged it."""
+    """Stop retransmitting a lent token, now that its recipient has acknowledged it.
+
+    On an idle ring, totemd stops the token's rotation and lends the token directly to nodes that ask to send.
+    """
     lending = core.lending
     if (
         taken.ring == core.membership.ring
@@ -370,7 +381,11 @@ def _send_ask(core: Core, nodeid: NodeId) -> None:
 
 
 def ask_again(core: Core) -> None:
-    """Handle the timeout of a request for the token: ask again or, after ASKS_MAX tries, send a hold cancel."""
+    """Repeat an unanswered request to borrow the token.
+
+    On an idle ring, totemd stops the token's rotation and lends the token directly to nodes that ask to send. After
+    ASKS_MAX requests, send a hold cancel instead, so that the token arrives by normal rotation.
+    """
     lending = core.lending
     lending.ask_deadline = inf
     if not core.ordering.current_queue() and not core.upper.waits_for_token():
@@ -408,10 +423,12 @@ def handle_ask(core: Core, ask: TokenAsk) -> None:
 
 
 def _forward(core: Core, ask: TokenAsk) -> None:
-    """Forward a request for the token to the node that probably has the token, or else to the representative.
+    """Forward a request to borrow the token to the token's likely holder, or else to the representative.
 
-    Give up if no node is left to try, or if the request has been forwarded HOPS_MAX times. In that case, send a hold
-    cancel to make the token rotate.
+    On an idle ring, totemd stops the token's rotation and lends the token directly to nodes that ask to send.
+
+    If no node is left to try, or the request has been forwarded HOPS_MAX times, send a hold cancel to restart the
+    rotation.
     """
     membership = core.membership
     rep = membership.ring.rep

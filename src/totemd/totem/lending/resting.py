@@ -1,8 +1,8 @@
 """Stopping and restarting the token's rotation on an idle ring (protocol/, chapter "The direct token").
 
 After one rotation without new messages, the token rests at the ring's representative. A node that wants to send asks
-for the token and receives it directly. This is called lending. When rotation resumes, the token accounts for that
-node's messages as if the representative had sent them.
+for the token and receives it directly. This is called lending. When rotation resumes, the representative updates the
+token's sequence number and flow control count as if it had sent the borrowers' messages itself.
 """
 
 from math import inf
@@ -88,9 +88,10 @@ def in_force(core: Core) -> bool:
 
 
 def loans_per_rotation(core: Core) -> int:
-    """Return how many direct handovers of the token cost about as much as one full rotation.
+    """Return the number of token loans above which one full rotation would serve the senders more efficiently.
 
-    On an idle ring, the token can go directly to a node that wants to send. Such a handover is called a loan.
+    A loan hands an idle ring's token directly to a node that wants to send. It counts as VISITS_PER_LOAN hops of the
+    token, while a rotation takes one hop per member.
     """
     return max(2, len(core.membership.memb) // VISITS_PER_LOAN)
 
@@ -108,10 +109,11 @@ def asks_max(core: Core) -> int:
 
 
 def note_visit(core: Core, target: int) -> int:
-    """Record that the rotating token has arrived, and return the `target` field for the outgoing token.
+    """Record that the rotating token has arrived, and return the target_nodeid for the outgoing token's header.
 
-    The ring's representative sets the field to DIRECT_LAP to announce that it plans to hold the token after this
-    rotation. Other members leave the field unchanged.
+    `target` is the value received in that field, which totemd uses as a signal. The representative writes the magic
+    number DIRECT_LAP if it plans to hold the token after this rotation, and otherwise resets that number to 0. Other
+    members leave the field unchanged.
     """
     membership, lending = core.membership, core.lending
     if membership.state is not State.OPERATIONAL:
@@ -157,12 +159,12 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 
 
 def _must_renew_leases(core: Core) -> bool:
-    """Return whether the token must keep rotating on an idle ring so that the members' votes do not expire.
+    """Return whether the token must keep rotating on an idle ring in order to renew the quorum leases.
 
-    A vote counts towards quorum only for a limited time, called the quorum lease. Token rotations renew the leases, so
-    after a slow rotation they may be about to expire.
+    A quorum lease lets one node count another's vote for a limited time. A slow rotation uses up much of that time, so
+    the next HURRIED_LAPS rotations follow without a pause.
 
-    Call this exactly once per rotation.
+    Each call counts off one of those rotations, so call this exactly once per rotation.
     """
     # Each call counts down the rotations that remain to be hurried.
     lending, detector = core.lending, core.detector
@@ -179,7 +181,7 @@ def _may_hold_token(core: Core, seq: int, aru: int) -> bool:
 
     - Every member has all messages that were sent before the rotation that just ended.
     - No member is waiting to deliver a SAFE message.
-    - Only a few nodes want to send.
+    - At most a few nodes want to send. Unlike in corosync, they can borrow the held token directly.
     """
     ordering, lending = core.ordering, core.lending
     lending.safe_laps = lending.safe_laps + 1 if ordering.window.released >= lending.safe_high else 0
@@ -261,9 +263,9 @@ def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[
 
 
 def _rebuild_token(core: Core) -> bytes:
-    """Encode the token with which the representative restarts rotation after an idle period.
+    """Encode the token with which the representative restarts rotation after holding it.
 
-    The token's seq and aru fields are updated to cover any messages sent during that period.
+    Members may have borrowed the held token to send messages, so the seq and aru fields are brought up to date.
     """
     lending = core.lending
     target = lending.target

@@ -43,7 +43,8 @@ class Lending:
     def reset(self, *, in_ring: bool = False) -> None:
         """Forget who holds or wants the token. Called when a ring ends or begins.
 
-        Set `in_ring` if all members of the new ring support passing the token directly to a sender (token lending).
+        `in_ring` says whether token lending is available in the new ring. Lending passes an idle token directly to a
+        sender, and needs the support of every member.
         """
         self.in_ring = in_ring
         """Whether every member supports token lending, in which an idle ring's token goes straight to a sender."""
@@ -127,10 +128,7 @@ class Lending:
         self.reset()
 
     def note_idleness(self, *, held: bool) -> None:
-        """Record whether the token should stop rotating because the ring is idle.
-
-        `held` is True if the ring has been idle long enough for the representative to hold the token.
-        """
+        """Record whether the ring has been idle long enough for the representative to hold the token."""
         self.held = held
 
     def note_traffic(self) -> None:
@@ -156,7 +154,8 @@ class Lending:
     def note_loss(self, now: float) -> None:
         """Record that a member is missing a message.
 
-        For a while afterwards, a held token resumes its rotation sooner, so that further losses are detected quickly.
+        Members can request retransmissions only while the token rotates. For the next LOSS_MEMORY_S seconds, the token
+        is therefore held for less time than usual after a message is sent.
         """
         self.loss_seen_at = now
 
@@ -169,12 +168,17 @@ class Lending:
     def ask_target(self) -> NodeId:
         """The node to which this node should send a request to borrow the token.
 
-        This is the last node already waiting for the token or, if none is waiting, the node believed to hold it.
+        On an idle ring, totemd stops the token's rotation and lends the token directly to nodes that ask to send.
+        Borrowers form a queue, in which each passes the token to the next. A request therefore goes to the last node in
+        the queue or, if the queue is empty, to the token's likely holder.
         """
         return self.last_waiting or self.holder
 
     def reconsider(self) -> None:
-        """After a configuration reload, make this node decide again whether to keep a token that it is holding."""
+        """Schedule a check of whether this node may go on holding an idle ring's token.
+
+        Call this after a configuration reload, because the new settings may require the token to rotate.
+        """
         self.wanted = self.wanted or self.parked or self.holding
 
     def avoid(self, nodes: Collection[NodeId]) -> None:
@@ -185,5 +189,8 @@ class Lending:
         self.unreached.update(nodes)
 
     def note_reachable(self, nodeid: NodeId) -> None:
-        """Mark node `nodeid` as directly reachable again, so that it can be sent the token out of ring order."""
+        """Remove node `nodeid` from the set of unreachable nodes, which may not borrow the token from this node.
+
+        On an idle ring, totemd stops the token's rotation and lends the token directly to nodes that ask to send.
+        """
         self.unreached.discard(nodeid)

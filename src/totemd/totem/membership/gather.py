@@ -121,7 +121,10 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Continue a GATHER that is waiting for departed nodes to stop counting this node's vote.
+    """Continue a GATHER that is waiting for the quorum leases of departed nodes to expire.
+
+    A node that is cut off goes on counting this node's vote for a limited time, called its quorum lease. Until then,
+    the vote cannot count in a new ring.
 
     If the wait is not over yet, return the time at which to call this again. Otherwise return inf.
     """
@@ -183,9 +186,10 @@ def candidates(core: Core) -> set[NodeId]:
 def meet(core: Core, sender: NodeId, cause: Cause) -> None:
     """Enter GATHER from OPERATIONAL, to merge with node `sender` of another ring.
 
-    The merge is deferred while some members may still be in RECOVERY. In that state, corosync fails an assertion if a
-    join arrives together with the token.
+    The merge is deferred while some members may still be in RECOVERY. This protects members that run corosync, which
+    can crash on a join message in that state.
     """
+    # In RECOVERY, corosync fails an assertion if a join arrives together with the token.
     membership = core.membership
     if membership.settled:
         add_candidate(core, sender)
@@ -257,10 +261,10 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """Record that the sender of `join` has stopped counting this node's vote, if the message proves that.
+    """Cancel the quorum lease of the sender of `join`, if the sender has left or has declared this node failed.
 
-    A new ring without the sender can then form without waiting for the sender to time out. `join` may also be a leave
-    message.
+    A quorum lease lets a peer count this node's vote for a limited time. A new ring without that peer normally waits
+    for the lease to expire, so that the vote never counts twice. Cancelling the lease ends the wait.
     """
     # A leave shows that the sender has stopped, and so does a member's join that lists this node as failed. A
     # non-member's join does not: its sender may still hold a lease from before this node restarted.
@@ -447,10 +451,11 @@ def _merge(core: Core, join: Join) -> None:
 def _is_outvoted(core: Core, join: Join) -> bool:
     """Return whether to reject a join message's claim that other nodes have failed.
 
-    If so, the caller declares the sender failed instead. Call this only for joins flagged JOIN_UNILATERAL, meaning that
-    no majority has confirmed the claim.
+    The claim is rejected if this node still reaches one of the accused nodes, and can form a majority without the
+    sender. The caller then declares the sender failed instead.
+
+    Call this only for joins flagged JOIN_UNILATERAL, whose claim rests on the sender's own observations.
     """
-    # The join is overruled if this node still reaches some of the accused nodes, and a majority without the sender.
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)
     if set(answering).isdisjoint(join.failed_list):

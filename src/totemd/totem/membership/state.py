@@ -318,5 +318,5 @@ class Membership:
         self.merge_deadline = inf
 
     def merge_detect_sent(self, until: float) -> None:
-        """Record that a merge detect packet was sent, and suppress the next one before time `until`."""
+        """Record that a merge detect packet was sent. `until` is the earliest time for sending the next one."""
         self.merge_deadline, self.merge_detect_not_before = inf, until

@@ -9,7 +9,11 @@ from totemd.totem.effects import PersistRingSeq
 
 
 def stored_at_start(stored: int, margin: int = RING_SEQ_MARGIN) -> int:
-    """Return the ring sequence number to write to disk at startup, given the number `stored` that was found there."""
+    """Return the ring sequence number to write to disk at startup: normally `stored` plus twice `margin`.
+
+    `stored` is the number found on disk. Writing a higher one reserves numbers, so that new rings need not wait for the
+    disk. `margin` is the usual size of that reserve.
+    """
     # The range is twice the usual reserve (`margin`), because peers that restart too may begin one reserve higher.
     return _ahead(stored, 2 * margin)
 
@@ -69,7 +73,10 @@ def note_durable(core: Core) -> None:
 
 
 def _store_ahead(core: Core, seq: int) -> None:
-    """Write ring number `seq` to disk in the background. It must be at least as high as any ring number used."""
+    """Reserve the ring sequence numbers up to `seq`, by writing `seq` to disk in the background.
+
+    `seq` must not be lower than any ring sequence number that this node has used so far.
+    """
     stored = core.membership.stored
     if seq == stored.requested:
         return

@@ -24,8 +24,8 @@ The value is half the size of a node's receive buffer.
 def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
     """Return how many packets a node may send each time it has the token. This is normally totem.max_messages.
 
-    `wide` means that all members support totemd's higher flow control limits. A node may then send at least
-    BURST_PACKETS, which is as many as fit into one system call (protocol rule [DIR-22]).
+    `wide` means that all members support totemd's higher flow control limits. The result is then the larger of
+    totem.max_messages and BURST_PACKETS, the number that fits into one system call (protocol rule [DIR-22]).
     """
     return max(parameters.max_messages_packets, BURST_PACKETS) if wide else parameters.max_messages_packets
 

@@ -224,11 +224,10 @@ class Ordering:
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
-        """Add `packets`, the number of packets multicast on an idle ring, to this node's flow control count.
+        """Add the packets that any member sent while the token was not rotating to this node's flow control count.
 
-        On an idle ring, the representative keeps the token, and lends it directly to any member that asks to send. The
-        representative therefore counts those members' packets as well as its own. `seq` is the highest message sequence
-        number afterwards.
+        On an idle ring, the representative holds the token, lends it to senders, and counts their packets as its own.
+        `packets` is the number of packets, and `seq` is the highest sequence number used so far.
         """
         self.trc += packets
         self.passed_seq = seq
