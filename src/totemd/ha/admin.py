@@ -349,7 +349,7 @@ class Admin:
             if not writes:
                 return 0
             if EXPOSED in map(snapshot.invalid.get, (POLICY, *writes)):
-                raise Refused("invalid", f"totemd-services would ignore the change because {EXPOSED}")
+                raise Refused("invalid", f"nothing was changed, because a service settings file is unsafe; {EXPOSED}")
             if not switches_maintenance and (snapshot.policy.maintenance or POLICY in snapshot.invalid):
                 cause = f"{POLICY} is invalid" if POLICY in snapshot.invalid else "maintenance is on"
                 raise Refused("invalid", f"{cause}: run `totemctl service maintenance off` first")
@@ -413,7 +413,7 @@ def _validate(view: View, name: str, settings: Definition) -> None:
                 "invalid",
                 f"the --watchdog timeout of service {short} ({terms.watchdog_s} s) must be "
                 f"at least 1 s longer than the --stop-timeout of service {slow} ({other.stop_s:g} s), "
-                "because all services on a host share one watchdog",
+                "or the watchdog, which they share, could reset the host while a service is still stopping",
             )
     for node in view.nodes:
         for address in (node.address, *(link.address for link in node.links)):
@@ -426,8 +426,13 @@ def _validate(view: View, name: str, settings: Definition) -> None:
 def _changeable(view: View, name: str, despite: str = "") -> Definition:
     """Check that the highly available service `name` may be changed, and return its definition.
 
-    Raise Refused if the service is unknown, or if its state is "blocked", "lost" or "invalid". `despite` names one of
-    these states to allow anyway.
+    Raise Refused if the service does not exist, or is in one of these states:
+
+    - "blocked": it failed to stop.
+    - "lost": its node is gone, and automatic failover is not safe.
+    - "invalid": its definition cannot be used.
+
+    Pass "blocked" or "lost" as `despite` to allow that state.
     """
     service = find_service(view, name)
     if service.definition is None or (service.state in _STATES_NEEDING_REPAIR and service.state != despite):
@@ -463,7 +468,7 @@ def _obstacle(service: ServiceStatus, nodeid: NodeId) -> str:
         if node.nodeid == nodeid:
             hint = f"; `totemctl service start {service.name}` resets the failure counts" if node.failures else ""
             return f"{node.name}: {node.problem or 'it did not take the service over'}{hint}"
-    return f"node {nodeid}: the node is not available"
+    return f"node {nodeid}: it is not known whether that node can run the service"
 
 
 def _why_pending(name: str, written: int, view: View) -> str:
@@ -482,4 +487,4 @@ def _why_pending(name: str, written: int, view: View) -> str:
         return summary(service)
     placement, owner = view.placement(name), found.owner.nodeid
     done = found.request == definition.request and owner in placement.fitness and not placement.ban(owner)
-    return "" if done else f"waiting for {service.node} to carry out the request for {name}"
+    return "" if done else f"waiting for {service.node} to finish starting or moving service {name}"

@@ -92,9 +92,10 @@ def remove_drop_ins(keep_units: Collection[str] = (), keep_services: Collection[
 def kill_script(name: str, units: Sequence[str], need_stop_command: Collection[str], ips: Sequence[str]) -> str:
     """Return a shell script that immediately kills a service's systemd `units` and removes its IP addresses.
 
-    The script also kills running stop commands (such as ExecStop), except those of the units in `need_stop_command`. It
-    is written in shell because Python would take too long to start.
+    `need_stop_command` lists the units that killing alone does not stop, such as mounts. If systemd is already stopping
+    such a unit, its stop command is allowed to finish.
     """
+    # The script is written in shell because Python would take too long to start.
     lines = [_KILL_ALL_BUT_STOP_COMMAND, "unset NOTIFY_SOCKET", "exec 2>/dev/null", f"rm -f {RUN}/{name}.owner"]
     lines += (f"[ ! -e {RUN}/{ip}.address ] || ip address flush to {ip} &" for ip in ips)
     lines += (f"kill_all_but_stop_command {shlex.quote(unit)} &" for unit in need_stop_command)

@@ -18,14 +18,16 @@ STATES: Final = {
     "starting": "the node that owns the service is starting or restarting it",
     "stopping": "the node that owns the service is stopping it",
     "stopped": "an administrator stopped it",
-    "waiting": "the service waits for a takeover, for maintenance to end, or for nodes to report if they can run it",
+    "waiting": "the service cannot start yet, for example during a failover; its status gives the reason",
     "failed": "no node can run the service, or it failed while maintenance mode was on",
     "blocked": "the service failed to stop, so no other node may start it",
     "lost": "the node that owns the service is gone, and only an administrator can allow a takeover",
     "invalid": "the service's definition in the shared files is malformed or has unsafe permissions",
-    "unknown": "this node has no quorum, or its shared files are read-only",
+    "unknown": "this node cannot tell the service's state until it has both quorum and writable shared files",
 }
 """The meaning of each state of a service."""
+
+_ACTIVE_ELSEWHERE: Final = "the service cannot start while some of its units or addresses are still active on {nodes}"
 
 EXPOSED: Final = f"users other than root can write the file: run `chown -R root` and `chmod -R go-w` on {ROOT}"
 """The error message for a file that totemd-services does not trust, because non-root users can write it."""
@@ -165,19 +167,19 @@ class View:
 
     def _why_unknown(self, found: OwnerRecord | None) -> str:
         if found:
-            last = f"the service was last {found.state} on {self.label(found.owner.nodeid)}"
+            last = f"the service's last known state is '{found.state}' on {self.label(found.owner.nodeid)}"
         else:
-            last = "the service was not assigned to any node when last seen"
+            last = "this node's possibly outdated records show the service as not assigned to any node"
         if self.ring.quorate:
-            return f"{last}, and cannot start or move while the shared files are read-only: {self._read_only}"
+            return f"services cannot start or move while the shared files are read-only ({self._read_only}); {last}"
         if found is not None and found.terms.mode == FROZEN:
-            return f"this node has no quorum; {last}; services do not move while maintenance is on"
+            return f"this node has no quorum, but maintenance mode leaves services where they are; {last}"
         return f"this node has no quorum, and services run only where there is quorum; {last}"
 
     def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
         placement = self.placement(name)
         if placement.strays:
-            return "waiting", f"parts of the service are active on {self.label(*placement.strays)} and must stop first"
+            return "waiting", _ACTIVE_ELSEWHERE.format(nodes=self.label(*placement.strays))
         if not self.snapshot.definitions[name].started:
             return "stopped", STATES["stopped"]
         if self.snapshot.policy.maintenance:
@@ -198,7 +200,7 @@ class View:
                 f"or power {owner} off and run `totemctl service takeover {name}`"
             )
         if found.state == "starting" and (strays := self.placement(name).strays):
-            return "waiting", f"parts of the service are active on {self.label(*strays)} and must stop first"
+            return "waiting", _ACTIVE_ELSEWHERE.format(nodes=self.label(*strays))
         if found.state == "failed" and not self.snapshot.policy.maintenance:
             return "stopping", reason
         return found.state if found.state in STATES else "unknown", reason
@@ -207,11 +209,16 @@ class View:
         owner, in_ring = self.label(found.owner.nodeid), found.owner.nodeid in self.members
         gone = f"totemd-services on {owner} has disconnected" if in_ring else f"{owner} is down or unreachable"
         if self.snapshot.policy.maintenance:
-            return "waiting", f"{gone}; the service may still run on {owner}, and nothing moves during maintenance"
+            return (
+                "waiting",
+                f"{gone}; the service might still be running there, and maintenance mode prevents a failover",
+            )
         if self.ring.quorum_overlap or found.terms.takeover_s == inf:
-            cause = self.ring.quorum_overlap or f"two partitions could both have had quorum when {owner} was last seen"
-            cause = f"contact with {owner} was lost during maintenance" if found.terms.mode == FROZEN else cause
-            cause = "the service had failed to stop" if found.state == "blocked" else cause
+            cause = self.ring.quorum_overlap or f"{owner} might still run the service in a second quorate partition"
+            if found.state == "blocked":
+                cause = f"the last attempt to stop the service on {owner} failed"
+            elif found.terms.mode == FROZEN:
+                cause = f"{owner} was lost while the cluster was in maintenance mode, and might still run the service"
             return "lost", (
                 f"{gone}, and there is no automatic takeover because {cause}; "
                 f"if {owner} is powered off, run `totemctl service takeover {name}`"

@@ -73,7 +73,7 @@ def test_add_and_status_name_each_nodes_problem(site):
     site.hake.faults.add("missing")
     site.ling.faults.add("enabled")
     added = site.ctl(ADD)
-    assert added.out == "web is running on ling: this was the first available preferred node\n"
+    assert added.out == "web is running on ling: the service went to the first available node in its preference list\n"
     assert "hake cannot run web: the unit is not installed" in added.err
     assert "on ling: the unit is enabled" in added.err
     assert "to hake: the unit is not installed" in site.ctl("service move web hake", 1).err
@@ -176,7 +176,7 @@ def test_a_blocked_service_moves_only_after_its_owner_is_gone_and_that_is_confir
     for line in ("move web ling", "remove web", "add web --unit a --replace", "takeover web --yes"):
         assert "did not stop on hake" in site.ctl(f"service {line}", 1).err
     site.hake.halt()
-    site.wait_for("the service had failed to stop")
+    site.wait_for("the last attempt to stop the service")
     assert "add --yes" in site.ctl("service takeover web", 1).err
     assert not site.active()
     assert [site.changes("service takeover web --yes") for _ in range(2)] == [True, False]
@@ -188,7 +188,7 @@ def test_maintenance_refuses_changes_and_leaves_a_lost_owner_to_the_administrato
     site.changes(ADD)
     site.changes("service maintenance on")
     site.hake.halt()
-    site.wait_for("nothing moves during maintenance")
+    site.wait_for("maintenance mode prevents a failover")
     for line in ("stop web", "move web", "remove web", "add db --unit a", "takeover web --yes"):
         assert "maintenance is on" in site.ctl(f"service {line}", 1).err
     assert "web is lost" in site.ctl("service maintenance off --timeout 30").out
@@ -270,7 +270,7 @@ def test_services_move_before_their_node_is_removed_and_status_works_without_quo
         wait(lambda: "Drained" not in site.ctl("service list").out, "the drain is forgotten")
         site.ling.node.kill()
         site.wait_for("this node has no quorum")
-        assert "the service was last running on ling" in site.ctl("service status web", 2).out
+        assert "last known state is 'running' on ling" in site.ctl("service status web", 2).out
         site.ctl("service stop web", 2)
 
 

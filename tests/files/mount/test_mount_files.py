@@ -631,7 +631,7 @@ def test_rescued_files_are_bounded_and_reported_when_the_store_is_back(program, 
         assert [place.read_bytes() for place in sorted(directory.iterdir())] == [b"4", b"123456789"]
     finally:
         lonely.start()
-    assert wait_until(lambda: any(" file saves failed in total" in note["text"] for note in notes), 20)
+    assert wait_until(lambda: any(" writes to the cluster failed in total" in note["text"] for note in notes), 20)
     assert not any("secret" in note["text"] for note in notes)
 
 

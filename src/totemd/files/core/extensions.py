@@ -46,7 +46,10 @@ class HeldLock:
 
 
 class Extensions:
-    """Tracks which cluster locks of local clients this node may renew by itself, without asking the other nodes."""
+    """Tracks which cluster locks this node may renew for its clients without asking the other nodes.
+
+    This is safe because the other nodes do not time a lock while its holder's node is still in contact with them.
+    """
 
     # Each connection to the daemon gets a new instance. `life` is the id that this process chose at startup.
 
@@ -76,23 +79,17 @@ class Extensions:
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Record that a local client is about to request a lock that expires after `lease_s` seconds.
-
-        If totemd-files hangs, totemd must notice before the lock expires. A small `lease_s` may therefore lower the
-        watchdog timeout, `timeout_s`.
-        """
+        """Record that a local client is about to request a lock that lasts `lease_s` seconds unless renewed."""
+        # A short lease lowers `timeout_s`, so that a hang of this process does not delay the expiry for long.
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget expired locks, and recompute the watchdog timeout `timeout_s`.
-
-        If totemd-files hangs for that long, totemd disconnects it. Only then do the other nodes start to expire this
-        node's locks. The timeout therefore depends on the shortest lease (time to expiry) among the local clients'
-        locks.
+        """Forget expired locks, and find the shortest time to live among the locks that local clients hold or await.
 
         Call this each time totemd-files sends a heartbeat to totemd.
         """
         # The shortest lease determines `timeout_s`, after which the daemon disconnects this process if it hangs.
+        # Only then do the other nodes start their expiry timers for this node's locks.
         # Heartbeats are sent every `timeout_s / POLLS` seconds.
         self._held_locks = {name: hold for name, hold in self._held_locks.items() if now < hold.until}
         self._shortest_s, self._requested_s = self._requested_s, inf
@@ -102,9 +99,9 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record totemd's reply to a quorum query. Renewing a lock locally requires confirmed quorum.
+        """Record totemd's answer to whether this node is still in contact with a majority of the votes.
 
-        - `term` identifies the current uninterrupted period of quorum. It is 0 if quorum is not confirmed.
+        - `term` identifies the current uninterrupted period of such contact. It is 0 if the answer is no.
         - `nodes` are the members that confirm that this node is still in their ring.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
@@ -116,19 +113,18 @@ class Extensions:
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
         """Record that the cluster has granted or renewed the lock `name` for a client on this node.
 
-        This node may then renew the lock without asking the other nodes, until its quorum is interrupted.
-
         - `token` is the lock's fencing token.
-        - `term` identifies the uninterrupted period of quorum in which the lock was requested. Read it from `self.term`
-          before sending the request.
-        - `submitted_at` is the time of the request. The time until the lock expires counts from then.
+        - `submitted_at` is when the request was sent. The lock's time to live starts then.
+        - `term` identifies the uninterrupted period of quorum in which the request was sent. While that period lasts,
+          this node may renew the lock without asking the other nodes.
         """
+        # The caller reads `term` from `self.term` before it sends the request.
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
             self._held_locks[name] = HeldLock(token, term, submitted_at + lock.lease_ms / 1000)
 
     def drop(self, name: str, token: int) -> None:
-        """Stop renewing the lock `name`, which a client is releasing. `token` must match the lock's fencing token."""
+        """Forget the lock `name`, which a local client is releasing. Do nothing unless `token` is its fencing token."""
         if name in self._held_locks and self._held_locks[name].token == token:
             del self._held_locks[name]
 
@@ -142,10 +138,11 @@ class Extensions:
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
         """Try to renew the lock `name` without asking the other nodes. Return whether the lock was renewed.
 
-        `token` is the lock's fencing token. The time until the lock expires restarts from `asked_at`.
+        `token` is the lock's fencing token. `asked_at` is when the renewal was requested; the lock's time to live
+        restarts then.
 
-        The caller must first ask totemd whether this node has quorum, and pass the reply to `confirmed`. That query
-        must not be sent before `asked_at`.
+        A renewal is safe only if this node still had quorum at `asked_at`. The caller must therefore query totemd after
+        that time, and record the reply with the method `confirmed` before this call.
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False

@@ -79,8 +79,8 @@ class Reassembler:
         if not _HEADER.size <= len(data) <= _HEADER.size + PART_BYTES:
             raise BadPacket(
                 "files part",
-                text="invalid file replication message: "
-                f"fragment of {len(data)} bytes, expected {_HEADER.size} to {_HEADER.size + PART_BYTES}",
+                text=f"a message fragment has {len(data)} bytes, "
+                f"expected {_HEADER.size} to {_HEADER.size + PART_BYTES}",
             )
         number, count = _HEADER.unpack_from(data)
         if not number < count <= PARTS_MAX:

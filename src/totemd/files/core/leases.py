@@ -86,11 +86,11 @@ class Leases:
     # Membership
 
     def set_watched(self, members: Collection[Member]) -> None:
-        """Record which totemd-files processes may renew locks locally, without asking the other nodes.
+        """Record `members`, the totemd-files processes that their local totemd will disconnect if they hang.
 
-        These processes are the members of the cpg group `totemd.locks`. Their local totemd daemons monitor them for
-        hangs.
+        Only these processes are trusted to expire their own clients' locks.
         """
+        # They are the members of the cpg group `totemd.locks`.
         self._watched = frozenset(members)
 
     def set_members(self, members: Collection[Member]) -> None:
@@ -107,10 +107,9 @@ class Leases:
     def _may_extend(self, incarnation: bytes) -> bool:
         """Return whether the totemd-files process with id `incarnation` might still be renewing cluster locks.
 
-        Each such process can renew its own clients' locks without telling the other nodes, so that the locks survive a
-        stalled ring. A lack of renewal messages therefore does not show that a lock has expired.
+        The answer is yes while the process may still be in both of the cpg groups `totemd.files` and `totemd.locks`.
         """
-        # A process can do so while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member
+        # A process renews locks without telling the other nodes, so a lack of renewal messages proves nothing. A member
         # that has not announced its incarnation yet could be the process in question, and so counts too.
         known_member = self._member_by_incarnation.get(incarnation)
         for member in self._watched if known_member is None else self._watched & {known_member}:
@@ -121,7 +120,8 @@ class Leases:
     # Rounds
 
     def round_ended(self) -> None:
-        """Stop expiring locks while replication is suspended, as after a membership change. The timers keep running."""
+        """Postpone releasing timed-out locks until replication resumes after a membership or quorum change."""
+        # The timers in `_countdowns` keep running meanwhile.
         self._round, self._due, self._heap = b"", {}, []
         if not self._watched:
             # The daemon cannot tell which stores are present, so this store counts every lease and must restart the
@@ -137,12 +137,11 @@ class Leases:
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Let cluster locks expire again. Expiry is suspended during each change of membership or quorum.
+        """Resume releasing timed-out locks, once the local replica is up to date after a membership or quorum change.
 
-        Call this only when file replication has resumed and the local replica is up to date.
+        `round_` identifies the period until the next such change. For locks held on other nodes, this node waits
+        `later_s` extra seconds, so that the nodes do not all request the same release at once.
         """
-        # `round_` identifies the period until the next such change. For locks held on other nodes, this node waits
-        # `later_s` extra seconds, so that not all nodes request the same expiry at once.
         self._round, self._stagger_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
         relevant = {lock.holder.life for lock in locks.values()}.union(self._incarnations.values())
@@ -166,8 +165,8 @@ class Leases:
     def follow(self, name: str, lock: Lock | None, now: float) -> None:
         """Update this node's expiry timer for the cluster lock `name`. `lock` is its new state, or None if free.
 
-        A new holder or a renewal restarts the timer. However, no timer runs here while the holder is on another node
-        that can still renew the lock. That node keeps the timer instead.
+        A new holder or a renewal restarts the timer. Normally only the holder's node runs a timer. The other nodes
+        start theirs when they lose contact with totemd-files on that node.
         """
         known = self._countdowns.get(name)
         if lock is not None and known is not None and known.expire == _expiry(name, lock):

@@ -158,17 +158,18 @@ class Locks:
         return self._set(wanted.name, Lock(holder, lock.token, lock.lease_ms, lock.renewals + 1, lock.waiters))
 
     def release(self, wanted: Release, version: int) -> None:
-        """Release the lock `wanted.name`. The next waiter, if any, gets the lock with the fencing token `version`.
+        """Release the lock `wanted.name`. Raise FileError unless `wanted.token` is its current fencing token.
 
-        Raise FileError unless the request has the lock's current fencing token.
+        If a client is waiting, the lock passes to that client, and `version` becomes the new fencing token.
         """
         self._hand_over(wanted.name, self._held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
-        """Remove a client from the wait queue of the lock `wanted.name`. An empty name means all locks.
+        """Handle `wanted`, a client's request to stop waiting for one lock, or for all locks if it names none.
 
-        `life` is the id of the totemd-files process that serves the client. If the client already holds the named lock,
-        it keeps the lock, and this method returns that lock. Otherwise the result is None.
+        The client is identified by `wanted.session` together with `life`, the id of the totemd-files process that
+        serves it. If the client already holds the named lock, return that lock without releasing it. Otherwise return
+        None.
         """
         # Held locks are never released here: a client that has exited may have left child processes that rely on them.
         session = Session(life, wanted.session)

@@ -125,7 +125,8 @@ class Promised:
 class Submitted:
     """A message with a batch of file or lock operations for all replicas to apply.
 
-    The sender numbers its operations. It may reuse the numbers after a restart.
+    Each operation has a number, by which the sender finds its outcome. Numbers are unique only until the sender
+    restarts.
     """
 
     round: bytes
@@ -250,7 +251,10 @@ class LogEntries:
 
 @record
 class LogDigest:
-    """A message with a checksum of the sender's copy of the cluster log, sent after each membership change."""
+    """A checksum of the sender's copy of the cluster log, the list of messages for operators that all nodes share.
+
+    It is sent after each membership change, to detect copies that differ.
+    """
 
     digest: bytes
 
@@ -450,8 +454,10 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
 
 
 def _hello_witness(replica_ids: list[object]) -> WitnessView:
-    """Decode the optional witness status in a replica's `Hello` message. Raise BadPacket if it is malformed."""
-    # The status travels in a map at the end of the message's list `replica_ids`.
+    """Decode what a replica's `Hello` message says about the witness (the external tie-breaker), if anything.
+
+    The sender appends this data to the message's list `replica_ids`. Raise BadPacket if the data is malformed.
+    """
     last = replica_ids[-1] if replica_ids else None
     match last.get("witness") if isinstance(last, dict) else None:
         case None:
@@ -518,5 +524,5 @@ def _decode_bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
                 return bucket, found
     raise BadPacket(
         "files message",
-        text="a state transfer message contains a malformed part (hash bucket) of the file tree",
+        text="the list of files sent to update an outdated replica is malformed",
     )

@@ -102,8 +102,8 @@ class Notes:
     def view(self, me: Member, members: Collection[Member]) -> None:
         """Handle a membership change in the cpg group of the totemd-files processes. `me` is this process.
 
-        The members compare their copies of the cluster log. If a member has joined, this process also resends the
-        key-value pairs that it publishes.
+        Start synchronizing the log messages that the nodes share. If a member has joined, also resend this node's
+        status values.
         """
         joined = frozenset(members) - self._members
         self._members = frozenset(members)
@@ -140,7 +140,7 @@ class Notes:
         return blake2b(packed, digest_size=16).digest()
 
     def _compare(self, sender: Member, digest: bytes) -> None:
-        """Record the checksum of one member's copy of the cluster log, and synchronize the copies if they differ."""
+        """Record the checksum of `sender`'s copy of the shared log messages. Synchronize the copies if they differ."""
         # Once all members have sent a checksum, each distinct copy is multicast once: among the members that have the
         # same copy, the one with the lowest node id sends it.
         self._digests[sender] = digest

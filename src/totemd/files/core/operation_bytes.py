@@ -66,7 +66,7 @@ def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[b
     except (BadPacket, ValueError, OverflowError) as error:
         raise FileError("invalid", f"invalid operation: {error}") from None
     if len(packed) > OPERATION_BYTES_MAX:
-        text = f"the operation is too large: {len(packed)} bytes, the limit is {OPERATION_BYTES_MAX}"
+        text = f"the file or lock request is too large: {len(packed)} bytes, the limit is {OPERATION_BYTES_MAX}"
         raise FileError("too_big", text)
     return packed, decoded
 
@@ -103,7 +103,7 @@ def unpack(data: bytes) -> object:
         return msgpack.unpackb(data, max_ext_len=0, use_list=True, strict_map_key=True)
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
         raise BadPacket(
-            "files message", text=f"invalid file replication message: invalid msgpack data ({type(error).__name__})"
+            "files message", text=f"the data cannot be decoded as msgpack ({type(error).__name__})"
         ) from None
 
 
@@ -138,8 +138,7 @@ def _build_record(record_type: Any, values: list[Any]) -> Any:
     if len(values) != len(fields):
         raise BadPacket(
             "files operation",
-            text="invalid file or lock operation: "
-            f"{record_type.__name__} has {len(values)} fields, expected {len(fields)}",
+            text=f"{record_type.__name__} has {len(values)} fields, expected {len(fields)}",
         )
     for index, (name, kinds, max_length) in enumerate(fields):
         value = values[index]
@@ -153,7 +152,7 @@ def _build_record(record_type: Any, values: list[Any]) -> Any:
         if kind not in kinds or not is_valid:
             raise BadPacket(
                 "files operation",
-                text=f"invalid file or lock operation: {record_type.__name__}.{name} has an invalid type or value",
+                text=f"the field {record_type.__name__}.{name} has an invalid type or value",
             )
         if kind is list:
             values[index] = _rights(value)
@@ -169,5 +168,5 @@ def _rights(value: list[object]) -> Rights:
         case _:
             raise BadPacket(
                 "files operation",
-                text="invalid file or lock operation: malformed permissions: expected mode, owner and group",
+                text="malformed file permissions: expected mode, owner and group",
             )

@@ -94,8 +94,8 @@ class PendingOperations:
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
         """Return the next batch of file operations to multicast, and mark them as sent.
 
-        Each item is a (sequence number, encoded operation) pair. `count` is the number of operations that the local
-        replica has applied so far. It is stored with each sent operation as a logical timestamp.
+        Each item is a (sequence number, encoded operation) pair. Pass the total number of operations applied so far as
+        `count`. It is used later to tell whether an operation is too old to be resent safely.
         """
         found: list[tuple[int, bytes]] = []
         size = 0
@@ -175,10 +175,9 @@ class PendingOperations:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Fail the operations that have timed out, and look for overdue writes.
+        """Fail the operations that have timed out. Also check whether other replicas are slow to acknowledge writes.
 
-        A write is overdue if this node has applied it, and has waited SLOW_S seconds for the other replicas. Return the
-        file system version of the newest overdue write, or 0 if no write is overdue.
+        Return the version number of the newest write that has waited SLOW_S seconds for them, or 0 if there is none.
         """
         # The caller declares a replica slow if the replica has not applied the returned version.
         late = 0

@@ -355,8 +355,8 @@ class Replica:
     def set_without_votes(self, nodeids: Collection[int], now: float) -> None:
         """Record which nodes have no quorum vote.
 
-        If the cluster has a witness (an external tie-breaker), the replicas on these nodes do not count towards a write
-        majority.
+        Their replicas normally count towards a write majority. In a cluster with a witness (an external tie-breaker)
+        they do not, because the witness can side only with a voting node.
         """
         self.now = now
         self._without_votes, self._replica_set_checked = frozenset(nodeids), -1
@@ -446,8 +446,9 @@ class Replica:
             if self.witness.view.ident and len(self.state.copies) == WITNESSED_REPLICAS:
                 raise FileError(
                     "invalid",
-                    "cannot forget a replica in a cluster with a witness, and there is no need to: the shared files "
-                    "stay writable while one replica is absent. If a node returns with a new disk, its new replica "
+                    "cannot remove either of the two replicas in a cluster with a witness. The witness keeps the "
+                    "shared files writable however long one node is gone. "
+                    "If a node returns with a new disk, its new replica "
                     "replaces the old one automatically",
                 )
             if self.committed < self.state.copies_since:
@@ -467,7 +468,7 @@ class Replica:
         """
         self.now = now
         if self.reason not in OVERRIDABLE:
-            current_state = REASONS.get(self.reason, "a majority of the replicas is present")
+            current_state = REASONS.get(self.reason, "no recovery is needed, as a majority of the replicas is present")
             raise FileError(
                 "invalid",
                 "replicas can be declared lost only if writes are blocked by missing or damaged replicas; "
@@ -756,7 +757,7 @@ class Replica:
             self._emit(LogMessage("notice", f"initialized the shared files with {len(decision.founded)} replicas"))
         if decision.left is not None:
             text = (
-                f"an operator declared the other replicas lost: continuing with {len(decision.left)} remaining replicas"
+                f"an operator declared the absent file replicas lost: continuing with the {len(decision.left)} present"
             )
             self._emit(LogMessage("warning", text))
         if self._me in decision.synced:
@@ -796,12 +797,10 @@ class Replica:
         return any(isinstance(step, SetRights) and step.in_private for step in operation.steps)
 
     def _send_pending(self) -> None:
-        """Multicast this node's unanswered file and lock operations when replication resumes.
+        """Send or resend this node's pending file and lock operations when replication resumes.
 
-        Operations that were already applied are not resent. Two kinds of operation fail instead of being sent:
-
-        - those sent so long ago that their outcome is no longer recorded
-        - those that some node's totemd release does not support
+        Skip those that were already applied. Fail an operation if some node's release does not support it, or if it is
+        too old to tell whether it was applied.
         """
         unsent = []
         for number, pending in self._pending:
@@ -860,12 +859,12 @@ class Replica:
         self._acknowledge()
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
-        """Return whether this replica must acknowledge the writes of `sender` as soon as they are on disk.
+        """Return whether this replica belongs to the majority that must acknowledge the writes of `sender` promptly.
 
-        A write commits when a majority of the replicas has saved it, so the remaining replicas may delay their
-        acknowledgements. The majority consists of the sender and the replicas that follow it in circular node id order.
-        Replicas with a lagging disk are skipped.
+        A majority is enough to commit a write, so the other replicas may delay their acknowledgements.
         """
+        # The majority consists of the sender and the replicas that follow it in circular node id order. Replicas with a
+        # lagging disk are skipped.
         replicas, those = self.state.copies, (sender, self._me)
         eligible = [
             member
@@ -926,7 +925,7 @@ class Replica:
         peer.synced, self._replica_set_checked = True, -1
         if peer.hello.copy in self.damaged:
             self.damaged -= {peer.hello.copy}
-            text = f"the damaged replica of node {sender[0]} has caught up, and counts towards the write majority again"
+            text = f"the file replica on node {sender[0]} has been repaired, and can acknowledge writes again"
             self._emit(LogMessage("notice", text))
         if sender == self._me:
             self._transfer_deadline = inf

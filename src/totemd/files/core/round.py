@@ -177,8 +177,11 @@ def _with_witness(
 ) -> tuple[str, frozenset[bytes]]:
     """Decide whether file writes can resume in a cluster that has a witness (an external tie-breaker).
 
+    With the witness's vote, one of two replicas may write alone.
+
     - `hellos` are the replicas' state reports.
-    - `floor` is a file system version that the witness knows to be committed.
+    - `floor` is a version of the files that the witness knows to be committed. If no replica present has reached it,
+      writes normally stay blocked.
     - `obstacle` is the reason that would block writes if there were no witness.
 
     Return two values:

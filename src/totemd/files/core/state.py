@@ -250,7 +250,8 @@ class State:
     def _apply_control_operation(self, operation: Operation, incarnation: bytes) -> int:
         """Apply an operation that changes a lock, the list of replicas or the size limits.
 
-        If the requesting client holds the lock afterwards, return the fencing token. Otherwise return 0.
+        `incarnation` is the id of the totemd-files process that sent the operation. Return the fencing token if a lock
+        operation leaves its client holding the lock, and 0 in all other cases.
         """
         locks, version = self.locks, self.version
         match operation:
@@ -301,9 +302,9 @@ class State:
     ) -> Stored:
         """Start a new epoch (like a Raft term) after a change of membership or quorum.
 
-        `lives` are the ids of the totemd-files processes still connected. Clients of any other process stop waiting for
-        locks. `copies` is given if the operator has declared the absent replicas lost. It replaces the set of replicas
-        that count towards a write majority.
+        - `lives`: the ids of the totemd-files processes still connected. Lock requests queued by disconnected processes
+          are dropped.
+        - `copies`: the new set of replicas, if an operator has declared the absent ones lost.
         """
         # The epoch forms the high bits of the version, which so rises above any version that an absent replica can
         # have.
@@ -389,10 +390,12 @@ class State:
         return dict(self._items)
 
     def load(self, version: int, items: Mapping[str, bytes], buckets: Mapping[int, Iterable[Entry]]) -> Stored:
-        """Load a snapshot from disk or from another replica, and return what it has changed.
+        """Load a snapshot from disk or from another replica, and return the resulting changes.
 
-        `items` replaces all data other than files, such as locks and limits. Files are grouped into hash buckets, and
-        only those named in `buckets` are replaced. If the snapshot is inconsistent, raise BadPacket and change nothing.
+        - `items` replaces the locks, the limits and all other bookkeeping data.
+        - `buckets` holds files, grouped by hash bucket. Buckets that it omits keep their current files.
+
+        If the snapshot is inconsistent, raise BadPacket and change nothing.
         """
         copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, VotingReplica](), {}, Limits(), {}, {}
         for name, value in items.items():
@@ -409,7 +412,7 @@ class State:
             else:
                 raise BadPacket(
                     "files item",
-                    text=f"invalid file replication data: unknown key {name[:80]!r} in the replicated state",
+                    text=f"the file system snapshot has a record {name[:80]!r} that this release does not recognize",
                 )
         try:
             self.tree.replace(buckets)
@@ -485,5 +488,6 @@ def _limits_from(data: bytes) -> Limits:
             return Limits(file_bytes, total_bytes, entries)
         case _:
             raise BadPacket(
-                "files item", text="the file system's size limits are malformed: expected three positive integers"
+                "files item",
+                text="the stored limits on file size, total size and number of entries are not all positive integers",
             )

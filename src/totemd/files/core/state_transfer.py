@@ -92,7 +92,7 @@ class TransferResult:
     """The result of a state transfer, in which this node's replica of the shared files was brought up to date.
 
     - `changes`: the data to write to disk.
-    - `alone`: overwritten files whose changes existed only on this replica.
+    - `alone`: the files whose local changes the transfer discarded. No other replica had those changes.
     - `kept`: the operations buffered during the transfer, which must now be applied.
     """
 

@@ -77,10 +77,8 @@ class Survey:
         """
 
     def set_members(self, members: Collection[Member]) -> None:
-        """Handle a membership change of the cpg group `totemd.survey`, in which replicas exchange health reports.
-
-        Discard the reports collected so far, because some members may never have been asked to report.
-        """
+        """Start collecting replica health reports afresh, because the set of totemd-files processes has changed."""
+        # New members of the cpg group `totemd.survey` have not seen the last request for reports.
         self._reports = dict.fromkeys(sorted(members))
         self._owed_since.clear()
         self._started_at, self._sent_at = -inf, None

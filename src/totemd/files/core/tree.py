@@ -303,9 +303,10 @@ class Tree:
         return [entry for _, entry in sorted(found.items()) if entry is not None]
 
     def replace(self, buckets: Mapping[int, Iterable[Entry]]) -> None:
-        """Replace all entries in the given hash buckets with entries from disk or from another replica.
+        """Replace part of the file tree with entries from disk or from another replica.
 
-        Raise BadPacket if the result is not a valid tree; the caller must then call `undo`.
+        The tree's entries are divided by id into numbered buckets. `buckets` maps each bucket to be replaced to its new
+        entries. Raise BadPacket if the result is not a valid tree; the caller must then call `undo`.
         """
         gone = {ident for bucket in buckets for ident in self.buckets[bucket]}
         for ident in gone:
@@ -325,15 +326,17 @@ class Tree:
         self._check(new, gone)
 
     def _check(self, new: Iterable[Entry], gone: Iterable[int]) -> None:
-        """Raise BadPacket if adding the entries `new` and removing the ids `gone` has cut any entry off from the
-        root.
+        """Check that every entry is still reachable from the root, after loading data from disk or another replica.
+
+        `new` are the entries just added, and `gone` the ids just removed. Raise BadPacket if the data has broken the
+        tree.
         """
         for ident in (*gone, ROOT):
             found = self.get(ident)
             if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
                 raise BadPacket(
                     "files tree",
-                    text=f"entry {ident} is the root or a parent of other entries, but is missing or not a directory",
+                    text=f"the file tree lacks a required directory (id {ident})",
                 )
         reachable = {ROOT}
         for entry in new:
@@ -503,8 +506,8 @@ class Tree:
     ) -> Entry:
         """Set an entry's mode, owner, group or modification time, and return the changed entry.
 
-        The permissions of the root-only directory /private are fixed. Those of entries inside it can be changed only if
-        `in_private` is true.
+        The permissions of the root-only directory /private are fixed. The flag `in_private` allows permission changes
+        below that directory. Callers set it only if all nodes run a release that supports such changes.
         """
         found = self.at(target)
         if self._is_private(self.names_of(found)) and not (in_private and found.parent != ROOT):

@@ -71,9 +71,9 @@ class WitnessVote:
         return "ready" if self.view.covers and self._reported is StoreState.SETTLED else "pending"
 
     def round_ended(self) -> None:
-        """Stop timing how long writes have been blocked and how long the other replica has been lagging.
+        """Reset the timers that decide when to request the witness's tie-breaking vote in order to write alone.
 
-        Called when the file replicas are about to resynchronize.
+        Call this when the file replicas are about to resynchronize.
         """
         self.blocked_since = self._peer_late_at = inf
         self._goal = 0
@@ -84,7 +84,7 @@ class WitnessVote:
         self.report_soon(now)
 
     def report_soon(self, now: float) -> None:
-        """Schedule an immediate report of this replica's state to totemd.
+        """Schedule an immediate report that tells totemd whether this replica needs the witness's tie-breaking vote.
 
         Do nothing if totemd has not answered the previous report yet.
         """
@@ -94,10 +94,9 @@ class WitnessVote:
     def report(
         self, me: Member, peers: Mapping[Member, Peer], store: bytes, state: State, committed: int, now: float
     ) -> StoreReport:
-        """Build the report that tells totemd whether this file replica needs to write without the other replica.
+        """Build the report that tells totemd whether to claim or release the vote of the witness (the tie-breaker).
 
-        Based on the report, totemd claims or releases the witness's tie-breaking vote. If the vote is no longer needed,
-        this replica stops using it without waiting for totemd's reply.
+        In a two-node cluster, that vote lets one replica commit writes while the other is down or stuck.
         """
         # With one report in flight, a reply always answers `_reported`.
         assert not self._awaits_reply
@@ -106,6 +105,7 @@ class WitnessVote:
         self._reported = self._assess(me, peers, state, committed, now)
         view = self.view
         if self._reported is not StoreState.ALONE:
+            # totemd may release the vote before it replies, so stop relying on the vote now.
             self.view = WitnessView(view.ident, view.covers, view.floor, False)
         has_locks = any(lock.holder.life == self._incarnation for lock in state.locks.all().values())
         return StoreReport(view.ident, 1, self._reported, store, committed, has_locks)
@@ -136,10 +136,10 @@ class WitnessVote:
         return StoreState.ALONE if needs_vote and self.view.covers else StoreState.SYNCING
 
     def replied(self, reply: StoreView, store: bytes, now: float) -> None:
-        """Handle totemd's reply to a status report from this file replica.
+        """Record totemd's answer to whether this replica may write alone in a two-node cluster.
 
-        The reply says whether this replica has the witness's tie-breaking vote, and so may write without the other
-        node. The vote counts only if it was granted for the file system with the id `store`.
+        Writing alone requires the vote of the witness (the tie-breaker). `store` is the id of this replica's file
+        system; a vote granted for any other file system is ignored.
         """
         covers = store != b"" and reply.store == store
         # After any other report, the daemon may release the vote at any time.

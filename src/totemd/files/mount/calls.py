@@ -88,13 +88,11 @@ class StoreCalls:
                 return answer
 
     def confirm_writable(self, within_s: float = 0.0) -> None:
-        """Raise OSError (EROFS) if the cluster does not accept writes.
+        """Check that the cluster accepts writes, by committing an empty transaction. Raise OSError (EROFS) if not.
 
-        After a successful write, the check is skipped for a short period that depends on how long the write took.
-        `within_s` sets a minimum for that period.
+        The check is skipped if any transaction succeeded a moment ago, or within the last `within_s` seconds.
         """
-        # The check commits an empty transaction, because a status query would not yet show a network failure that has
-        # only just happened.
+        # A status query would not yet show a network failure that has only just happened.
         if time.monotonic() >= self._confirmed_at + max(within_s, self._confirmed_s):
             self.probe()
 
@@ -114,7 +112,7 @@ class StoreCalls:
         self._confirmed(began)
 
     def change(self, *steps: Mapping[str, object], caller: Sequence[str] = ()) -> int:
-        """Apply the file operations `steps` as one transaction, and return the file system's new version number.
+        """Apply the given file operations as one transaction, and return the file system's new version number.
 
         If `caller` is given, it identifies the user whose permissions are checked.
         """

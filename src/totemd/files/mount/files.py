@@ -392,10 +392,10 @@ class SharedFile:
                 self._commit_or_rescue(draft)
 
     def discard(self, handle: Handle) -> None:
-        """Abandon the buffered writes of the open file `handle`, after they could not be saved to the cluster.
+        """Give up saving the writes made through the open file `handle`, after saving them to the cluster has failed.
 
-        A file's handles on this node share one write buffer. The buffer is kept if another handle has also written
-        data.
+        A file's handles on this node share one write buffer. If another handle has also written, the whole buffer is
+        kept for that handle to save. Otherwise the buffer is dropped.
         """
         # The process that uses `handle` has already been told of the failure.
         with self._write_lock:

@@ -115,8 +115,8 @@ class Inodes:
     def resize(self, inode: Inode, size: int) -> None:
         """Record that another node has set a file's size to `size` bytes.
 
-        If the size differs, the file gets a new inode at its next FUSE lookup, because the kernel caches one size per
-        inode. Processes that already have the file open keep `inode`.
+        If this differs from `inode.size`, the next FUSE lookup returns a new inode, so that the kernel does not reuse
+        the size that it has cached. Processes that already have the file open keep `inode`.
         """
         if size != inode.size:
             inode.size, inode.is_resized = size, True

@@ -113,8 +113,9 @@ class Operations:
     def _inode_for(self, entry: Stat, frozen_s: float = 0.0) -> Inode:
         """Return the inode to give the kernel for a file that was looked up.
 
-        The file gets a new inode if its size has changed, or if open handles are still reading older content. For
-        `frozen_s` seconds, the inode keeps its size even if another node resizes the file.
+        The file gets a new inode if its size has changed, or if open handles are still reading older content.
+
+        `frozen_s` is how long to hold the returned inode's size constant, so that an open(2) in progress can finish.
         """
         inode = self.inodes.current(entry.ident)
         pinned = None if inode is None else inode.pinned
@@ -271,10 +272,10 @@ class Operations:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
     def _retry_lookup(self, inode: Inode) -> Snapshot | None:
-        """Raise ESTALE to make the kernel retry an open(2), because the file changed while it was being opened.
+        """Handle a file that changed during open(2), by raising ESTALE so that the kernel looks it up again.
 
-        The kernel retries only once. During that retry, this method instead returns the file's prefetched content, or
-        None if nothing was prefetched.
+        The kernel retries only once. If this call is already the retry, do not raise. Instead, return the file content
+        that the second lookup cached, or None if there is none.
         """
         # A second ESTALE would reach the application.
         if self._is_retrying():

@@ -102,7 +102,7 @@ class Requests:
         return None
 
     def end(self) -> None:
-        """Save uncommitted writes to the rescue directory on the local disk. Call this when the mount stops."""
+        """Save local copies of buffered writes that have not reached the cluster. Call this when the mount stops."""
         self._operations.end()
 
     def _init(self, request: bytes) -> bytes:

@@ -76,7 +76,7 @@ class Rescue:
                 target = self._write(PRIVATE if is_private else path.rpartition("/")[2], data)
                 outcome = f"the unwritten data is saved in {printable(str(target))}"
             except OSError as error:
-                outcome = f"the unwritten data is lost: cannot write to {self._directory}: {error.strerror}"
+                outcome = f"the file's new content is lost: cannot save a copy in {self._directory}: {error.strerror}"
             self._log("error", f"cannot commit {printable(path)} ({printable(reason)}); {outcome}")
             if not self._unreported:
                 what = f"{printable(path)[-_SHOWN_MAX:]} ({printable(reason)[:_SHOWN_MAX]})"
@@ -122,7 +122,10 @@ class Rescue:
         self._is_reporting = False
 
     def report(self) -> None:
-        """Record the failed file writes in the cluster's event history. An unsent report is kept for a retry."""
+        """Tell totemd-files about the files that this mount has failed to write to the cluster since the last report.
+
+        totemd-files adds the report to the cluster's event history. If sending fails, the report is kept for a retry.
+        """
         with self._sending:
             self._send()
 
@@ -132,9 +135,9 @@ class Rescue:
             self._unreported = 0
         if not number:
             return
-        text = (
-            first if number == 1 else f"{first}; {number} file saves failed in total, see the log of totemd-files-mount"
-        )
+        text = first
+        if number > 1:
+            text += f"; {number} writes to the cluster failed in total, see the log of totemd-files-mount"
         try:
             self._calls.ask(Request("files_rescued", {"text": text}, as_map))
         except OSError:
@@ -144,7 +147,10 @@ class Rescue:
 
 
 def _prune(directory: Path, new_bytes: int) -> list[Path]:
-    """Delete the oldest files saved after failed commits, to make room for a new one. Return the deleted paths."""
+    """Delete the oldest files in `directory` as needed to make room for `new_bytes`. Return the deleted paths.
+
+    The directory holds local copies of files that could not be written to the cluster.
+    """
     total_bytes, removed = new_bytes, []
     for number, target in enumerate(sorted(directory.iterdir(), reverse=True), 2):
         if target.is_file():

@@ -72,9 +72,10 @@ class Snapshot:
         self._mark: Fingerprint | None = None
 
     def retain(self) -> None:
-        """Register one more user of this cached file content, and charge it once to the mount's memory limit.
+        """Increment the reference count of this cached file content.
 
-        Content that does not fit within the limit cannot stay cached, so only its size and hash are kept.
+        The first reference counts the content against the mount's memory limit. If the content does not fit, only its
+        size and hash are kept.
         """
         self._users += 1
         data = self.data

@@ -172,7 +172,7 @@ class Daemon:
                 f"totemd did not answer the handshake within {HELLO_S:g} s; check its log, and restart it if it hangs"
             )
         if not self._protocol.may_post:
-            raise ProtocolError("the running totemd is an older version than totemd-files requires: restart totemd")
+            raise ProtocolError("the running totemd is too old for totemd-files: restart totemd to finish the upgrade")
 
     def _check(self) -> None:
         if self.failure is not None:
@@ -190,8 +190,8 @@ class Daemon:
     async def ask(self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
         """Send a request to totemd and return the result, retrying while totemd is busy.
 
-        Events that arrive after the reply may be handled before this call returns. To see the result ahead of those
-        events, pass a callback as `heed`.
+        The optional callback `heed` is called with the result as soon as the reply is read, before any later event from
+        totemd is handled.
         """
         while True:
             ready = self._ready
@@ -272,8 +272,7 @@ class Daemon:
     def share(self, data: bytes) -> None:
         """Multicast `data`, an encoded report of the time left until each cluster lock expires.
 
-        The report is dropped if the socket to totemd is full or closed. It is also dropped with an older totemd,
-        because this process then does not join the cpg group for these reports.
+        The report is dropped if the socket to totemd is full or closed, or if totemd is too old for this feature.
         """
         if self.confirms_presence and not self._unsent and self.failure is None:
             self._post_to(LOCKS, data, safe=False)

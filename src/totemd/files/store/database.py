@@ -109,7 +109,8 @@ class Loaded:
 
     - `copy`: the id of this replica.
     - `store`: the id of the replicated file system as a whole.
-    - `promised`: the highest epoch number that this replica has accepted in the replication protocol.
+    - `promised`: the highest epoch that this replica has accepted. An epoch is like a Raft term; a new one starts after
+      each change of membership or quorum.
     """
 
     state: State

@@ -172,10 +172,10 @@ class Disk:
         self._database.close()
 
     def announce(self, causes: Sequence[OperationRecord]) -> None:
-        """Start writing file operations (`causes`) to the journal early, before they are applied in memory.
+        """Start writing the given file operations to the journal early, before they are applied in memory.
 
-        This optimization is skipped if other disk writes are running or queued. The caller must always go on to apply
-        each operation, and pass the resulting changes to `put`.
+        This optimization is skipped if other disk writes are running or queued. Either way, the caller must then apply
+        each operation and save its changes as usual, with this object's `put` method.
         """
         # Starting early lets the disk write overlap with applying the operations.
         if not causes or self._in_flight is not None or self._next:

@@ -42,7 +42,7 @@ _FIELDS: Final = attrgetter("ident", "parent", "name", "kind", "version", "mtime
 
 @record
 class Gap:
-    """A period for which the undo log does not have every change.
+    """A period for which this node's history of file changes is incomplete, for example because the node was down.
 
     `version` is the value of the file system's change counter at the end of the period.
     """
@@ -249,10 +249,10 @@ class History:
         return next_ns > now_ns or self._query_int(later, number, time_ns, now_ns) > 0
 
     def contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """Return the content that files had before the given changes, with None for content no longer kept.
+        """Return the contents of old file versions, with None for each one that is no longer kept.
 
-        `records` identifies each change as (undo log record number, file version). The list is truncated to fit
-        `bytes_max`, but always includes the first item.
+        `records` identifies each old version as (row number in the history table, version number). The result is cut
+        short to fit `bytes_max`, but always includes the first item.
         """
         query = "SELECT data FROM history JOIN contents ON content = digest WHERE number = ? AND version = ?"
         found: list[bytes | None] = []

@@ -40,7 +40,7 @@ class HistoryRequests(Handler):
         return {"versions": _versions_for_reply(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
-        """List the old versions that files at or below a path had at the requested time.
+        """Handle a request to list the files under `given["path"]` as they were at the time `given["time_ns"]`.
 
         Files that have not changed since then are omitted. The reply is paginated: `more` says whether another page
         follows, and `after` is the cursor for requesting that page.
@@ -143,7 +143,7 @@ HISTORY_REQUESTS: Final = (
     ),
     Request(
         "files_history_get",
-        (Argument("records", Kind("a list of [history record number, file version] pairs", _records)),),
+        (Argument("records", Kind("a list of [record number, file version] pairs from the file history", _records)),),
         HistoryRequests.history_get,
         waits=True,
         for_root=True,

@@ -120,8 +120,10 @@ class Interface(LockRequests, HistoryRequests):
     async def authenticate(self, given: Arguments, ident: int) -> Answer:
         """Log this connection in with an API token. Permissions then follow the token's role, not the Unix user."""
         store, tasks, self.tasks = self._store, self.tasks, None
-        if tasks is None or self._watched:
-            raise BadRequest("a connection can authenticate only once, and before it watches any path")
+        if tasks is None:
+            raise BadRequest("a connection can authenticate only once: open a new connection")
+        if self._watched:
+            raise BadRequest("cannot authenticate a connection that already watches a path: open a new connection")
         token = await tasks.start(
             follow_token, store.socket, store.readiness, given["secret"], tasks.cancel_scope.cancel
         )
@@ -170,7 +172,10 @@ class Interface(LockRequests, HistoryRequests):
         }
 
     def survey(self, given: Arguments, ident: int) -> Answer:
-        """Ask all nodes for the health of their file replicas and disks, and return the reports received so far."""
+        """Return the last known health of each node's file replica and disk.
+
+        Also ask the nodes for fresh reports, without waiting for them. A later call returns those.
+        """
         return self._store.survey()
 
     def _requested_entry(self, given: Arguments) -> Entry:
@@ -362,7 +367,10 @@ class Interface(LockRequests, HistoryRequests):
         # Replicas reject a chmod or chown here without the flag `in_private`, which is set if all nodes support it.
         # The operation may be adjusted for compatibility with older releases.
         if not self._store.sealed:
-            text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or totem.crypto_cipher with knet"
+            text = (
+                f"/{PRIVATE} exists only in encrypted rings: "
+                "turn on totem.secauth (the knet transport also accepts totem.crypto_cipher)"
+            )
             raise FileError("not_supported", text)
         replica = self._store.replica
         if isinstance(step, SetRights) and replica is not None and replica.features & FEATURE_PRIVATE_RIGHTS:
@@ -395,8 +403,8 @@ class Interface(LockRequests, HistoryRequests):
             key = b"", 0
         if len(key[0]) != INCARNATION_BYTES:
             raise BadRequest(
-                f"files_outcome: the argument 'name' is {shown(given['name'])}; "
-                "it must be the id of a file change, as returned in the reply or timeout error for that change"
+                f"cannot look up the outcome of a file change: {shown(given['name'])} is not a valid change id; "
+                "use the id from the change's reply or timeout error"
             )
         await self.barrier(given, ident)
         found = self._store.state.outcome(*key)
@@ -416,12 +424,12 @@ class Interface(LockRequests, HistoryRequests):
 
         If the request gives a file system version number in `since`, first report what has changed after that version.
         """
-        if ident in self._watched or len(self._watched) >= SUBSCRIPTIONS_MAX:
+        if ident in self._watched:
+            raise FileError("busy", f"cannot watch the path: another subscription already uses request id {ident}")
+        if len(self._watched) >= SUBSCRIPTIONS_MAX:
             raise FileError(
                 "busy",
-                "cannot watch the path: "
-                f"this client has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions, "
-                "or already has one with the same request id",
+                f"cannot watch the path: this client has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions",
             )
         watchers = self._recent.watchers.values()
         if not self._caller.is_root and (
@@ -536,9 +544,10 @@ class Interface(LockRequests, HistoryRequests):
         return {"directory": str(self._store.disk.path.absolute().parent / "rescued")}
 
     async def rescued(self, given: Arguments, ident: int) -> Answer:
-        """Log that the FUSE mount could not write a file to the cluster.
+        """Handle the FUSE mount's report that it could not write a file to the cluster.
 
-        The mount supplies the text, which goes into both the event history and the cluster log.
+        The report, `given["text"]`, names the file and says where a local copy was saved. It is added to the event
+        history and the cluster log.
         """
         await self._store.note_in_history(EventKind.FILE_RESCUED, given["text"])
         self._store.notes.say("error", given["text"])

@@ -25,7 +25,7 @@ _EVENT: Final = Struct("<QQqq")
 
 
 class KernelWrites:
-    """Runs one asynchronous write at a time. A write is durable when it completes."""
+    """Writes to a file with Linux kernel AIO, one write at a time. The data is on disk when a write completes."""
 
     def __init__(self, bell: int) -> None:
         """Create a Linux AIO context that signals the eventfd `bell` after each write. Raise OSError if unsupported."""

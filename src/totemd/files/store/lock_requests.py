@@ -63,7 +63,10 @@ class LockRequests(Handler):
             return
         # API tokens may use any name, so their locks cannot be counted by prefix.
         if self._token is not None and len(locks) >= LOCKS_MAX // 2:
-            text = f"the cluster has {len(locks)} locks: the limit for non-admin API tokens is {LOCKS_MAX // 2}"
+            text = (
+                f"cannot create another lock: the cluster already has {len(locks)}, "
+                f"and non-admin API tokens may create locks only while it has fewer than {LOCKS_MAX // 2}"
+            )
             raise FileError("full", text)
         if sum(other.startswith(own) for other in locks.all()) >= USER_LOCKS_MAX:
             raise FileError("full", f"{self._caller.user} has too many locks: the limit is {USER_LOCKS_MAX}")
@@ -194,9 +197,10 @@ class LockRequests(Handler):
             await is_done.wait()
 
     async def _wait_for_withdrawals(self, name: str) -> None:
-        """Wait for the pending cancellations of this client's requests for the lock `name`. Raise FileError on timeout.
+        """Wait until this client's earlier requests for the lock `name` are fully cancelled.
 
-        A cancellation that arrived after a new request could release the lock that the request had just acquired.
+        Waiting prevents a late cancellation from releasing a lock that a new request has just acquired. Raise FileError
+        on timeout.
         """
         with trio.move_on_after(TIMEOUT_S) as timeout_scope:
             while before := [is_done for is_done, other in self._withdrawals.items() if other == name]:

@@ -27,9 +27,10 @@ def _with_checksum(body: bytes) -> bytes:
 
 
 class MarksFile:
-    """A file that records the highest file system version saved by each replica, to detect lost writes.
+    """A file that records the version number of the latest write that each replica is known to have saved.
 
-    It holds (replica id, version) pairs, followed by a CRC-32.
+    A replica that later reports a lower number has lost data. The file holds (replica id, version) pairs, followed by a
+    CRC-32.
     """
 
     def __init__(self, database: Path) -> None:

@@ -35,9 +35,9 @@ class Presence:
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:
-        """Ask totemd whether this node is still in contact with a majority, and wait for the answer.
+        """Ask totemd whether this node is still in contact with a majority, and wait until the answer is recorded.
 
-        The answer is stored in `self.extensions`, which decides whether locks may be renewed locally.
+        Call this before renewing a lock without asking the other nodes.
         """
         # A poll that is already in flight does not count, because its reply may describe a time before this call.
         self._wanted.set()

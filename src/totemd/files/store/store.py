@@ -266,13 +266,17 @@ class FileStore:
                 )
             else:
                 saved.append(path)
-        for paths, severity, outcome in (
-            (saved, "warning", f"this node's versions are saved in {directory}"),
-            (lost, "error", f"this node's versions could not be saved in {directory}"),
-        ):
+        saved_text = (
+            "the cluster's versions replace files that were changed only on this node during a partition; "
+            "copies with the local changes are saved in {directory}: {names}"
+        )
+        lost_text = (
+            "file changes made only on this node during a partition are lost, "
+            "because copies of these files could not be saved in {directory}: {names}"
+        )
+        for paths, severity, template in ((saved, "warning", saved_text), (lost, "error", lost_text)):
             if paths:
-                names = ", ".join(paths[:10])
-                text = f"some files were changed only on this node during a partition; {outcome}: {names}"
+                text = template.format(names=", ".join(paths[:10]), directory=directory)
                 self.log(severity, text)
                 self.notes.say(severity, text)
 

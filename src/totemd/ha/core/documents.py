@@ -37,6 +37,8 @@ def decode(kind: type[T], data: bytes) -> T:
         value = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise InvalidDocument(f"invalid JSON: {error}") from None
+    if not isinstance(value, dict):
+        raise InvalidDocument("the file must contain a JSON object")
     document: T = _convert(kind, value, "the file")
     return document
 
@@ -54,4 +56,4 @@ def _convert(kind: Any, value: Any, key: str) -> Any:
         return kind(value)
     if type(value) is kind and (kind in (str, bool) or (kind is float and isfinite(value))):
         return value
-    raise InvalidDocument(f"missing or invalid value for {key}")
+    raise InvalidDocument(f"the field {key!r} is missing, has the wrong type or is out of range")

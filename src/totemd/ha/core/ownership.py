@@ -134,7 +134,10 @@ The version is 0 if the write was not acknowledged.
 
 
 class Ownership:
-    """Decides when this process may start, and must stop, running a given service or leading an election."""
+    """Ensures that only one process in the cluster runs a given service, or acts as an application's leader.
+
+    Each candidate process has an instance, which tells it when it may start and when it must stop.
+    """
 
     def __init__(self, me: Contender, write: Callable[[OwnerRecord, Done], None]) -> None:
         """Track the ownership of one service or leader role on behalf of this process (`me`).
@@ -165,14 +168,14 @@ class Ownership:
     # Input
 
     def observe(self, found: OwnerRecord | None, version: int, terms: Terms, read_at: float, now: float) -> None:
-        """Update the known owner of the service or leader role, after reading the file that names the owner.
+        """Update the known owner, after reading the shared file that says which process owns the service.
 
-        - `found` and `version`: the shared file's content and version. They must come from a writable replica.
+        - `found` and `version`: the file's content and version. They must come from a writable replica.
         - `terms`: the configured failover timeouts, which limit how long an owner may take to stop.
         - `read_at`: the time at which the read began.
 
-        If the file was deleted or overwritten, an unknown owner may still be running. A takeover then waits for the
-        longest failover timeouts ever seen in `terms` or in the file. The unknown owner is assumed to stop by then.
+        Deleting or overwriting the file may erase the name of an owner that is still running. In that case, takeovers
+        are delayed to give that owner time to stop.
         """
         if read_at < self._written_at:
             return
@@ -184,6 +187,7 @@ class Ownership:
         # OWN-9. A missing file is normal before the first election, but not after this process has seen one.
         overwritten = (version or self.version) if found is None else found.previous < self.version
         if overwritten:
+            # The erased owner's timeouts are unknown, so assume the longest that this process has seen.
             self._distrust_until = now + self._longest_wait_s
         self._adopt(found, version, now)
         if self.token and (overwritten or found is None or found.owner != self._me):
@@ -214,10 +218,11 @@ class Ownership:
             self._absent_at = min(self._absent_at, now)
 
     def _confirms(self, terms: Terms, term: str) -> bool:
-        """Return whether the daemon's latest quorum report allows the service or leader to keep running here.
+        """Return whether totemd's latest quorum report allows this process to remain the service's owner.
 
-        With automatic failover, quorum must not have been interrupted. Each uninterrupted period of quorum has an id,
-        so the reported id must still equal `term`. Without automatic failover, having quorum now is enough.
+        `terms` are the failover settings. Without automatic failover, having quorum now is enough. With automatic
+        failover, the reported quorum generation must also equal `term`. The generation changes whenever quorum is
+        interrupted.
         """
         # Implements rule OWN-2.
         return bool(term) and term == self._lease.term if terms.mode == AUTOMATIC else self._lease.quorate
@@ -235,7 +240,10 @@ class Ownership:
 
     @property
     def stopped_by(self) -> float:
-        """The time by which the service or leader must have stopped, unless quorum is confirmed again first."""
+        """The time by which this process must have stopped the service, so that another node can safely take over.
+
+        The deadline moves forward each time totemd confirms that this node still has quorum.
+        """
         # Implements rule OWN-3.
         return min((at + terms.grace_s + terms.stop_s for terms, at in self._binding()), default=inf)
 
@@ -252,7 +260,10 @@ class Ownership:
 
     @property
     def reread(self) -> bool:
-        """Whether this process has reread the shared files since its last acknowledged write of the `OwnerRecord`."""
+        """Whether this process has reread the shared files since it last recorded who owns the service.
+
+        Until then, its copy of the service's definition may be outdated.
+        """
         return self._read_at >= self._written_at
 
     def may_claim(self, now: float) -> bool:
@@ -265,9 +276,10 @@ class Ownership:
         return not self._lease.overlap and now >= self._absent_at + self.record.terms.takeover_s
 
     def may_inherit(self, now: float) -> bool:
-        """Return whether this process may take over the service or leader role from an earlier process on this host.
+        """Return whether this process may take over the service at once, because the recorded owner is on this host.
 
-        Such a takeover needs no delay, because this process can check locally what is still running.
+        This is the case after a restart. The usual failover delay is unnecessary, because the new process can see for
+        itself whether the service is still running.
         """
         owner = self.record.owner if self.record else Contender()
         same_host = (owner.nodeid, owner.machine) == (self._me.nodeid, self._me.machine)
@@ -276,9 +288,10 @@ class Ownership:
     # Writes. The caller repeats them at every step; they do nothing while an earlier one is in progress.
 
     def hold(self, wanted: OwnerRecord, now: float) -> None:
-        """Claim or keep ownership of the service or leader role, by writing the record `wanted` to the shared files.
+        """Claim or keep ownership of the service, by writing `wanted` to the shared file that names the owner.
 
-        An unchanged record is written again only if quorum was interrupted.
+        `wanted` names this process and its failover timeouts. An unchanged record is rewritten only after an
+        interruption of quorum, to verify that no other node has taken over.
         """
         assert wanted.owner == self._me
         assert self.token or self.may_claim(now) or self.may_inherit(now), "another owner may still be running"
@@ -307,10 +320,8 @@ class Ownership:
             self._submit(OwnerRecord(owner, self.record.terms, reason=reason, request=self.record.request))
 
     def stopped(self) -> None:
-        """Record that the service or leader has stopped on this node.
-
-        If this process has also lost ownership, its pending stop deadlines are cancelled.
-        """
+        """Record that this process has stopped the service or, in a leader election, has stopped leading."""
+        # An owner may start the service again, so its deadlines for stopping stay in force.
         if not self.token:
             self._promises = {}
 

@@ -46,10 +46,11 @@ class Workload(Protocol):
         """Why this host cannot run the service, for example a missing unit; empty if it can."""
 
     def start(self, token: int) -> None:
-        """Start those of the service's units and IP addresses that are not active yet.
+        """Begin starting those of the service's systemd units and IP addresses that are not active yet.
 
-        `token` is the fencing token to give to the service. `condition` becomes STARTING.
+        The service is given the fencing token `token`, a number that increases with each new owner.
         """
+        # Implementations set `condition` to STARTING.
 
     def stop(self) -> None:
         """Stop the service's units and IP addresses in reverse start order, abandoning any start in progress.
@@ -79,18 +80,13 @@ class Host(Protocol):
     def workload(self, name: str, resources: Resources) -> Workload:
         """Return a `Workload` that manages the systemd units and IP addresses (`resources`) of service `name`.
 
-        Its condition is UNKNOWN at first.
-
-        An earlier totemd-services process may have started the service with different resources. If those could still
-        be active, the `Workload` manages them instead of `resources`.
+        If resources from an older definition of the service may still be active, it manages the old resources instead.
         """
+        # The new workload's `condition` is UNKNOWN until its resources have been examined.
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
-        """Start writing a file in the replicated file system, and call `done` exactly once with the outcome.
-
-        Afterwards, the files that define the highly available services and their owners are reread, so that
-        `Runner.observe` sees the result of the write.
-        """
+        """Start writing a file in the replicated file system, and call `done` exactly once with the outcome."""
+        # Implementations then reread the service files, so that `Runner.observe` sees the result of the write.
 
     def feed_watchdog(self, timeout_s: int) -> str:
         """Arm and feed the host's watchdog, with a timeout of at most `timeout_s`. A timeout of 0 disarms it.

@@ -51,8 +51,8 @@ class Runner:
     def observe(self, snapshot: Snapshot, read_at: float, now: float) -> None:
         """Update the definitions, owners and placement of the highly available services from `snapshot`.
 
-        The snapshot must have been read from the replicated file system while that was writable on this node. `read_at`
-        is the time at which the read began.
+        The snapshot must come from a writable replica of the shared files, because a read-only replica may be outdated.
+        `read_at` is the time at which the read began.
         """
         if POLICY in snapshot.invalid and self._snapshot is not None:
             snapshot.policy = self._snapshot.policy
@@ -70,10 +70,10 @@ class Runner:
         self._place()
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
-        """Pass the quorum state `lease`, as reported by the daemon, to each highly available service.
+        """Pass totemd's reply to a quorum query on to each highly available service.
 
-        `sent_at` is the time when that state was requested. If the connection to the daemon is lost, call this with an
-        empty `LeaseState()`.
+        `lease` is the reply, and `sent_at` is when the query was sent. If the connection to totemd is lost, pass an
+        empty `LeaseState()`, which means no quorum.
         """
         self._lease = lease
         for service in self.services.values():
@@ -97,7 +97,7 @@ class Runner:
         return min((service.definition.terms.poll_s for service in self.services.values()), default=POLL_MAX_S)
 
     def owned(self, now: float) -> list[Service]:
-        """Return the services whose recorded owner is this node. Omit those left running for maintenance mode."""
+        """Return the services that this node owns and manages. Those frozen by maintenance mode are unmanaged."""
         frozen = self._snapshot is not None and self._snapshot.policy.maintenance
         mine = [service for service in self.services.values() if service.ownership.may_inherit(now)]
         return [one for one in mine if not (frozen and one.left_running(now) and one.ownership.stop_at == inf)]

@@ -89,9 +89,9 @@ class Service:
         return self.workload.condition is Condition.STOPPED
 
     def left_running(self, now: float) -> bool:
-        """Return whether maintenance mode left the service assigned to this node.
+        """Return whether the service's ownership record names this node and was written during maintenance mode.
 
-        If so, totemd-services can resume control after a restart, without stopping the service first.
+        If so, a restarted totemd-services can resume control of the service without stopping it first.
         """
         found = self.ownership.record
         return found is not None and found.terms.mode == FROZEN and self.ownership.may_inherit(now)
@@ -158,7 +158,7 @@ class Service:
         self.workload.expire_at(ownership.stopped_by)
         if now >= ownership.stop_at:
             self._stop(
-                "the node could not confirm in time that it still has quorum"
+                "the service had to stop because its node could not confirm quorum within the grace period"
                 if ownership.token
                 else "the service is no longer assigned to this node"
             )
@@ -266,8 +266,8 @@ class Service:
     def _contend(self, situation: Situation) -> None:
         """Handle a service that this process does not own.
 
-        Stop any parts of the service that are running here. Claim the service if it is free and this node is next in
-        order of preference.
+        Stop any of its units and IP addresses that are active here, for example after a manual start. Claim the service
+        if it is free and this node is next in order of preference.
         """
         now, ownership, found = situation.now, self.ownership, self.ownership.record
         self._outranked_since = inf
@@ -280,7 +280,7 @@ class Service:
         if found is not None and inherits:
             # The write tells other nodes that this host is alive and cleans up, so they do not take over meanwhile.
             self._placed_reason = (
-                self._placed_reason or "the service was already on this node when totemd-services restarted"
+                self._placed_reason or "the service stayed assigned to its node across a restart of totemd-services"
             )
             token = (found.token or ownership.version) if adopting else 0
             state = found.state if adopting or self._is_blocked() else Condition.STARTING.value
@@ -316,9 +316,9 @@ class Service:
         if self.placement.target == self._me.nodeid:
             return "an administrator moved it"
         if self._me.nodeid in self.definition.prefer:
-            reason = "this was the first available preferred node"
+            reason = "the service went to the first available node in its preference list"
         else:
-            reason = "this was the first available node"
+            reason = "the service went to the first eligible node that claimed it"
         if found is not None and found.owner.instance:
             return f"node {found.owner.nodeid} was lost, and {reason}"
         if found is not None and found.reason and found.request == self.definition.request:

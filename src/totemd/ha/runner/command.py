@@ -18,7 +18,7 @@ EXAMPLES: Final = """\
 examples:
   # Show which of the cluster's services run on this node
   systemctl status totemd-services
-  # Release their units from cluster control before uninstalling totemd by hand
+  # Before uninstalling totemd, allow its managed units to be started by hand
   totemd-services cleanup
 
 systemd starts totemd-services as soon as a service is defined. Manage services with `totemctl service`.

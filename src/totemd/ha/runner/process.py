@@ -278,7 +278,7 @@ class RunnerProcess:
     def withdraw(self) -> None:
         self._log_rate_limited(
             "this node's services have stopped, but that cannot be recorded in the shared files: "
-            "disconnecting from totemd so that other nodes can take the services over"
+            "disconnecting from totemd so that the other nodes consider this process dead and take the services over"
         )
         self._polling.cancel()
 

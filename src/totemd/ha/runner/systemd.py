@@ -59,9 +59,15 @@ class Unit:
                 f"{self.name} has Type=oneshot, so it counts as failed when its command ends: set RemainAfterExit=yes"
             )
         if self["KillMode"] in ("none", "process"):
-            return f"{self.name} has KillMode={self['KillMode']}: processes that it leaves behind will be killed"
+            return (
+                f"{self.name} has KillMode={self['KillMode']}, "
+                "but totemd-services will still kill any processes that remain after the unit stops"
+            )
         if unlisted := [name for name in self["Triggers"].split() if name not in listed]:
-            return f"{self.name} activates {unlisted[0]}, which is not part of the service and is not stopped with it"
+            return (
+                f"{self.name} activates {unlisted[0]}, which the cluster will not stop "
+                "because it is not listed among the units of the highly available service"
+            )
         if self.survives_kill and not has_watchdog:
             return (
                 f"{self.name} is a mount or has RemainAfterExit=yes, so killing its processes may not stop it. "
@@ -88,7 +94,10 @@ class Unit:
             return f"{self.name} has left processes behind"
         started = int(self["ActiveEnterTimestampMonotonic"] or 0) >= int(self["InactiveExitTimestampMonotonic"] or 0)
         if (self["RemainAfterExit"], self["ActiveState"]) == ("yes", "failed") and started:
-            return f"{self.name} did not stop cleanly; clean up, then run: systemctl reset-failed {self.name}"
+            return (
+                f"{self.name} did not stop cleanly; stop by hand whatever the unit started, "
+                f"then run: systemctl reset-failed {self.name}"
+            )
         return ""
 
 

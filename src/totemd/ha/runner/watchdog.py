@@ -89,7 +89,7 @@ class Watchdog:
         if granted_s > timeout_s:
             if self._timeout_s:
                 fcntl.ioctl(descriptor, WDIOC_SETTIMEOUT, _SECONDS.pack(self._timeout_s))
-            raise OSError(f"the nearest timeout that the watchdog supports is {granted_s} s")
+            raise OSError(f"the watchdog rounds the requested timeout up to {granted_s} s, which is too long")
         self._timeout_s = timeout_s
 
     def disarm(self) -> None:
