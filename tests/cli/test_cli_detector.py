@@ -142,7 +142,7 @@ def test_a_malformed_answer_is_a_protocol_error(key):
 def test_the_member_that_prevents_a_lease_is_named(run, daemon):
     timeout = {"seconds": 1, "source": "managed", "ring_seconds": None, "failover_seconds": 8, "without_lease": [2]}
     daemon.on("status", {**STATUS, "failure_timeout": timeout})
-    text = "runs corosync or an older totemd, or has totem.silence set to 0"
+    text = "runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)"
     assert f"n2 (2) {text}" in run("status")[2]
     assert f"n2 (2) {text}" in run("cluster status")[1]
     (finding,) = check_timeouts(CONFIGURATION, decode_status({**STATUS, "failure_timeout": timeout}))

@@ -27,7 +27,7 @@ def machine(monkeypatch):
     monkeypatch.setattr(module, "_check_configuration", lambda *, undo: None)
     monkeypatch.setattr(module, "_check_units", lambda: None)
     monkeypatch.setattr(module, "resources", lambda: None)
-    monkeypatch.setattr(module, "_wait_for_rejoin", lambda before, pacemaker: None)
+    monkeypatch.setattr(module, "_wait_for_rejoin", lambda before, pacemaker, undo: None)
     monkeypatch.setattr(module, "replaces_corosync", lambda: False)
     monkeypatch.setattr(module, "votes", lambda: Votes(3, 2, 1, quorate=True, survives_alone=False))
     monkeypatch.setattr(module, "_install_replacement", lambda: asked.append(("take",)) or {})

@@ -54,7 +54,7 @@ def test_each_fault_raises_one_alert_and_only_a_ready_witness_is_a_reserve(witne
     assert any(each.observation.outcome is Outcome.FAILED for each in results) == bool(alerts)
     is_ready = witness.state == "ready"
     assert bool(quorum_margin(state.status)) == is_ready
-    assert any("1 may fail" in finding.text for finding in check_health(state)) == is_ready
+    assert any("after losing 1 of them" in finding.text for finding in check_health(state)) == is_ready
     assert f"\ntotemd_witness_ready {is_ready:.1f}\n" in metrics_text(state, ()).decode()
 
 

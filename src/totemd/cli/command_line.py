@@ -191,8 +191,9 @@ def time_up_to(most_s: int, least_s: float = 0) -> Callable[[str], float]:
         found = _TIME.fullmatch(text)
         value = float(found.group(1)) * _UNITS_S[found.group(2)] if found else -1.0
         if not least_s <= value <= most_s:
-            allowed = f"{least_s} to {most_s} seconds, or a value such as 90s, 15m or 1h"
-            raise argparse.ArgumentTypeError(f"invalid duration {text!r}: expected {allowed}")
+            raise argparse.ArgumentTypeError(
+                f"invalid duration {text!r}: expected {least_s} to {most_s} seconds, or a value such as 90s, 15m or 1h"
+            )
         return value
 
     return convert

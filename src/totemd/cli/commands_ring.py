@@ -97,7 +97,7 @@ def expected(arguments: Namespace) -> int:
         warnings.append(
             f"quorum is forced: {counted(arguments.votes, 'vote')} expected instead of {configured}, without a time "
             "limit. Absent nodes that still run may have quorum too (split brain): make sure that they are off. To "
-            "force quorum for a limited time instead, use: totemctl cluster expected"
+            "force quorum for a limited time instead, use: totemctl cluster expected N --for SECONDS --yes"
         )
         if not arguments.json:
             print(f"totemctl: warning: {warnings[0]}", file=sys.stderr)

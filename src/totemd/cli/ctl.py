@@ -81,12 +81,13 @@ The lock is lost if it cannot be renewed within the --lease time, and a failure 
 the renewal. To be safe, set --lease to more than twice the failover time shown by `totemctl status`. In a two-node
 cluster without a witness, losing the other node always loses the lock.
 
-A shorter --lease is enough if all of these are true:
+With a shorter --lease, the lock usually still survives another node's failure, provided that:
   - all nodes run totemd 0.2.0 or later,
   - heartbeat failure detection is on (no node has totem.silence set to 0),
-  - this node reaches a majority of the votes, not counting a quorum device,
-  - this node reaches half of the replicas of the shared files, and
-  - no message is lost just before the failure.
+  - this node reaches a majority of the votes, not counting a quorum device, and
+  - this node reaches half of the replicas of the shared files.
+
+This is not guaranteed: packet loss just before the failure can still delay the renewal.
 
 Exit status: that of COMMAND; 75 the lock is taken, 124 the lock was lost and COMMAND was stopped, 126 COMMAND cannot
 be run, 127 COMMAND not found, 1 error, 2 no quorum, 64 usage error.
@@ -100,11 +101,11 @@ examples:
 
 ALERTS_EPILOG: Final = """\
 Each handler receives one JSON object on standard input:
-  state      firing, resolved, test, or
-             passed: the problem ended before it could be reported
+  state      "firing" (a problem began), "resolved" (it ended), "test", or
+             "passed" (a brief problem ended before it could be reported)
   id         the same when an alert fires, is resolved or is delivered twice
   sentence   the problem, as `totemctl why` describes it
-  undecided  what is not known yet
+  undecided  what the diagnosis could not determine
   remedy     what to do
   cause      a keyword for scripts, as in `totemctl why`
   check      the id of the failed health check, if the state is firing
@@ -217,8 +218,10 @@ example:
         "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.\n"
         "Unlike that command, it never lists removed nodes.",
         """\
---all (implied by --json) includes non-members and shows each node's state: member, leaving or absent.
-In JSON, an absent node has the state "dead", or "never" if it has not been seen since this daemon started.""",
+--all includes non-members and shows each node's state: member, leaving or absent.
+
+--json implies --all, but splits "absent" into two states: "dead" if the node has been seen since this daemon started,
+and "never" if it has not.""",
     )
     nodes.add_argument("--all", action="store_true", help="include nodes that are down, and show each node's state")
     commands.add(
@@ -378,20 +381,40 @@ If the daemon is not running, the command reports the configuration error or how
 With --json, the output has these keys:
   cause      a keyword for scripts (see below)
   sentence   the explanation
-  undecided  what is not known yet
+  undecided  what the diagnosis could not determine
   remedy     what to do
   nodes      the affected nodes
   evidence   the relevant events, as in `totemctl history`
   others     further problems
 
 The value of "cause" is one of:
-  - left, crash, hang, silence, cut, isolated, key, file, unseen, refused, mtu,
-    quarantined, excluded, lease, disk, loss, overload, frozen, no_quorum,
-    no_daemon or stopped
-  - the kind of a warning in `totemctl status`
-  - the id of a failed check of `totemctl health`
-  - unknown, if a check could not be evaluated
-  - in a healthy cluster: back, nothing, or the kind of the last event""",
+  left         a daemon left the ring cleanly
+  crash        a daemon crashed or was killed
+  hang         a daemon does not answer, although its port is open
+  silence      neither a daemon nor its host answers
+  cut          a link between two running nodes is broken
+  isolated     this node has lost contact with all others
+  key          a node uses a different encryption key
+  file         a node's corosync.conf differs or was rejected
+  unseen       a node has not been seen since this daemon started
+  refused      other nodes refuse to let this node join
+  mtu          large packets do not get through
+  quarantined  another node is kept out of the ring because of bad links
+  excluded     this node is kept out of the ring because of bad links
+  lease        enough votes are present, but too few nodes confirm theirs
+  disk         a node cannot write to its disk
+  loss         the network loses packets
+  overload     a daemon stalled because of high load
+  frozen       a daemon stalled for a while, with no sign of high load
+  no_quorum    this node has no quorum
+  stopped      the local daemon was shut down
+  no_daemon    the local daemon is not running, for an unknown reason
+  unknown      the cause was not found, or a check could not be evaluated
+  back         the cluster is healthy, and a node has rejoined
+  nothing      the cluster is healthy, and the history shows no changes
+
+The cause can also be the kind of a warning in `totemctl status`, or the id of a failed check of `totemctl health`. In a
+healthy cluster, it can be the kind of the last event in `totemctl history`.""",
     )
     add_file_options(why)
     report = commands.add(
@@ -568,9 +591,11 @@ node at a time. The command then checks that the other nodes will keep quorum, a
 resources alone. It stops the services, replaces corosync, starts them again and waits for the node to rejoin.""",
         """\
 examples:
-  totemctl replace-corosync --now          on a node of a running cluster
+  totemctl replace-corosync --now          # on a node of a running cluster
   totemctl replace-corosync && systemctl enable --now corosync pacemaker
-  totemctl replace-corosync --undo         switch back to corosync""",
+                                           # on a stopped node; the unit named
+                                           # corosync then starts totemd
+  totemctl replace-corosync --undo         # switch back to corosync""",
     )
     replace.add_argument("--undo", action="store_true", help="restore corosync.service and unmask totemd.service")
     replace.add_argument(
@@ -614,9 +639,10 @@ def _add_files_commands(commands: Commands, *, fill: bool) -> None:
         "cli.files.lock:lock",
         "run a command while holding a cluster-wide lock",
         "Acquire an exclusive cluster-wide lock, run a command, and release the lock.\n"
-        "If the lock is lost because this node is without quorum for too long, the command is stopped before another\n"
-        "node can acquire the lock. The command gets SIGTERM when a quarter of the --lease time is left, and\n"
-        "finally SIGKILL. Processes that the command started are stopped too.",
+        "The lock is renewed automatically, and expires after the --lease time if renewals fail, for example without "
+        "quorum. The command gets SIGTERM after three quarters of that time, and SIGKILL just before the lock "
+        "expires. It therefore stops before another node can acquire the lock. Processes that the command started "
+        "are stopped too.",
         LOCK_EPILOG,
         common=own,
     )
@@ -748,13 +774,14 @@ Fault sets for short runs (seconds), mostly with short timeouts:
   none, loss, partitions, crashes, pauses, interfaces
                        no faults, or only the named kind of fault
   all                  the basic faults: the five kinds above together
-  wills, wills-sealed  basic faults; a killed daemon's host reports the crash
+  wills, wills-sealed  basic faults; a killed daemon's host sends a crash notice
+                       (its "last will"); "-sealed" adds encryption
   links                single knet links fail
   knet, knet-keys      basic faults and failing knet links; knet-keys also
                        changes keys
-  sealed               basic faults, with an attacker on the wire
+  sealed               basic faults, with an attacker on an encrypted ring
   managed              basic faults, while the configuration changes
-  cluster              sealed and managed together
+  cluster              basic faults, an attacker and configuration changes
   nodelists, nodelists-sealed
                        basic faults, while the nodelists differ
   device, files, history, programs
@@ -776,12 +803,13 @@ Fault sets for long runs (minutes), with production timeouts:
                        packet loss, delay and jitter, or a flapping link at
                        single nodes
   blackhole, stolen, firewall
-                       an MTU black hole, a stolen address, a rejecting firewall
+                       an MTU black hole, an IP address conflict, or a firewall
+                       that rejects packets, respectively
   restarts, announced  restarts or `totemctl pause`, while nodes move from one
                        partition to another
-  overlap              firewall, restarts and announced
-  everything           the sets from lossy to overlap, with all, wills, cuts,
-                       machines and services
+  overlap              rejecting firewalls, restarts and `totemctl pause`
+  everything           combines all, wills, cuts, machines, services, lossy,
+                       delayed, flapping, blackhole, stolen, overlap
   on-udp, on-udpu, on-knet, on-encrypted, on-managed
                        fix the kind of ring, which otherwise the seed picks
 

@@ -70,7 +70,7 @@ files:
   STATE_DIR/ringid_ID    the ring number, which must survive restarts
   STATE_DIR/history_ID   this node's event history, for totemctl history
 
-Exit status: 0 clean shutdown, 1 error (configuration, host, or no longer allowed to run), 64 usage error, 255 killed by
+Exit status: 0 clean shutdown, 1 configuration or runtime error (see the log), 64 usage error, 255 killed by
 another node, or removed from the cluster
 """
 
@@ -177,10 +177,10 @@ def protection(configuration: Configuration) -> str:
 
 
 def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """Wait until this node's ring address is assigned to an interface.
+    """Load the configuration, and wait until an interface has the ring address that it gives this node.
 
-    Return (the configuration to run with, the cluster's last committed configuration change). The change is None if the
-    cluster does not replicate corosync.conf.
+    Return the configuration and the cluster-wide `Change` that produced it. The change is None if the cluster does not
+    replicate corosync.conf.
     """
     # At boot, the network may come up after the daemon has started.
     from totemd.host.address_wait import wait_for_own_address
@@ -227,12 +227,12 @@ def read_committed(
 ) -> Configuration:
     """Parse `text`, the corosync.conf that the cluster has agreed on, into this host's configuration.
 
-    Address changes that were made locally without quorum are read from `state_dir` and applied on top. Raise
-    ConfigError or MachineError if the configuration is unusable. With `address_needed`, raise AddressAway if no
+    Raise ConfigError or MachineError if the configuration is unusable. With `address_needed`, raise AddressAway if no
     interface has this node's address.
     """
     from totemd.daemon.managed.own_address import own_node
 
+    # Node addresses can be changed locally while there is no quorum. Such changes override the agreed text.
     text = _with_provisional(text, state_dir)
     node = own_node(text, state_dir, node)
     try:

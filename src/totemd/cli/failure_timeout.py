@@ -54,9 +54,9 @@ def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"
     if timeout.ring_seconds is None:
         yield (
-            f"the ring has no quorum lease because {_why_no_lease(timeout)}. "
+            f"the ring has no quorum lease (fast failure detection) because {_why_no_lease(timeout)}. "
             "Failover therefore waits for the token and consensus timeouts, and a node that is cut off keeps quorum "
-            "until they expire. Nodes with bad links are not quarantined"
+            "until they expire. Automatic quarantine of nodes with bad links is off too"
         )
 
 
@@ -65,7 +65,7 @@ def _why_no_lease(timeout: FailureTimeout) -> str:
     if not timeout.seconds:
         return "totem.silence is 0"
     if len(timeout.without_lease) > 1:
-        return f"nodes {nodes} run corosync or an older totemd, or have totem.silence set to 0"
+        return f"nodes {nodes} run corosync or an older totemd, or have heartbeats turned off (totem.silence: 0)"
     if nodes:
-        return f"node {nodes} runs corosync or an older totemd, or has totem.silence set to 0"
-    return "a member runs corosync or an older totemd, or has totem.silence set to 0"
+        return f"node {nodes} runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)"
+    return "a member runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)"

@@ -102,8 +102,8 @@ def _parser() -> argparse.ArgumentParser:
     serve.add_argument(
         "--init",
         action="store_true",
-        help="if no running node has a replica of the shared files, start with no files instead of waiting for "
-        "offline nodes",
+        help="if no running node has a replica of the shared files, create a new, empty file system instead of "
+        "waiting for offline nodes. Files on those nodes are not merged in when the nodes return",
     )
     mount = commands.add_parser(
         "mount",
@@ -146,7 +146,11 @@ def _parser() -> argparse.ArgumentParser:
         action="store_true",
         help="if the mount point DIR contains local files, move them to DIR.local-TIME first",
     )
-    mode.add_argument("--undo", action="store_true", help="remove the write protection from the mount point")
+    mode.add_argument(
+        "--undo",
+        action="store_true",
+        help="allow local writes to the mount point directory again while nothing is mounted",
+    )
     return parser
 
 

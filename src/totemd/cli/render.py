@@ -65,7 +65,10 @@ def pending_restart_lines(configuration: ConfigurationInForce | None) -> Iterabl
         keys = ", ".join(map(printable, together))
         yield f"These settings are not in effect yet, because all nodes must change them at once: {keys}."
         yield "Stop the daemons on all nodes, then start them."
-        yield "A node that restarts alone, even after a crash, applies the new settings and cannot rejoin the others."
+        yield (
+            "Do not restart just one daemon: with the new settings, it cannot rejoin nodes that still use the old ones."
+        )
+        yield "An automatic restart after a crash also activates the new settings."
     if alone:
         yield f"Not in effect until the daemon is restarted: {', '.join(map(printable, alone))}."
 

@@ -92,10 +92,13 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
             with suppress(OSError):
                 progress(arguments, f"starting {', '.join(started)}")
             _start(started, undo=arguments.undo)
-    _wait_for_rejoin(before, pacemaker)
+    _wait_for_rejoin(before, pacemaker, undo=arguments.undo)
     away_s = time.monotonic() - begun
     kind = "corosync" if arguments.undo else "totemd"
-    text = f"{REPLACING_UNIT} runs {kind}, and this node rejoined after {away_s:.0f} s. Continue with the next node."
+    text = (
+        f"This node now runs the {kind} daemon, and rejoined the cluster after {away_s:.0f} s. Continue with the next "
+        "node."
+    )
     print_result(arguments, text, unit=REPLACING_UNIT, enabled=enabled, away_s=round(away_s, 1), changed=True)
 
 
@@ -153,7 +156,7 @@ def _check_safe_to_stop(before: Votes, pacemaker: Resources | None) -> None:
         pacemaker.check_resources_unaffected()
 
 
-def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
+def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None, *, undo: bool) -> None:
     """Wait until this node is back in the cluster after being switched between corosync and totemd.
 
     `before` and `pacemaker` are the quorum state and pacemaker's state from before the switch. The node is back when
@@ -169,12 +172,12 @@ def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
             if pacemaker is None or (seen is not None and seen.online >= pacemaker.online):
                 return
         time.sleep(POLL_S)
+    back = "totemctl replace-corosync --now" + ("" if undo else " --undo")
     raise CommandError(
         f"this node has not rejoined the cluster after {REJOIN_TIMEOUT_S:.0f} s: "
         "see journalctl -u corosync -u pacemaker. "
         "Do not switch another node until this one has rejoined. "
-        "To switch this node to corosync, run `totemctl replace-corosync --now --undo`; "
-        "to switch it to totemd, omit --undo"
+        f"To switch this node back, run: {back}"
     )
 
 
@@ -206,10 +209,16 @@ def _install_replacement() -> dict[str, Any]:
     _reload_units()
     enabled = is_enabled(REPLACING_UNIT)
     if _runs(REPLACING_UNIT):
-        text = f"{REPLACING_UNIT} runs totemd and was not restarted. To apply an update: systemctl restart corosync"
+        text = (
+            f"totemd is already running as {REPLACING_UNIT} and was not restarted. If you have upgraded totemd, "
+            "restart that unit: systemctl restart corosync"
+        )
     else:
         next_step = f"systemctl {'start' if enabled else 'enable --now'} corosync"
-        text = f"{REPLACING_UNIT} will run totemd. Unless you start the cluster with pcs or crmsh, run: {next_step}"
+        text = (
+            f"{REPLACING_UNIT} will run totemd from its next start. Start it with pcs or crmsh as usual, or run: "
+            f"{next_step}"
+        )
     return {"text": text, "unit": REPLACING_UNIT, "enabled": enabled, "changed": changed}
 
 
@@ -223,8 +232,9 @@ def _restore_corosync() -> dict[str, Any]:
     REPLACING_FILE.unlink()
     _reload_units()
     text = f"""\
-{REPLACING_UNIT} will run corosync again. Neither corosync nor totemd starts at boot until you enable one:
+{REPLACING_UNIT} is corosync's own unit again, and is disabled. To start a daemon now and at boot, run either
   systemctl enable --now totemd
+or
   systemctl enable --now corosync"""
     return {"text": text, "unit": OWN_UNIT, "enabled": False, "changed": True}
 

@@ -49,7 +49,7 @@ def daemon_unit() -> str:
 def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
     """Return the enabled systemd units, such as pacemaker, that cannot start because they require corosync.service.
 
-    This happens if totemd is enabled under its own name, totemd.service, which conflicts with corosync.service.
+    This happens if totemd.service is enabled, because it conflicts with corosync.service.
     """
     # An enabled totemd.service keeps corosync.service from starting.
     started = system / "multi-user.target.wants"

@@ -148,7 +148,8 @@ def test_status_reports_configuration_changes(run: Run, daemon: FakeDaemon, caps
     assert (
         "Configuration:  version 7, /etc/corosync/corosync.conf\n"
         "                version 9 is being decided, waiting for node 2, 3: longer token (uid 0 on node 1)\n"
-        "                the ring had no quorum with version 8, so this node rolled back\n"
+        "                the ring had no quorum after the change to configuration version 8, "
+        "so this node rolled back to version 7\n"
         "                any manual edits of /c are not applied: see totemctl cluster config diff\n"
     ) in capsys.readouterr().out
     assert run("status", "--json") == 0

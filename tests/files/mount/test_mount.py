@@ -495,9 +495,9 @@ def test_a_damaged_journal_does_not_lose_acknowledged_writes(nodes, capsys):
     try:
         assert wait_until(lambda: {status(node)["reason"] for node in (damaged, away)} == {"damaged"}, 60)
         assert main(["files", "status", "--socket", str(damaged.socket)]) == 2
-        assert "This node's replica has lost writes" in capsys.readouterr().out
+        assert "This node's replica is damaged and has lost writes" in capsys.readouterr().out
         assert main(["files", "forget", "--lost", "--socket", str(away.socket)]) == 0
-        assert "continuing could make that permanent" in capsys.readouterr().out
+        assert "may lose those writes permanently" in capsys.readouterr().out
     finally:
         intact.start_store()
     assert wait_until(lambda: all(node.is_writable() for node in nodes), 60)

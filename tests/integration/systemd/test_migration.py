@@ -196,7 +196,7 @@ def replace_all(machines: list[BootedMachine], *undo: str) -> None:
     for machine in machines:
         status, text = machine.run("totemctl", "replace-corosync", "--now", *undo, timeout_s=240)
         assert status == 0, text + machine.journal()
-        assert f"runs {'corosync' if undo else 'totemd'}, and this node rejoined after" in text
+        assert f"runs the {'corosync' if undo else 'totemd'} daemon, and rejoined the cluster after" in text
         assert is_totemd(machine, "corosync.service") == (not undo)
         assert told(machine, "systemctl", "is-enabled", "corosync.service") == "enabled\n"
 

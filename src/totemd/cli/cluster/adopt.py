@@ -1,7 +1,8 @@
 """`totemctl cluster adopt`: convert a hand-configured ring into a managed cluster, which replicates corosync.conf.
 
-During the conversion each node is in either the old ring or the new one, and both rings expect the votes of all nodes.
-So if the conversion is interrupted, at most one ring has quorum, and the remaining nodes can be converted later.
+Each node restarts with a new configuration and key, so the converted nodes form a second ring. Both rings expect the
+votes of all nodes. If the conversion is interrupted, at most one ring therefore has quorum, and the remaining nodes can
+be converted later.
 """
 
 import subprocess
@@ -64,8 +65,8 @@ def adopt(arguments: Namespace) -> int:
     except KeyboardInterrupt:
         if files.prepared and not files.agreed:
             text = (
-                "interrupted; nothing was changed on this node. If the other nodes switch over anyway, run totemctl "
-                "cluster adopt --finish"
+                "interrupted; nothing was changed on this node. If the other nodes complete the conversion to a "
+                "managed cluster, convert this node too with: totemctl cluster adopt --finish"
             )
             print_error(text, EXIT_INTERRUPTED, as_json=arguments.json)
         raise
@@ -120,7 +121,8 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
     if absent:
         text += (
-            f"\nNot switched over yet: {printable(', '.join(absent))}. The cluster continues without them; on each, "
+            f"\nThese nodes still have to be converted: {printable(', '.join(absent))}. The cluster continues without "
+            "them; on each, "
             "run totemctl cluster adopt --finish"
         )
     print_result(arguments, text, **facts, without_quorum_s=round(without_quorum_for_s, 1), changed=True)
@@ -188,7 +190,9 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
                 "Revert those changes first with totemctl cluster config edit or totemctl cluster remove"
             )
     check_pacemaker()
-    question = "This node will leave the managed cluster and return to its previous ring. Continue? [y/N] "
+    question = (
+        "This node will restart with the configuration that it had before `totemctl cluster adopt`. Continue? [y/N] "
+    )
     if not arguments.yes and not ask_yes_no(question):
         raise CommandError("--undo was not confirmed, so nothing was changed; without a terminal, use --yes")
     files.restore()

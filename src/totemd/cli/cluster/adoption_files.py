@@ -1,9 +1,12 @@
-"""The on-disk state of `totemctl cluster adopt`: the new files, and a backup of the old ones.
+"""The files that `totemctl cluster adopt` keeps while it converts a hand-configured ring to a managed cluster.
 
-STATE_DIR/adoption/new/       configuration, key ring and identity, until the node runs with them
-STATE_DIR/adoption/agreed     marker: the nodes have agreed to switch, so a repeated command finishes the switch
-STATE_DIR/adoption/installed  marker: the new files are in place
-STATE_DIR/adoption/before/    the original corosync.conf and key file, for --undo
+They are in STATE_DIR/adoption:
+
+- `new/` holds the new corosync.conf, the cluster keys and the node's identity file. They are kept until the daemon uses
+  them.
+- `agreed` records that all nodes have agreed to convert. Repeating the command then completes the conversion.
+- `installed` records that the new files are in place.
+- `before/` holds the original corosync.conf and key file, for --undo.
 """
 
 import json

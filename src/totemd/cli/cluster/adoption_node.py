@@ -69,8 +69,9 @@ class AdoptedHost:
     def store(self, offer: Offer, *, same_file: bool) -> None:
         """Validate the corosync.conf and keys in `offer`, and save them for later installation.
 
-        The offer comes from the node that coordinates `totemctl cluster adopt`. Pass `same_file=True` if both nodes
-        currently have an equivalent corosync.conf. File paths in the offer are then trusted without a check.
+        The offer comes from the node that coordinates `totemctl cluster adopt`. It is refused if it puts the key file,
+        state directory or logs in unexpected places. `same_file=True` skips that check; pass it if both nodes already
+        have an equivalent corosync.conf.
 
         Raise BadPacket, OperatorError or MachineError if this node cannot use the offer.
         """

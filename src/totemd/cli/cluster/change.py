@@ -283,10 +283,9 @@ class _Change:
             print_restart_notice(outcome)
         else:
             print(
-                "totemctl: the cluster has not reached quorum with the new configuration yet "
-                "(a witness's vote does not count for this check). "
-                "The nodes will roll back to the previous version automatically if they can do so safely. "
-                "See totemctl cluster config history",
+                "totemctl: the cluster has not reached quorum with the new configuration yet, not counting any "
+                "witness's vote. The nodes may roll back automatically; otherwise the new configuration stays "
+                "active. To see which version is active: totemctl cluster config history",
                 file=sys.stderr,
             )
         return 0 if confirmed else NOT_QUORATE

@@ -21,14 +21,15 @@ def add(commands: Commands, common: argparse.ArgumentParser) -> None:
         "node. Every node that is present checks the change; if all accept it, it takes effect everywhere at the "
         "same time. Absent nodes receive it when they return.",
         """\
-Each node writes the current version to its corosync.conf for people and other programs to read. Editing that file has
-no effect: the daemon reports that it differs and keeps using the current version. `config diff` shows such an edit, and
-`config apply` turns it into a new version.
+Each node writes a copy of the cluster's configuration to its corosync.conf, for people and other programs to read.
+Editing that file has no effect, except that the daemon reports the difference. `config diff` shows such an edit, and
+`config apply` applies it to the cluster.
 
 To recover from a configuration with which no daemon can start:
   1. Stop all daemons.
   2. On every node, correct corosync.conf and raise its config_version.
-  3. On every node, move `changes` out of the daemon's state directory.
+  3. On every node, move the stored configuration history (STATE_DIR/changes)
+     out of the daemon's state directory.
   4. Start the daemons. They import corosync.conf and begin a new
      configuration history.
 
@@ -36,9 +37,9 @@ If the problem is that node addresses have changed, use `totemctl cluster node s
 
 examples:
   totemctl cluster config edit
-                              change the configuration in an editor
+                              # change the configuration in an editor
   totemctl cluster config history
-                              list recent configuration changes""",
+                              # list recent configuration changes""",
     )
     actions = Commands(config, common, "actions")
     _add_views(actions)
@@ -89,8 +90,8 @@ Exit status: 0 the configurations are equivalent, 1 they differ or an error occu
         "validate a configuration file on all online nodes",
         "Ask every online node whether it would accept a configuration file. Nothing is stored or changed.",
         f"""\
-To validate the file, each node resolves the host names, looks for itself in the nodelist, and compares the proposed
-votes with the current ones. Syntax errors are reported with file and line before any node is asked.
+To validate the file, each node resolves the host names, looks for itself in the nodelist, and checks that any change
+of votes is safe for quorum. Syntax errors are reported with file and line before any node is asked.
 (`totemd -t -c FILE` checks a file on this host only.)
 
 {CHANGE_EXIT_HELP}""",
@@ -157,7 +158,7 @@ examples:
 
 example:
   totemctl cluster config unset totem.silence
-                              use the default failure timeout again""",
+                              # use the default failure timeout again""",
     )
     for parser in (get, assign, unset):
         parser.add_argument("key", metavar="KEY", help="the setting's section and name, such as totem.token")
@@ -188,7 +189,7 @@ the command saves them to a file and prints its path.
     apply = actions.add(
         "apply",
         "cli.cluster.change:apply",
-        "apply a file as the next version on all nodes",
+        "apply a configuration file on all nodes",
         "Propose a file as the next version of the configuration, and wait until it is active on all members.",
         f"""\
 The file must be based on the current version, as shown by its totem.config_version. A file based on an older version
@@ -201,11 +202,11 @@ that in the history. Changes to votes, quorum options or encryption keys are nev
 
 examples:
   totemctl cluster config apply
-                              apply manual edits of this node's file
+                              # apply manual edits of this node's file
   totemctl cluster config apply new.conf --dry-run
-                              check new.conf without applying it
+                              # check new.conf without applying it
   totemctl cluster config apply new.conf -m 'longer token timeout'
-                              apply new.conf, with a note for the history""",
+                              # apply new.conf, with a note for the history""",
     )
     apply.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     _add_change_options(apply)
@@ -270,7 +271,7 @@ longer be used to read or send packets.
     commands.add(
         "renew-session",
         "cli.cluster.change:renew_session",
-        "renew encryption after a VM is cloned or restored",
+        "renew session keys after a VM clone or restore",
         "Start a new encryption session on this node. A virtual machine that was cloned or restored with its memory "
         "would otherwise reuse packet counters. Anyone who recorded traffic from both the original and the copy could "
         "then decrypt and forge packets.",

@@ -76,7 +76,7 @@ def create(arguments: Namespace) -> int:
 
 
 def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[str], warnings: list[str]) -> str:
-    copy_hint = replica_setup.start_hint(files.config)
+    start_command = replica_setup.start_hint(files.config)
     lines = [f"warning: {warning}" for warning in warnings]
     lines += [
         f"The cluster {arguments.name} has one node: {name} (id {arguments.node_id}) at {', '.join(addresses)}.",
@@ -85,7 +85,7 @@ def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[s
         f"  {files.identity}  this node's identity",
         "Next:",
         f"  {files.start_hint()}",
-        *([f"  {copy_hint:<28} runs a replica of the shared files"] if copy_hint else []),
+        *([f"  {start_command:<28} starts this node's replica of the shared files"] if start_command else []),
         "  totemctl cluster status      shows whether the cluster has quorum",
         "  totemctl cluster invite      prints a ticket for the next node",
     ]
@@ -195,9 +195,8 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     if last not in (0, 0xFF):
         return []
     text = (
-        f"the cluster name {name} maps to the multicast address {group}, which is twice as likely as usual "
-        "to collide with another cluster's address. If this network has other clusters, "
-        "compare their addresses with `totemctl cluster mcast-addr`"
+        f"the cluster name {name} maps to the multicast address {group}, which is shared by twice as many names as "
+        "most addresses. Check that no other cluster on this network uses that address: `totemctl cluster mcast-addr`"
     )
     return [text]
 

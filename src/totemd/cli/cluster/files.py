@@ -170,14 +170,14 @@ class NodeFiles:
             keyfile = configuration.seal.keyfile
             if keyfile != DEFAULT_KEYFILE:
                 found.append(
-                    f"This host would store the cluster key in {keyfile} instead of {DEFAULT_KEYFILE}; "
-                    f"to accept that path, repeat the command with --keyfile {keyfile}"
+                    f"The received configuration puts the cluster key in {keyfile} instead of {DEFAULT_KEYFILE}; if "
+                    f"you trust that setting, repeat the command with --keyfile {keyfile}"
                 )
         state_dir = configuration.system.state_dir
         if state_dir is not None and Path(state_dir) != self.state_dir and not state_dir_given:
             found.append(
-                f"This node's state would be stored in {state_dir} instead of {self.state_dir}; "
-                f"to accept that path, repeat the command with --state-dir {state_dir}"
+                f"The received configuration puts this node's state in {state_dir} instead of {self.state_dir}; if "
+                f"you trust that setting, repeat the command with --state-dir {state_dir}"
             )
         found += [
             f"The daemon would write its log in {path}, but log files must be under {LOG_DIRECTORY}"

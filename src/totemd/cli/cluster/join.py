@@ -188,7 +188,7 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
     progress(
         arguments,
         f"moving the previous cluster's files to {files.aside}; "
-        "they are restored if the join fails before this host has passed the network test",
+        "a failed join moves them back, unless the new cluster may already have added this host",
     )
     return str(files.aside)
 
@@ -274,7 +274,7 @@ class _Attempt:
                 try:
                     actions = joiner.receive(decode(receive_frame(connection, FROM_MEMBER_MAX)))
                 except BadPacket as error:
-                    raise JoinFailed(f"the inviting node sent an invalid message: {error}") from None
+                    raise JoinFailed(f"protocol error while talking to the inviting node: {error}") from None
                 except OSError as error:
                     text = f"the connection to the inviting node was lost: {error.strerror or error}"
                     raise JoinFailed(text, again=True) from None

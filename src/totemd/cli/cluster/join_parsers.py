@@ -54,8 +54,8 @@ examples:
         "--token-ms",
         metavar="M",
         type=number(100, "timeout"),
-        help="token timeout (totem.token) in ms. With this option, an unreachable node is declared failed after the "
-        "token timeout; without it, after 1 s (5 s in virtual machines)",
+        help="set the token timeout (totem.token), and declare an unreachable node failed after this many ms. By "
+        "default, heartbeats detect a failed node after 1 s (5 s in virtual machines)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="only print the new cluster's corosync.conf")
@@ -239,19 +239,20 @@ def _add_adopt(commands: Commands) -> None:
         "adopt",
         "cli.cluster.adopt:adopt",
         "convert a manually configured ring to a managed cluster",
-        "Convert this node's ring, configured by hand or with pcs or crmsh, to a managed, encrypted cluster with the "
-        "same nodes and the settings of this node's corosync.conf. Start on one node; it prints a code for the "
-        "others.",
+        "Convert a ring that was configured by hand, pcs or crmsh to a managed cluster. In a managed cluster, totemd "
+        "distributes corosync.conf and the keys to all nodes. The cluster will be encrypted, and keeps the nodes and "
+        "settings of this node's corosync.conf. Run the command on one node to get a code, then run `totemctl "
+        "cluster adopt CODE` on each other node.",
         f"""\
 All nodes must run the same version of totemd and be in the ring. Nothing changes until all nodes are ready and you
 confirm on the first one. Then all daemons restart at once, and messages pause for 2 to 5 seconds. Pacemaker restarts
 with the daemon, so put Pacemaker in maintenance mode first.
 
-The old and new rings expect the same votes, so they can never both have quorum. If the conversion is interrupted on a
-node, complete it there with --finish. To return to the old ring, use --undo on every node.
+An interrupted conversion cannot cause split brain: converted and unconverted nodes never both have quorum. Complete it
+with --finish on each remaining node, or revert it with --undo on every node.
 
-If corosync.conf sets neither totem.token nor totem.silence, an unreachable node will be declared failed after 1 s
-(5 s in virtual machines) instead of after the token timeout.
+After the conversion, a failed node is detected in 1 s (5 s in virtual machines). If corosync.conf sets its own timeout
+(totem.token or totem.silence), that timeout is kept.
 
 {CHANGE_EXIT_HELP}
 

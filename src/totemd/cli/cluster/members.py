@@ -166,7 +166,7 @@ def leave(arguments: Namespace) -> int:
         ended = client.wait_closed(arguments.timeout) is not None
     if has_runner(arguments.socket) and stop_runner():
         release_managed_units()
-    text = f"Node {found['nodeid']} ({found['name']}) has given up its votes and is leaving the cluster. "
+    text = f"Node {found['nodeid']} ({found['name']}) is leaving the cluster and no longer counts towards quorum. "
     text += "The local daemon has stopped. " if ended else "The local daemon is still running: stop it. "
     text += "The other nodes will now remove this node permanently. "
     text += "The cluster key will be rotated. " if found["sealed"] else ""

@@ -76,7 +76,8 @@ def _add_quorum(commands: Commands) -> None:
         "cli.cluster.quorum:expected",
         "temporarily lower the expected votes to regain quorum",
         "Set the expected votes to N on all present members. Without --yes, only show the risk. The change is "
-        "temporary: it is reverted when enough nodes return for a regular quorum, when the time expires or "
+        "temporary: it is reverted when enough nodes return for a regular quorum, when the time limit expires "
+        "(--for, ten minutes by default) or "
         "when the daemons restart.",
         """\
 Quorum is more than half of the expected votes. Lowering them lets part of the cluster continue alone. Make sure that
@@ -166,8 +167,8 @@ example:
         "clocks, timeouts, ports, the key file, the disk and the shared files. If the daemon monitors links, each "
         "link's latency and packet loss are shown too.",
         """\
-The network between two nodes is also checked if their daemons are running, or if you run this command on both at the
-same time. In a managed cluster with several links, each link is checked in turn.
+To test the network between this node and another, both daemons must be running. Alternatively, run this command on both
+nodes at the same time. In a managed cluster with several links, each link is tested in turn.
 
 Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""",
     )
@@ -220,11 +221,11 @@ example:
         "Move this node's configuration, key, identity and state aside, so that it no longer belongs to a cluster. "
         "The daemon must be stopped. The other nodes are not notified: run `totemctl cluster remove` on one of them.",
         """\
-Use this only if neither `totemctl cluster leave` on this node nor `remove` on another node is possible.
+Use this only as a last resort. First try `totemctl cluster leave` on this node, or `totemctl cluster remove` on another
+node.
 
 example:
-  systemctl stop totemd
-  totemctl cluster separate --yes""",
+  systemctl stop totemd && totemctl cluster separate --yes""",
     )
     separate.add_argument(
         "--yes",

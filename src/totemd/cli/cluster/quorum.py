@@ -66,9 +66,11 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
             yield "  No node is absent now. Split brain becomes possible if the network is partitioned later."
         elif status.witness is not None:
             yield "Forcing quorum bypasses the witness, and does not make the shared files writable."
-            yield "If the witness is reachable, force its vote instead: totemctl cluster witness takeover --help"
-    yield f"The override ends after {_duration(seconds)}, when enough nodes return for quorum, or if a daemon restarts."
-    yield f"Expected votes then revert to {configured}. To remove a node permanently: totemctl cluster remove NODE."
+            yield "Instead of forcing quorum, you can make a reachable witness vote for this node."
+        yield "For details: totemctl cluster witness takeover --help"
+    yield f"The override ends after {_duration(seconds)}, or earlier if regular quorum returns or a daemon restarts."
+    yield f"When the override ends, expected votes revert to {configured}."
+    yield "To remove a node permanently: totemctl cluster remove NODE."
 
 
 def _duration(seconds: int) -> str:

@@ -116,8 +116,10 @@ def about_replacement() -> str:
     with suppress(TotemdClientError), connect_store() as store:
         if store.status()["reason"] == "no_majority":
             text += (
-                "\nThe shared files are read-only because too few replicas are left. Adding a replica will not make "
-                "them writable. To continue without the absent replicas: totemctl files forget --lost"
+                "\nThe shared files are read-only because too few replicas are left. "
+                "Writes need a majority of the existing replicas, so adding a new one will not help. "
+                "To continue without the absent replicas, and lose any writes stored only there: "
+                "totemctl files forget --lost"
             )
     return text
 

@@ -56,7 +56,10 @@ def separate(arguments: Namespace) -> int:
     if str(configuration) == DEFAULT_FILE:
         release_managed_units()
     moved = [str(files.aside / path.name) for path in (*kept, *found)]
-    text = f"This node is no longer a member of {name}; its files are in {files.aside}.\n{_next_steps()}"
+    text = (
+        f"This node is no longer a member of {name}. The node's configuration, keys and state were moved to "
+        f"{files.aside}.\n{_next_steps()}"
+    )
     print_result(arguments, text, done=True, aside=str(files.aside), files=moved, changed=True)
     return 0
 

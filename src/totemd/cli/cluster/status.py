@@ -110,8 +110,8 @@ def status_text(
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
     """Yield the notices about the replicated corosync.conf that `totemctl cluster status` prints.
 
-    A notice reports a change in progress, a rollback, a manual edit of the local file, or an error. If the node is not
-    `quorate`, a notice also says when the active version has never had quorum.
+    A notice reports a change in progress, a rollback, a manual edit of the local file, or an error. If `quorate` is
+    false and quorum has not been reached since the last configuration change, that is reported too.
     """
     if version is None:
         return
@@ -121,9 +121,15 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
         waits = f", waiting for node {', '.join(map(str, change.waiting))}" if change.waiting else ""
         yield "", f"version {change.version} {doing}{waits}: {printable(change.what)} ({printable(change.who)})"
     if version.committed_version > version.version:
-        yield "", f"the ring had no quorum with version {version.committed_version}, so this node rolled back"
+        yield (
+            "",
+            (
+                f"the ring had no quorum after the change to configuration version {version.committed_version}, "
+                f"so this node rolled back to version {version.version}"
+            ),
+        )
     elif not version.confirmed and not quorate:
-        yield "", "the ring has not had quorum with this configuration version yet"
+        yield "", "the ring has not had quorum since this configuration took effect"
     if version.problem:
         yield "", printable(f"{version.file} {version.problem}")
     if version.edited:

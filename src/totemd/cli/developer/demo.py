@@ -49,7 +49,7 @@ class Narrator:
         self.say(f"\n== {title}")
 
     def start(self, *daemons: Daemon) -> None:
-        """Start each of the demo cluster's daemons that is passed as an argument."""
+        """Start daemons of the demo cluster."""
         # Defer Ctrl-C, or it could arrive after a process has started but before it is recorded for cleanup.
         with self.signals.held():
             for daemon in daemons:

@@ -73,7 +73,9 @@ def check_service() -> Iterator[Finding]:
     """Check that the units that require corosync.service can start."""
     if units := left_without_corosync():
         text = f"{', '.join(units)} cannot start without corosync.service, but the daemon runs as totemd.service"
-        yield problem("service", text, "stop the cluster services on this node, then run totemctl replace-corosync")
+        yield problem(
+            "service", text, "stop totemd and the units that use it on this node, then run totemctl replace-corosync"
+        )
 
 
 def check_names(configuration: Configuration) -> Iterator[Finding]:
@@ -207,14 +209,15 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
     if status is not None and running is None:
         yield advice(
             "time-outs",
-            f"{text}; the daemon still runs an older totemd version, whose timeouts differ",
+            f"{text}; these timeouts do not apply yet, because the daemon still runs an older totemd version",
             "restart the daemon",
         )
     elif timeout.ring_seconds is None:
         yield advice(
             "time-outs",
             text,
-            "for fast failure detection, run this version of totemd on all nodes, and do not set totem.silence to 0",
+            "for fast failure detection, check on each node that it runs this version of totemd, and that heartbeats "
+            "are not turned off (totem.silence: 0)",
         )
     elif timeout.failover_seconds > FAILOVER_LONG_S:
         remedy = (
@@ -243,7 +246,7 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
         else:
             yield advice(
                 "quorum",
-                "a witness is meant for two voting nodes, but this cluster has only one",
+                "a witness is meant for two voting nodes, but this cluster has only one voting node",
                 "add a second voting node: totemctl cluster invite",
             )
         return
@@ -253,8 +256,9 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
         commands = "run totemctl cluster adopt, then totemctl cluster invite --witness"
     if len(votes) == 2 and not quorum.two_node and quorum.device_model is None:
         remedy = (
-            f"add a third node or a witness ({commands}). If you do not use the shared files or locks, a quorum "
-            "device or two_node with fencing is enough"
+            f"add a third node or a witness, totemd's own tie-breaker ({commands}). Either two_node with fencing or a "
+            "quorum device (qnetd) would also preserve quorum, but would not keep the shared files writable or locks "
+            "held"
         )
         yield advice("quorum", "the cluster has only two voting nodes: if one fails, the other loses quorum", remedy)
         return
@@ -273,10 +277,14 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
         )
         if len(votes) == 2:
             remedy = (
-                f"if you use the shared files or cluster locks, replace the quorum device with a witness ({commands})"
+                "to keep the shared files and locks working when a node fails, replace the quorum device with a "
+                f"witness, totemd's own tie-breaker ({commands})"
             )
         else:
-            remedy = "if you use the shared files or cluster locks, keep a majority of the nodes running"
+            remedy = (
+                "if you use the shared files or cluster locks, keep a majority of the nodes running, not counting "
+                "the quorum device"
+            )
         yield advice("quorum", text, remedy)
 
 
@@ -339,7 +347,7 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     rules = [f"udp dport {{ {ports.replace(' and ', ', ')} }}"] if not whole else []
     rules += [f"tcp dport {configuration.join_port}"] if join else []
     remedy = "; ".join(f"nft insert rule {filters[0]} {rule} accept" for rule in rules)
-    found = f"the firewall chain {filters[0]} drops some incoming traffic, and {needed}"
+    found = f"the firewall chain {filters[0]} drops some incoming traffic and might block the cluster's ports: {needed}"
     return advice(
         "firewall",
         "; ".join(filter(None, (text, found))),

@@ -347,7 +347,8 @@ def _check_snooping(
         if age_s > IGMP_TIMEOUT_S:
             return ok(
                 "igmp",
-                f"the ring has been stable for {duration(age_s)}, longer than a switch's multicast snooping timeout",
+                f"multicast keeps working: the ring has been stable for {duration(age_s)}, longer than a switch's "
+                "multicast snooping timeout",
             )
         if lasted_s <= IGMP_TIMEOUT_S:
             text = (
@@ -358,7 +359,9 @@ def _check_snooping(
     arrivals_s = [peer.last_multicast_s for peer in peers if peer.last_multicast_s is not None]
     if len(arrivals_s) < len(peers):
         return unknown(
-            "igmp", "long-term multicast delivery was not checked, because only unicast arrived from some nodes"
+            "igmp",
+            "cannot tell whether multicast survives a switch's snooping timeout, because no multicast at all arrived "
+            "from some nodes",
         )
     latest_s = max(arrivals_s, default=0.0)
     if latest_s > IGMP_TIMEOUT_S:
@@ -368,8 +371,8 @@ def _check_snooping(
             "longer than a switch's multicast snooping timeout",
         )
     text = (
-        "long-term multicast delivery was not checked, because that takes test packets from another node for more "
-        f"than {duration(IGMP_TIMEOUT_S)}: {snooping_warning(ipv6=ipv6)}"
+        "cannot tell whether multicast keeps working, because this test must run on two nodes for more than "
+        f"{duration(IGMP_TIMEOUT_S)}: {snooping_warning(ipv6=ipv6)}"
     )
     return unknown(
         "igmp",

@@ -69,19 +69,20 @@ def finding(failed: Result, store: StoreStatus | None) -> Finding:
 def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> Finding:
     """Report how many more replicas can fail before the replicated file system becomes read-only.
 
-    `store` is the status reported by totemd-files. `witness_is_ready` means that totemd reports the witness (an
-    external tie-breaker) as ready. If totemd-files does too, one more replica can fail.
+    `store` is the status reported by totemd-files. `witness_is_ready` says whether the cluster has a working witness
+    (an external tie-breaker), which can make up for one failed replica.
     """
     count, absent = len(store.copies), len(store.offline)
     names = ", ".join(printable(copy.name) for copy in store.copies if not copy.here)
-    start_hint = f"start these nodes, or totemd-files on them: {names}"
+    start_hint = f"make sure that these nodes are up and running totemd-files: {names}"
     present_replicas = f"{count - absent} of {_replicas(count)}" if absent else _replicas(count)
+    # The witness must both vote for quorum (totemd's view) and know that the replicas are current (totemd-files' view).
     may_fail = count - absent - count // 2 - 1 + (witness_is_ready and store.witness == "ready")
     if may_fail > 0:
         return ok(
             "files",
-            f"the shared files are writable with {present_replicas}, "
-            f"of which {may_fail} may fail without blocking writes",
+            f"the shared files are writable with {present_replicas} online, and would stay writable after losing "
+            f"{may_fail} of them",
         )
     if absent:
         remedy = start_hint

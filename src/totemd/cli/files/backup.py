@@ -112,13 +112,16 @@ def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file:
     """
     is_empty = status["entries"] <= 2 and all(entry.path == f"/{PRIVATE}" for entry in files.list(whole=True))
     if is_empty and outdated:
-        raise CommandError(f"no backup was written, because this node's replica is empty and not current: {outdated}")
+        raise CommandError(
+            "no backup was written, because this node's replica is empty and other nodes may have newer data "
+            f"({outdated}); try another node"
+        )
     if status.get("damaged"):
         problem = _DAMAGED
     elif status["reason"] == "other_store":
         problem = "this node's replica belongs to another cluster"
     elif is_empty:
-        problem = "the shared files are empty"
+        problem = "the new backup would contain no files"
     else:
         return
     if file != "-" and _is_archive_with_entries(Path(file)):

@@ -16,8 +16,8 @@ def _add_history_commands(commands: Commands) -> None:
     old = commands.add(
         "old",
         "cli.files.reading:old",
-        "list older versions of a file or a directory's contents",
-        "List older versions of a file or a directory's contents, newest first. Requires root.",
+        "list older versions of files",
+        "List older versions of one file, or of all files in a directory, newest first. Requires root.",
         f"""\
 Each node keeps old file versions for 14 days, using at most 512 MiB or a quarter of its disk. A node that was offline
 does not have every version.
@@ -58,7 +58,8 @@ example:
         "If a change times out, the command prints the change's id and exits with status 4. Use that id later,\n"
         "on any node, to find out whether the change was applied.",
         """\
-Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum, 4 unknown, 64 usage error.""",
+Exit status: 0 the change was applied, 1 the change will never be applied or the lookup failed, 2 no quorum,
+4 the outcome is still unknown, 64 usage error.""",
     )
     outcome.add_argument(
         "name", metavar="CHANGE", help="the id of the change to look up, as printed in its timeout error"
@@ -94,8 +95,8 @@ example:
 Other clients see all imported files appear at once, unless the command warns that the upload is not atomic. If the
 import is interrupted, run the same command again.
 
-Files in private/ become secrets. In a pmxcfs database, priv/ becomes private/, and nodes/N/priv/ becomes
-private/nodes/N/.
+Files under private/ are secrets: by default only root can read them. In Proxmox's config.db, its priv/
+directory is renamed to private/, and nodes/N/priv/ to private/nodes/N/.
 
 {EXIT}
 
@@ -112,7 +113,7 @@ examples:
     import_.add_argument(
         "--without-private",
         action="store_true",
-        help="skip the secret files, which are otherwise imported into /private",
+        help="do not import private/, the root-only directory for secrets (priv/ in Proxmox)",
     )
     import_.add_argument(
         "source",

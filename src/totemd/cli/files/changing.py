@@ -202,9 +202,11 @@ def _forget_lost(arguments: Namespace) -> int:
             files.go_on()
     sentences = []
     if lost and arguments.yes:
-        sentences.append(f"Forgot the replicas on these nodes: {names}.")
+        sentences.append(f"The replicas on these nodes no longer count towards the write majority: {names}.")
     elif lost:
-        sentences.append(f"These replicas would be forgotten, and writes that only they have would be lost: {names}.")
+        sentences.append(
+            f"The cluster would continue without the replicas on {names}. Writes stored only there would be lost."
+        )
     damaged_names = printable(", ".join(damaged))
     if damaged and arguments.yes:
         sentences.append(
@@ -212,13 +214,14 @@ def _forget_lost(arguments: Namespace) -> int:
         )
     elif damaged:
         sentences.append(
-            f"These damaged replicas are missing writes, and continuing could make that permanent: {damaged_names}."
+            f"The damaged replicas on {damaged_names} are missing writes. If you continue, the whole cluster may lose "
+            "those writes permanently."
         )
     if status["reason"] == "stale":
         sentences.append(
-            "Recent writes that no online replica has are now permanently lost."
+            "The online replicas lack some recent writes, which are now permanently lost."
             if arguments.yes
-            else "Recent writes that no online replica has would be permanently lost."
+            else "The online replicas lack some recent writes. If you continue, those writes will be permanently lost."
         )
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")

@@ -181,7 +181,7 @@ class _SupervisorHandle:
         """Run the user's command through the supervisor, a child process, and return the supervisor's exit status.
 
         While waiting, tell the supervisor about each renewal of the cluster lock (`lease`). If the lock is about to
-        expire, stop waiting and return None.
+        expire, return None at once; the caller must then kill the command.
         """
         until = lease.until
         self._send(
@@ -224,5 +224,7 @@ class _SupervisorHandle:
             return CommandError(
                 f"cannot create a PID namespace: {error.strerror}; run as root, or omit --pid-namespace"
             )
-        lease.lost = lease.lost or f"its lease could not be renewed for {lease.lease_s * (1 - TERM_SHARE):g} s"
+        lease.lost = (
+            lease.lost or f"the lock's lease could not be renewed within {lease.lease_s * (1 - TERM_SHARE):g} s"
+        )
         return LockLost(f"lock {lease.name!r} is lost: {lease.lost}")

@@ -171,7 +171,8 @@ example:
         "--timeout",
         metavar="SECONDS",
         type=seconds,
-        help="stop waiting for the shared files after this many seconds (default: wait forever)",
+        help="give up if the shared files are not mounted and up to date after this many seconds (default: wait "
+        "forever)",
     )
     where = wait.add_mutually_exclusive_group()
     where.add_argument("--mount", metavar="DIR", default=MOUNTPOINT, help=f"the mount point (default: {MOUNTPOINT})")
@@ -263,9 +264,9 @@ Exit status: 0 all replicas are equal, 1 they differ or an error occurred, 2 no 
     log = commands.add(
         "log",
         "cli.files.reading:log",
-        "show the cluster log, or add an entry",
-        "Show the cluster log, or add an entry to it. The log works without quorum, and is lost when all nodes are\n"
-        "down. Requires root.",
+        "show or add to the log that applications share",
+        "Show or add to the cluster log, in which applications and administrators leave messages for all nodes. The "
+        "log works without quorum, and is lost when all nodes are down. Requires root.",
         EXIT,
     )
     severities = ("error", "warning", "notice", "info")
@@ -337,4 +338,9 @@ examples:
         help="forget every offline replica, so that the online replicas form a majority and accept writes again",
     )
     forget.add_argument("--yes", action="store_true", help="confirm --lost")
-    forget.add_argument("node", metavar="NODE", nargs="?", help="id or name of the node whose replica to forget")
+    forget.add_argument(
+        "node",
+        metavar="NODE",
+        nargs="?",
+        help="id or name of the node whose replica should no longer count towards the write majority",
+    )

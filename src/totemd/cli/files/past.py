@@ -144,10 +144,9 @@ class PastTree:
                 self.uncertain[path] = gap
 
     def _gap_affecting(self, image: EntryState) -> HistoryGap | None:
-        """Return a period in which a file may have changed without this node logging the change, or None.
+        """Return a gap in this node's file history that could make a restore pick the wrong version, or None.
 
-        `image` is the file's recorded state. If there is such a period, restoring that state may give the wrong
-        version.
+        `image` is the version of the file that would be restored. Gaps arise, for example, while the node is offline.
         """
         for gap in self._gaps:
             if self._version < image.version <= gap.version:

@@ -29,7 +29,8 @@ _WITNESS_STATES: Final = {
     "ready": "the witness is ready: both replicas are up to date, and the files will stay writable if one node fails",
     "alone": "the witness lets this node write without the other node, so new writes may be on this node's disk only",
     "pending": "the witness is not ready: it has not yet recorded that both replicas are up to date",
-    "upgrade": "the shared files cannot use the witness until totemd-files is upgraded and restarted on all nodes",
+    "upgrade": "the witness cannot keep the shared files writable after a node failure until totemd-files is "
+    "upgraded and restarted on all nodes",
 }
 
 
@@ -73,7 +74,8 @@ def status_text(found: dict[str, Any]) -> str:
         )
     if found.get("damaged"):
         lines.append(
-            "This node's replica has lost writes. It does not count towards a majority until it has caught up."
+            "This node's replica is damaged and has lost writes that it had stored. Until it has fetched them from "
+            "another node, it does not count towards the majority of replicas needed for writing."
         )
     if found["behind"]:
         lines.append("This node's replica is still catching up.")
@@ -178,7 +180,7 @@ def old(arguments: Namespace) -> int:
 
 
 _STATES: Final = {
-    "done": "The change was applied in version {version}.",
+    "done": "The change was applied in version {version} of the shared file system.",
     "refused": "The change was rejected: {code}.",
     "not_done": "The change was not applied, and will not be.",
     "unknown": "This node cannot tell whether the change was applied: it is still in progress, or too old to look up "
@@ -247,7 +249,7 @@ def _comparison_text(replica: VerifiedCopy, digest: str, version: int) -> str:
     return (
         "differs from the majority"
         if replica.version == version
-        else "not caught up yet: run `totemctl files verify` again later"
+        else "this replica has not caught up with the others yet: run `totemctl files verify` again later"
     )
 
 

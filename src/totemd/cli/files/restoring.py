@@ -37,7 +37,7 @@ INCOMPLETE: Final = 1
 
 @record
 class Problem:
-    """The reason why a path may not have been restored exactly, as a keyword for scripts and a message for the user."""
+    """A warning or error about restoring one path, with a keyword for scripts and a message for the user."""
 
     reason: str
     text: str
@@ -55,7 +55,7 @@ _GAPS: Final = {
     "away": "the restore may be incomplete, because this node missed some changes ({period}); try another node",
     "unrecorded": "the restore may be incomplete, because an earlier release of totemd did not record "
     "every change ({period})",
-    "pruned": "the restore may be incomplete, because this node has pruned its file history ({period}); "
+    "pruned": "the restore may be incomplete, because this node has pruned its record of the changes made {period}; "
     "try another node",
     "clock": "the restore may be incomplete, because this node's clock was set back around the requested time; "
     "try another node",

@@ -112,12 +112,10 @@ def _item_of(path: Path, names: tuple[str, ...]) -> Item:
 
 
 def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
-    """Return why the shared files cannot store a file's mode, mtime or ownership; "" if all are supported.
-
-    `owners` holds two pairs: (uid, user name) and (gid, group name).
-    """
+    """Return a warning if the replicated file system cannot store a file's mode, mtime or owner; otherwise ""."""
     if stat.S_IMODE(mode) > MODE_MAX:
         return "the setuid, setgid and sticky bits are not supported, so they were left out"
+    # `owners` holds two pairs: (uid, user name) and (gid, group name).
     # Callers substitute "root" for an id without a name, so a nonzero id called "root" is such an id.
     if any(number and name == "root" for number, name in owners):
         return (

@@ -70,7 +70,7 @@ class Job(TypedDict):
 
 
 class Failure(TypedDict):
-    """The supervisor process's report of why the command of `totemctl lock` could not start or had to be stopped."""
+    """An error report that `totemctl lock` receives from the child process that supervises the user's program."""
 
     step: str
     """The step at which `totemctl lock` failed to run the user's command under a cluster lock.

@@ -161,11 +161,17 @@ class _TreeUpload:
         }
         staged = self._staged(staging_paths)
         if not (growth + replaced + Usage(len(staging_paths))).fits(status):
-            obstacle = "a temporary copy of the upload would exceed the size limits (see totemctl files limits)"
+            obstacle = (
+                "an atomic upload needs a temporary copy of the files, which would exceed the size limits (see "
+                "totemctl files limits)"
+            )
         elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
             obstacle = "an atomic upload uses a temporary directory, in which some paths would be too long"
         elif PRIVATE_PATH in self._top_level or (len(staged) > RECURSIVE_ENTRIES_MAX and not self._uploader.is_root):
-            obstacle = "the uploaded directory cannot be moved to its destination in one rename"
+            obstacle = (
+                "an atomic upload renames a temporary directory into place, which is not allowed for /private and "
+                "requires root for very large directories"
+            )
         else:
             return self._stage(staging_paths, staged)
         self._warn_not_atomic(obstacle)
@@ -197,7 +203,9 @@ class _TreeUpload:
             renames.append(Group(steps))
         changes = list(batches([*renames, self._last_steps(staging_paths.values())]))
         if len(changes) > 1:
-            self._warn_not_atomic(f"its {len(self._top_level)} top-level entries are too many for one transaction")
+            self._warn_not_atomic(
+                f"the upload has {len(self._top_level)} top-level entries, too many for one transaction"
+            )
         is_partly_there = bool(self._conflicts) and not self._replaces
         try:
             self._begin(staging_paths.values())

@@ -70,7 +70,7 @@ def with_daemon_unit(explanation: Explanation) -> Explanation:
 
 
 def advice_for_unit(advice: str) -> str:
-    """Rewrite the commands in `advice` to name the systemd unit that runs the daemon."""
+    """Adapt the systemctl and journalctl commands in `advice` if totemd is installed as corosync.service."""
     # After `totemctl replace-corosync`, the daemon runs as corosync.service instead of totemd.service. Other nodes are
     # assumed to use the same unit as this host.
     if not replaces_corosync():

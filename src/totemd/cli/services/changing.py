@@ -89,7 +89,7 @@ def remove(arguments: Namespace) -> int:
             try:
                 _wait(arguments, admin, admin.stop(name))
             except Refused as error:
-                error.message = f"{name} was not removed, because it must stop first: {error.message}"
+                error.message = f"{name} was not removed, because the attempt to stop it failed: {error.message}"
                 raise
         removal = admin.remove(name)
         text = f"Removed service {name}." if removal.changed else f"There is no service {name!r}."
@@ -143,10 +143,10 @@ def _change_node(arguments: Namespace, change: Callable[[Admin, NodeId], Operati
 def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterator[None]:
     """Move highly available services off a node before the `with` block removes the node from the cluster.
 
-    `node` is None for the local node. Services are moved only if `moves` is true. If moving the local node's services
-    fails, raise CommandError. The removal of any other node goes ahead regardless.
+    `node` is None for the local node. Pass `moves=False` to skip the move. A failed move raises CommandError only for
+    the local node.
 
-    After the block, warn about services that did not move, or that may run only on the removed node.
+    After the block, warn about each service that did not move or has no allowed node left.
     """
     with ExitStack() as stack:
         try:
@@ -178,7 +178,10 @@ def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterato
                 f"allow other nodes with `totemctl service add {name} --replace`"
             )
         elif name in owned:
-            warn(f"service {name} was not moved off {label} before the removal: see `totemctl service status {name}`")
+            warn(
+                f"service {name} was not moved off {label} before that node was removed: see `totemctl service status "
+                f"{name}`"
+            )
 
 
 def _undrain(admin: Admin, nodeid: NodeId) -> None:
@@ -193,10 +196,9 @@ def _wait(arguments: Namespace, admin: Admin, operation: Operation) -> View:
 
 
 def _finish(arguments: Namespace, admin: Admin, operation: Operation, names: Sequence[str], *lines: str) -> View:
-    """Wait for an operation on highly available services to finish, and print the result.
+    """Wait for an operation on highly available services to finish, then print the state of the services in `names`.
 
-    The output consists of any extra `lines`, followed by the state of each service in `names`. With --no-wait, do not
-    wait, and only report that the request is stored.
+    With --no-wait, only report that the request was submitted.
     """
     view = admin.view() if arguments.no_wait else _wait(arguments, admin, operation)
     overview = view.overview()

@@ -12,8 +12,20 @@ Exit status: 0 success, 1 refused, failed or timed out, 2 no quorum, 4 not yet k
 64 usage error, 130 interrupted. After a timeout or an interrupt, the nodes continue with the request."""
 
 _JSON_HELP: Final = """\
-With --json: services [{name, state, reason, nodeid, node, token, no_takeover, definition, nodes [{nodeid, name,
-problem, warning, failures, last_failure}]}], maintenance, drained, invalid."""
+With --json, the output has these keys:
+  maintenance  whether maintenance mode is on
+  drained      the ids of the nodes that are drained of services
+  invalid      an error message for each file that could not be parsed
+  services     a list with one object per service
+
+Each service has these keys:
+  name, definition  the service's name and settings
+  state, reason     its state, and an explanation of that state
+  nodeid, node      the id and name of the node that owns the service
+  token             the owner's fencing token
+  no_takeover       why automatic failover is impossible now, or ""
+  nodes             each node's ability to run the service:
+                    [{nodeid, name, problem, warning, failures, last_failure}]"""
 
 
 def add_commands(commands: Commands) -> None:
@@ -70,14 +82,16 @@ example:
         commands,
         "move",
         "move a service to another node",
-        "Stop a service on its node, and start it on another. The move leaves no placement rule behind.",
+        "Stop a service on its node, and start it on another. The service is not pinned to the new node, so it can "
+        "still fail over to any allowed node.",
         "service move web ling",
     )
     remove = _add_change_command(
         commands,
         "remove",
         "stop a service and delete its definition",
-        "Stop a service, then delete its definition. totemd no longer controls its units. If the command ends "
+        "Stop a service, then delete its definition. Afterwards, totemd no longer controls the service's systemd "
+        "units. If the command ends "
         "before the service has stopped, run it again.",
         "service remove web",
         must_wait=True,
@@ -92,7 +106,9 @@ example:
         "service takeover web --yes",
     )
     takeover.add_argument(
-        "--yes", action="store_true", help="do not ask whether the service's previous node is powered off"
+        "--yes",
+        action="store_true",
+        help="confirm that the service's previous node is powered off, instead of being asked",
     )
     for parser in (add, start, stop, move, remove, takeover):
         parser.add_argument("name", metavar="NAME", help="the service's name")

@@ -84,7 +84,7 @@ def _own_entry(document: Document, files: NodeFiles, cluster: str) -> Table:
     totem = document.table("totem")
     key = Path(files.keyfile_setting or totem.text("keyfile") or files.key)
     if totem.text("crypto_cipher") != "none" and not key.exists():
-        raise NotInCluster(f'this host has the configuration of cluster "{cluster}", but the key {key} is missing')
+        raise NotInCluster(f'this host has the configuration of cluster "{cluster}", but the key file {key} is missing')
     node = next((node for node in document.nodes if read_ident(node, "uuid") == identity.uuid.hex()), None)
     if node is None or node.flag("leaving"):
         raise NotInCluster(f'this host has left cluster "{cluster}" or was removed from it')
