@@ -255,7 +255,7 @@ def test_with_node_keys_an_unencrypted_parcel_is_rejected(who: str) -> None:
         with pytest.raises(BadPacket, match="not encrypted"):
             unwrap(wrap(HANDED, None, None, b"c", make), one, two.public_key, b"c")
     else:
-        with pytest.raises(BadPacket, match="no key"):
+        with pytest.raises(BadPacket, match="no private key"):
             unwrap(wrap(HANDED, two, one.public_key, b"c", make), None, None, b"c")
 
 

@@ -87,7 +87,7 @@ def test_a_value_is_stored_exactly_or_refused(value):
         ("totem.block_unlisted_ips", "False", "expected yes or no"),
         ("totem.interface.ttl", "1", "totem.interface.LINKNUMBER.ttl"),
         ("totem.interface.8.ttl", "1", "expected 0 to 7"),
-        ("totem.interface.1.linknumber", "2", "linknumber identifies the totem.interface section"),
+        ("totem.interface.1.linknumber", "2", "uses linknumber to find the totem.interface section"),
         ("totem.config_version", "9", "automatically"),
         ("nodelist.node.0.name", "ling", "cluster node set"),
         ("quorum.witness.id", "1", "witness remove"),

@@ -21,7 +21,7 @@ FOUR = {1: 1, 2: 1, 3: 1, 4: 1}
 @pytest.mark.parametrize("expected", [1, 3])
 def test_fewer_expected_votes_than_there_are_votes_are_refused(expected: int) -> None:
     after = configuration(FOUR, f"expected_votes: {expected}")
-    assert "remove the key" in (problem(configuration(FOUR), after, FOUR) or "")
+    assert "remove expected_votes" in (problem(configuration(FOUR), after, FOUR) or "")
 
 
 def test_expected_votes_may_equal_the_total_or_exceed_it_by_one() -> None:

@@ -10,7 +10,8 @@ _HASH_NOTE = (
     "no hash is needed: every supported cipher also authenticates (AES-GCM, ChaCha20-Poly1305); remove this setting"
 )
 _NOZZLE_NOTE = (
-    "totemd does not create a nozzle interface; remove the nozzle section. With transport knet, the section is an error"
+    "totemd does not create a nozzle interface; remove the nozzle section (ignored with udp and udpu, "
+    "rejected with knet)"
 )
 _OLD_NOTE = "this setting has had no effect since corosync 3; remove it"
 _YES_NO = ("yes", "no")
@@ -163,7 +164,7 @@ _TOTEM = (
     _text(
         "totem",
         "cluster_id",
-        "none; without a cluster id, you maintain corosync.conf by hand",
+        "no cluster id, which means that totemd does not replicate corosync.conf between the nodes",
         _TOGETHER,
         by_commands=True,
     ),
@@ -217,7 +218,8 @@ _TOTEM = (
     _integer(
         "totem",
         "silence",
-        "the token timeout; in a managed cluster that does not set token, 1000 ms (5000 ms on a virtual machine)",
+        "silence equals the token timeout; but if totemd replicates corosync.conf and token is not set, "
+        "silence is 1000 ms (5000 ms on a virtual machine)",
         _EFFECTIVE,
         span=(0, 60000),
     ),
@@ -235,7 +237,9 @@ _INTERFACE = (
     _text("totem.interface", "bindnetaddr", "this node's ring0_addr", _RESTART, transports=_UDP),
     _text("totem.interface", "mcastaddr", "derived from totem.cluster_name", _TOGETHER, transports=_UDP),
     _text("totem.interface", "broadcast", "no", _TOGETHER, _YES_NO, transports=_UDP, otherwise="no"),
-    _integer("totem.interface", "mcastport", "5405; with knet 5405 plus the link number", _TOGETHER, CmapType.U16),
+    _integer(
+        "totem.interface", "mcastport", "port 5405; with knet, link N uses port 5405 + N", _TOGETHER, CmapType.U16
+    ),
     _integer("totem.interface", "ttl", "1", _RESTART, CmapType.U8, transports=_UDP),
     _knet("totem.interface", "knet_link_priority", "1", CmapType.U8, harmless=("1",)),
     _knet("totem.interface", "knet_ping_interval", "token / (2 * knet_pong_count)", CmapType.U32),
@@ -255,16 +259,21 @@ _NODELIST = (
     _text(
         "nodelist.node",
         "ring#_addr",
-        "none; each node needs ring0_addr, or with knet an address on any link",
+        "no address; udp and udpu require ring0_addr, and knet requires at least one ringX_addr",
         _EFFECTIVE,
     ),
     _integer(
         "nodelist.node",
         "nodeid",
-        "0, which derives the node id from the IPv4 address; knet requires a node id from 1 to 65535",
+        "udp and udpu derive the node id from the IPv4 address; knet requires an explicit node id from 1 to 65535",
         _EFFECTIVE,
     ),
-    _text("nodelist.node", "name", "none; each node needs a name if there are several links", _EFFECTIVE),
+    _text(
+        "nodelist.node",
+        "name",
+        "the node has no name, which is allowed only in a cluster with a single link",
+        _EFFECTIVE,
+    ),
     _integer("nodelist.node", "quorum_votes", "1", _EFFECTIVE),
     _text("nodelist.node", "uuid", "none", _EFFECTIVE, by_commands=True),
     _text("nodelist.node", "public_key", "none", _EFFECTIVE, by_commands=True),
@@ -339,7 +348,7 @@ _LOGGING = (
     _text("logging.logger_subsys", "subsys", "not set; this key is required", _EFFECTIVE),
 )
 
-_CGROUP_NOTE = "totemd stays in the control group that it was started in; use the service manager (Slice=)"
+_CGROUP_NOTE = "totemd never moves itself to another cgroup; to choose its cgroup, set Slice= in its systemd unit"
 _SYSTEM = (
     _text("system", "qb_ipc", "yes: serve corosync's client libraries", _RESTART, _YES_NO),
     _text("system", "qb_ipc_type", "native (shm)", _RESTART, ("native", "shm", "socket")),

@@ -116,8 +116,9 @@ def _count_nodes(document: Document) -> int:
     count = sum("ring0_addr" in table.values for table in document.nodes) + len(bare)
     if bare and count > 2:
         text = (
-            "this node entry has no nodeid, so token_coefficient is added twice for it, as in corosync; "
-            "give the node a nodeid to avoid the longer token timeout"
+            "this node entry has only an address. totemd copies a corosync quirk that counts such an entry as "
+            "two nodes, which lengthens the token timeout by token_coefficient; "
+            "add a nodeid to avoid this"
         )
         document.warn(bare[0].warning("nodeid", text))
     return count

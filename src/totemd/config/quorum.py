@@ -159,7 +159,10 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
     elif (count := sum(not node.votes_later for node in nodes)) > 2:
         text = f"ignored: the nodelist has {count} nodes, and two_node with more than two could cause split brain"
         if quorum.number("wait_for_all") is None and not _is_managed(nodes):
-            advice = "Remove two_node: it still enables wait_for_all, which blocks quorum until all nodes have started"
+            advice = (
+                "Remove two_node: even when ignored, it enables wait_for_all, "
+                "which blocks quorum until all nodes have started"
+            )
             text = f"{text}. {advice}"
     else:
         return True
@@ -186,11 +189,11 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _safe_tie_breaker(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """Return the configured auto_tie_breaker mode (`tie_breaker`), or NONE (off) if it could cause a split brain.
+    """Return the auto_tie_breaker mode to use, which is normally the configured mode, `tie_breaker`.
 
-    That risk exists if the nodes' votes add up to an odd number and wait_for_all is off.
+    Return NONE (off) if the total of votes is odd and wait_for_all is off. Half of an odd total is rounded down, so a
+    minority could otherwise mistake a split for a tie and claim quorum.
     """
-    # Half of an odd total is rounded down, so a minority partition could mistake a split for a tie and claim quorum.
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:
         return tie_breaker
     quorum = document.table("quorum")

@@ -82,8 +82,9 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     links = _links_in_force(old.transport, new.transport)
     if links and links[-1].port > PORT_MAX:
         text = (
-            f"mcastport {old.transport.port} stays in effect until a restart, and leaves no port for link "
-            f"{links[-1].number} (the highest port is {PORT_MAX}); restart with a lower mcastport, then add links"
+            f"link {links[-1].number} would need port {links[-1].port} (mcastport plus the link number), "
+            f"but the highest port is {PORT_MAX}. A reload cannot change mcastport from {old.transport.port}; "
+            "restart with a lower mcastport, then add links"
         )
         errors.append(_error(new, "totem.interface.0.mcastport", text))
     reloadable = _reloadable_prefixes(old, new)

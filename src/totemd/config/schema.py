@@ -18,7 +18,7 @@ class Status(Enum):
     OBEYED = "obeyed"
     BY_KNET = "totemd obeys the setting with transport knet, and ignores it with other transports"
     IGNORED = "totemd ignores the setting, and warns if the value differs from totemd's actual behaviour"
-    REFUSED = "totemd rejects the setting as unsafe to ignore, unless the value matches what totemd does anyway"
+    REFUSED = "totemd does not implement the setting, and rejects any value that differs from its actual behaviour"
 
 
 class Reload(Enum):

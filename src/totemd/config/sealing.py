@@ -45,8 +45,11 @@ def _check_unencrypted(document: Document) -> None:
     totem = document.table("totem")
     crypto_hash = totem.text("crypto_hash")
     if crypto_hash not in (None, "none"):
-        text = f'found "{crypto_hash}", but no cipher is set; write crypto_cipher: aes256, or remove crypto_hash'
+        text = (
+            f'totemd cannot authenticate with the hash "{crypto_hash}" alone, without encryption; '
+            "write crypto_cipher: aes256, or remove crypto_hash"
+        )
         raise totem.error("crypto_hash", text)
     if "keyfile" in totem.values:
-        text = "no key is used: the ring is unencrypted; write secauth: on to encrypt it, or remove this setting"
+        text = "the key file is ignored because the ring is unencrypted; write secauth: on, or remove keyfile"
         document.warn(totem.warning("keyfile", text))

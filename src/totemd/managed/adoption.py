@@ -135,10 +135,11 @@ def encode(secret: bytes, sender: NodeId, message: Message) -> bytes:
 
 
 def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
-    """Decode a `totemctl cluster adopt` message from node `sender`, or return None if its MAC is wrong.
+    """Authenticate and decode a `totemctl cluster adopt` message from node `sender`.
 
-    Raises WrongCode if the sender announces itself as the leader with a different secret, and BadPacket if the message
-    is malformed.
+    Return None if the message's MAC does not match the shared `secret`. As an exception, a mismatch in a
+    LeaderAnnouncement raises WrongCode, so that the operator learns of a mistyped secret. Raise BadPacket if the
+    message is malformed.
     """
     mac, body = data[:_MAC_SIZE], data[_MAC_SIZE:]
     try:

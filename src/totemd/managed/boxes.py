@@ -70,7 +70,8 @@ def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: 
         return bytes(cipher.decrypt(_NONCE, box[1 + KEY_SIZE :], context))
     except InvalidTag:
         raise BadPacket(
-            "bad box", text="cannot decrypt the secret: it is damaged, or has a different sender, recipient or purpose"
+            "bad box",
+            text="the encrypted data is damaged, or was not encrypted by the expected node for this node and request",
         ) from None
 
 

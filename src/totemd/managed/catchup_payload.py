@@ -83,14 +83,16 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
         if parcel[:1] != _PLAIN:
             raise BadPacket(
                 _DROP_REASON,
-                text="the configuration downloaded from another node is encrypted, but this node has no key pair",
+                text="the configuration downloaded from another node is encrypted, but this node has no private key "
+                "to decrypt it; check the file 'identity' in the state directory",
             )
         return _unpack(parcel[1:])
-    if parcel[:1] != _BOXED or sender_public_key is None:
+    if parcel[:1] != _BOXED:
+        raise BadPacket(_DROP_REASON, text="the downloaded configuration is ignored because it is not encrypted")
+    if sender_public_key is None:
         raise BadPacket(
             _DROP_REASON,
-            text="the configuration downloaded from another node is not encrypted, or its sender's "
-            "public key is unknown",
+            text="the downloaded configuration is ignored because its sender's public key is unknown",
         )
     parts: list[bytes] = []
     at = 1

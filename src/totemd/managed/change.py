@@ -186,26 +186,26 @@ class _Reader:
         except (ValueError, TypeError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException) as error:
             raise self.bad(f"invalid msgpack ({type(error).__name__})") from None
         except RecursionError:  # No valid record is nested this deeply.
-            raise self.bad("nested too deeply") from None
+            raise self.bad("the change record is nested too deeply") from None
         if not isinstance(fields, list) or not count <= len(fields) <= count + more:
-            raise self.bad(f"invalid configuration change record: expected a list of {count} fields")
+            raise self.bad(f"a configuration change record must be a list of {count} fields")
         self.has_more = len(fields) > count
         self._fields = iter(fields)
 
     def bad(self, text: str) -> BadPacket:
-        return BadPacket(f"bad {self._name}", text)
+        return BadPacket(f"bad {self._name}", text=text)
 
     def number(self, most: int) -> int:
         value = next(self._fields)
         if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= most:
             found = value if isinstance(value, int) else type(value).__name__
-            raise self.bad(f"corrupt configuration change record: expected a number from 0 to {most}, got {found}")
+            raise self.bad(f"a field of the change record must be a number from 0 to {most}, got {found}")
         return value
 
     def text(self, size_max: int) -> str:
         value = next(self._fields)
         if not isinstance(value, str):
-            raise self.bad(f"corrupt configuration change record: expected a string, got {type(value).__name__}")
+            raise self.bad(f"a field of the change record must be a string, got {type(value).__name__}")
         try:
             size = len(value.encode())
         except UnicodeEncodeError:
@@ -226,7 +226,7 @@ class _Reader:
     def heading(self) -> tuple[bytes, Kind, int, int, str, int, str]:
         ident = next(self._fields)
         if not isinstance(ident, bytes) or len(ident) != IDENT_SIZE:
-            raise self.bad(f"corrupt configuration change record: expected a change id of {IDENT_SIZE} bytes")
+            raise self.bad(f"a field of the change record must be a change id of {IDENT_SIZE} bytes")
         kind = self.text(16)
         if kind not in KINDS:
             raise self.bad(f"unknown kind of configuration change: {kind!r}")
@@ -249,12 +249,10 @@ class _Reader:
     def _by_node(self, kind: type) -> dict[NodeId, Any]:
         value = next(self._fields)
         if not isinstance(value, dict):
-            raise self.bad(
-                f"corrupt configuration change record: expected a map keyed by node id, got {type(value).__name__}"
-            )
+            raise self.bad(f"a field of the change record must be a map keyed by node id, got {type(value).__name__}")
         for nodeid, item in value.items():
             if not isinstance(nodeid, int) or not 0 < nodeid <= _U32_MAX or not isinstance(item, kind):
                 raise self.bad(
-                    f"corrupt configuration change record: expected a map from valid node ids to {kind.__name__} values"
+                    f"a field of the change record must be a map from valid node ids to {kind.__name__} values"
                 )
         return cast("dict[NodeId, Any]", value)

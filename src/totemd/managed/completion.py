@@ -1,8 +1,8 @@
-"""Finishes adding and removing cluster nodes. Both take several changes to corosync.conf.
+"""Carries out the series of corosync.conf changes that is needed to add or remove a cluster node.
 
 A new node enters the nodelist with no votes. It gets its votes once it is in the ring, or is dropped if it never
 appears. A leaving node first gives up its votes. Once it is out of the ring, it is removed permanently and the
-remaining nodes get a new key. Votes change one at a time, so that old and new majorities always overlap.
+remaining nodes get a new key. Each change adds or removes at most one vote, so that old and new majorities overlap.
 
 Every node plans these changes, so no particular node has to stay up. The quorate member with the lowest id proposes
 each change, and retries until the change takes effect. New and leaving nodes never propose these changes.

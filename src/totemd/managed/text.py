@@ -82,10 +82,11 @@ def dropped_tombstones(old: str, new: str) -> list[str]:
 
 
 def undone_replacements(old: str, new: str) -> list[str]:
-    """Detect whether an edit of corosync.conf would undo the replacement of a node's host.
+    """Check that an edit of corosync.conf, from `old` to `new`, cannot let a replaced host back in.
 
-    `old` and `new` are the texts before and after the edit. Return the names or ids of the replaced nodes whose
-    identity or `replaced_in` key differs in `new`.
+    When a new host takes over a dead node's entry, the entry gets that host's `uuid` and `public_key`, and is marked
+    with the setting `replaced_in`. Return the names or ids of the marked nodes for which the edit changes any of these
+    three settings.
 
     Raise ConfigError if a text does not parse or has a non-numeric node id.
     """

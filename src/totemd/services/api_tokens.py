@@ -128,7 +128,9 @@ class ApiTokens:
         """
         if not token.session and not self._host.has_quorum:
             raise ServiceError(
-                Code.BUSY, "this node has no quorum, so API tokens grant only read access; make changes with totemctl"
+                Code.BUSY,
+                "this node has no quorum, so API tokens grant only read access; "
+                "use totemctl on the node, which needs no API token",
             )
 
     def create(self, digest: bytes, name: str, role: str, ttl_s: int | None, done: Done, *, session: bool) -> None:
@@ -148,12 +150,18 @@ class ApiTokens:
             raise ServiceError(Code.EXIST, f"an API token named {name} exists: choose another name, or revoke it first")
         if len(self._tokens) >= API_TOKENS_MAX:
             raise ServiceError(
-                Code.NO_RESOURCES, f"too many API tokens: the limit is {API_TOKENS_MAX}, including revoked ones"
+                Code.NO_RESOURCES,
+                f"too many API tokens: the limit is {API_TOKENS_MAX}; "
+                "a token counts until a day after it expires, even if it is revoked",
             )
         self._change([token], done)
 
     def revoke(self, name: str, done: Done) -> None:
-        """Revoke the API tokens named `name`, and call `done` once all members know. May raise ServiceError."""
+        """Revoke the API token `name`, and call `done` once all members have received the revocation.
+
+        Raise ServiceError if no token has that name.
+        """
+        # Tokens can share a name, for example if the name was reused after a token expired.
         revoked = [replace(each, revoked=True) for each in self.all() if each.name == name]
         if not revoked:
             raise ServiceError(Code.NOT_EXIST, f"there is no API token named {name}: see totemctl token list")
@@ -216,7 +224,7 @@ class ApiTokens:
         waiting, self._waiting = self._waiting, {}
         for done in waiting:
             if done in self._unsaved:
-                text = "the API token change is in effect on this node, but has not been saved yet"
+                text = "the API token change is in effect on this node, but is still being written to this node's disk"
             else:
                 text = "the API token change is in effect on this node, but has not reached the other nodes yet"
             done(ServiceError(Code.TIMEOUT, f"{text}: see totemctl why"))

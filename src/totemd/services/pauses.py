@@ -93,7 +93,11 @@ class Pauses:
             raise BadPacket("pause truncated", f"{len(message)} bytes")
         (seconds,) = _SECONDS.unpack_from(message, SERVICE_HEADER_SIZE)
         seconds = min(seconds, PAUSE_MAX_S)
-        self._host.log("notice", f"node {sender} announced a pause; waiting for it for up to {seconds} s")
+        self._host.log(
+            "notice",
+            f"node {sender} announced a planned stall (`totemctl pause`); "
+            f"the ring will wait up to {seconds} s before declaring the node failed",
+        )
         self._ring.expect_silence(sender, seconds, self._host.now)
         self._announced(sender, seconds)
         if sender == self._host.nodeid and self._callers:

@@ -147,7 +147,7 @@ class Quorum:
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         raise BadPacket(
             "quorum has no messages",
-            f"node {sender} sent message type {function} to the quorum service, which defines none",
+            f"node {sender} sent message type {function} to the quorum service, but that service does not use messages",
         )
 
     def membership_changed(self, change: RingMembership) -> None:

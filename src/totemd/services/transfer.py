@@ -45,7 +45,7 @@ class Transfer:
 
     @staticmethod
     def digest(contents: bytes) -> bytes:
-        """Return the SHA-256 digest of `contents`, by which receivers identify the data that they wait for."""
+        """Return the SHA-256 digest of `contents`, used to verify data that is transferred between nodes."""
         return sha256(contents).digest()
 
     @property

@@ -186,9 +186,10 @@ def replace_host(text: str, node: ListedNode, version: int) -> str:
 
 
 def withhold_votes(text: str, nodeid: NodeId, votes: int, full_votes: int) -> str:
-    """Return the corosync.conf `text` with an absent node's votes temporarily lowered to `votes`.
+    """Return the corosync.conf `text` with a dead node's votes lowered to `votes`, before its host is replaced.
 
-    The node's entry also records `full_votes`, which it gets back if it rejoins.
+    Lowering the votes in steps keeps the old and new majorities overlapping. The node's entry also records
+    `full_votes`, the number of votes to restore when the node rejoins.
     """
     file = EditedText(set_votes(text, nodeid, votes))
     file.set(file.node(nodeid), JOINING_VOTES, str(full_votes))

@@ -36,7 +36,10 @@ def written_addresses(text: str) -> dict[tuple[NodeId, int], str]:
 
 
 def applicable(text: str, addresses: Collection[ProvisionalAddress]) -> list[ProvisionalAddress]:
-    """Return the node address changes whose old address is still in the corosync.conf `text`."""
+    """Filter `addresses`, a list of changes from an old node address to a new one.
+
+    Return only the changes whose old address is still in the corosync.conf `text`.
+    """
     written = written_addresses(text)
     return [each for each in addresses if written.get((each.nodeid, each.link)) == each.old]
 

@@ -61,9 +61,10 @@ def parse_key(text: str) -> SettingKey:
             "use totemctl cluster config show or edit"
         )
     if section in (*_SELECTORS, *_LISTS):
+        selector = _SELECTORS.get(section, "index")
         raise OperatorError(
             f"invalid key {text!r}: there can be several {section} sections, so write "
-            f"{section}.{_SELECTORS.get(section, 'index').upper()}.{name}"
+            f"{section}.{selector.upper()}.{name}, replacing {selector.upper()} with the section's {selector}"
         )
     if parent == _INTERFACE and path[-1] not in map(str, range(LINKS_MAX)):
         raise OperatorError(f"invalid link number {path[-1]!r} in {text}: expected 0 to {LINKS_MAX - 1}")
@@ -133,7 +134,10 @@ def _check_writable(key: SettingKey) -> None:
         if f"{key}.".startswith(f"{prefix}."):
             raise OperatorError(f"this command cannot change {key}: {advice}")
     if key.name == _SELECTORS.get(key.section):
-        raise OperatorError(f"this command cannot change {key}: {key.name} identifies the {key.section} section")
+        raise OperatorError(
+            f"this command cannot change {key}, because it uses {key.name} to find the {key.section} section; "
+            "use totemctl cluster config edit"
+        )
 
 
 def _check_value(key: SettingKey, value: str) -> None:

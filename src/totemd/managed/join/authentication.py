@@ -5,8 +5,8 @@ A node's uuid and public key are world-readable, and a join ticket may leak, so 
 admitting member therefore encrypts a random value with the peer's claimed public key. The join continues only if the
 peer returns the decrypted value.
 
-The encryption uses a new key for each connection, and covers the fingerprint of the member's certificate. An attacker
-with a different certificate therefore cannot get the real node to decrypt the value.
+An attacker might pose as a member and relay the challenge to the real node. To prevent this, decryption succeeds only
+if the node sees the TLS certificate of the member that made the challenge. Each connection also uses a new key.
 """
 
 from collections.abc import Callable
@@ -81,7 +81,7 @@ class Prover:
         value = open_box(self._identity, question.public_key, question.box, _CHALLENGE_CONTEXT + self._binding)
         if len(value) != PROOF_SIZE:
             raise BadPacket(
-                "invalid message during cluster join",
+                "malformed message in the `totemctl cluster join` protocol",
                 text=f"the cluster member sent an invalid authentication challenge: "
                 f"it has {len(value)} bytes, expected {PROOF_SIZE}",
             )

@@ -245,7 +245,7 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
         raise ValueError("a stored join ticket has an invalid expiry time, number of votes or node name")
     aborted = row.get("aborted", 0)
     if type(aborted) is not int:
-        raise ValueError("a stored join ticket has an invalid count of aborted joins")
+        raise ValueError("the field 'aborted' of a stored join ticket is not an integer")
     max_uses, earlier_users = row.get("max_uses", 1), tuple(map(_read_uuid, row.get("earlier_users", [])))
     if type(max_uses) is not int or not len(earlier_users) < max_uses <= TICKET_USES_MAX:
         raise ValueError("a stored join ticket has an invalid number of uses")
@@ -285,4 +285,4 @@ def _read_use(use: Any) -> TicketUse:
     match use:
         case [int() as when, str() as who, str() as what, int() as nodeid]:
             return TicketUse(when, clipped(who, WHO_MAX), clipped(what, WHAT_MAX), nodeid)
-    raise ValueError("a stored join ticket has an invalid record of a join attempt")
+    raise ValueError("an entry in a join ticket's usage log is not of the form [time, host, result, node id]")

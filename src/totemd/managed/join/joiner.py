@@ -57,16 +57,16 @@ class Close:
 
 @record
 class Propose:
-    """Tells the caller to propose a change of corosync.conf on behalf of a joining node.
+    """A request to change corosync.conf for a joining node, returned by the `Sponsor` that admits the node.
 
-    It comes from `Sponsor`, the state machine of the member that admits the node. The caller gets the new text from
-    `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or `Sponsor.rejected`. `kind` is one of:
+    The caller gets the new text from `Sponsor.compose` and proposes it to the cluster. The caller then reports the
+    outcome to `Sponsor.committed` or `Sponsor.rejected`. `kind` is one of:
 
     - "join": add the node to the nodelist.
     - "abort-join": remove the node again.
-    - "withhold-vote": take one vote from a dead node that is being replaced, if it has several. Votes change one at a
-      time, so that the majorities before and after each change overlap.
-    - "replace": give the dead node's entry to the joining host.
+    - "replace": give a dead node's entry to the joining host.
+    - "withhold-vote": lower the dead node's votes by one. This is repeated before "replace" until one vote is left,
+      because moving several votes to another host at once could cause split brain.
     """
 
     kind: str

@@ -63,7 +63,7 @@ KEYS_MAX: Final = 64 * 1024
 TEXT_MAX: Final = 1024
 TEXTS_MAX: Final = 100
 
-_INVALID_MESSAGE: Final = "invalid message during cluster join"
+_INVALID_MESSAGE: Final = "malformed message in the `totemctl cluster join` protocol"
 
 
 @record
@@ -244,9 +244,7 @@ def _fields(message: Message) -> dict[str, Any]:
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise BadPacket(
-            _INVALID_MESSAGE, text=f"the peer sent an invalid join message: expected a binary field of {size} bytes"
-        )
+        raise BadPacket(_INVALID_MESSAGE, text=f"a binary field must have {size} bytes")
     return value
 
 
@@ -261,7 +259,7 @@ def _octets_up_to(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) > size:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"the peer sent an invalid join message: expected a binary field of up to {size} bytes",
+            text=f"a binary field must have at most {size} bytes",
         )
     return value
 
@@ -270,7 +268,7 @@ def _text(value: object, size: int = TEXT_MAX) -> str:
     if type(value) is not str or len(value) > size:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"the peer sent an invalid join message: expected a text field of up to {size} characters",
+            text=f"a text field must have at most {size} characters",
         )
     return value
 
@@ -280,7 +278,7 @@ def _number(value: object, low: int, high: int) -> int:
         found = value if type(value) is int else type(value).__name__
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"the peer sent an invalid join message: expected a number from {low} to {high}, got {found}",
+            text=f"a message field must contain a number from {low} to {high}, got {found}",
         )
     return value
 
@@ -289,7 +287,7 @@ def _texts(value: object) -> tuple[str, ...]:
     if type(value) is not list or len(value) > TEXTS_MAX:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"the peer sent an invalid join message: expected a list of up to {TEXTS_MAX} strings",
+            text=f"a message field must contain a list of up to {TEXTS_MAX} strings",
         )
     return tuple(_text(item) for item in value)
 
@@ -327,7 +325,7 @@ def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
     if type(further) is not list or len(further) >= LINKS_MAX:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"the peer sent an invalid join message: expected a list of up to {LINKS_MAX - 1} links",
+            text=f"a message field must contain a list of up to {LINKS_MAX - 1} links",
         )
     return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
 
@@ -337,7 +335,7 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
     if type(members) is not list or len(members) > MEMBERS_MAX:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"the peer sent an invalid join message: expected a list of up to {MEMBERS_MAX} members to probe",
+            text=f"a message field must contain a list of up to {MEMBERS_MAX} members to probe",
         )
     return ProbeOrder(
         probe_id=_octets(fields["probe_id"], PROBE_ID_SIZE),
@@ -356,7 +354,7 @@ def _target(value: object) -> Target:
     if type(value) is not list or len(value) != 3:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text="the peer sent an invalid join message: expected a member's node id, name and address",
+            text="a message field must contain a member's node id, name and address",
         )
     nodeid, name, address = value
     return Target(_number(nodeid, 1, 0xFFFFFFFF), _text(name, 256), _address(address))
@@ -367,22 +365,20 @@ def _report(fields: dict[str, Any]) -> Report:
     if type(proofs) is not list or len(proofs) > 3 * MEMBERS_MAX * LINKS_MAX:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"the peer sent an invalid join message: expected "
+            text=f"a message field must contain "
             f"a list of up to {3 * MEMBERS_MAX * LINKS_MAX} connectivity test results",
         )
     if type(links) is not list or len(links) >= LINKS_MAX:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"the peer sent an invalid join message: expected a list of up to {LINKS_MAX - 1} links",
+            text=f"a message field must contain a list of up to {LINKS_MAX - 1} links",
         )
     return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
 
 
 def _link(value: object) -> tuple[int, str]:
     if type(value) is not list or len(value) != 2:
-        raise BadPacket(
-            _INVALID_MESSAGE, text="the peer sent an invalid join message: expected a link number and an address"
-        )
+        raise BadPacket(_INVALID_MESSAGE, text="a message field must contain a link number and an address")
     return _number(value[0], 1, LINKS_MAX - 1), _address(value[1])
 
 

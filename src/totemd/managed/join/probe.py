@@ -136,13 +136,13 @@ def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
 
 
 def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: ProbePath, address: str) -> bytes:
-    """Compute the HMAC with which a joining node proves that a member answered its test datagram.
+    """Compute the HMAC that a member includes in its reply to a joining node's test datagram.
 
-    `secret` is the cluster key, `probe_id` identifies the test, and `address` is the joining node's IP address. `way`
-    is (the member's node id, the kind of test datagram).
+    The joining node lacks the cluster key (`secret`), so by reporting this HMAC it proves that the reply arrived.
+
+    `probe_id` identifies the test, and `address` is the joining node's IP address. `way` is (the member's node id, the
+    kind of test datagram).
     """
-    # The joining node lacks the cluster's `secret` and cannot compute this value. So by presenting the value, the node
-    # proves that it received the reply.
     nodeid, asked = way
     about = cluster_id + probe_id + nodeid.to_bytes(4, "big") + bytes((asked,)) + _packed(address)
     return hmac.digest(secret, b"totemd probe answer 1" + about, "sha256")[:ANSWER_PROOF_SIZE]

@@ -72,9 +72,10 @@ class ClusterView(Protocol):
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
         """Prepare a connectivity test between the joining node at `address` and the online members.
 
-        Return the test parameters for the node, and the HMACs that it must report for link 0. Only members can compute
-        these HMACs, so reporting them proves that the node received the members' replies.
+        Return the test parameters for the node, and the expected HMACs. Each member puts an HMAC in its reply, and the
+        node reports the HMACs to prove that the replies arrived.
         """
+        # The returned HMACs are those for link 0.
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
         """Return the HMACs that the joining node at `address` must report to pass the connectivity test `order`.
@@ -247,7 +248,10 @@ class Sponsor:
 
     @property
     def what(self) -> str:
-        """The summary for the configuration history, such as "node 3 (gamma) joins, from 192.0.2.3"."""
+        """A one-line description of the nodelist change that is being proposed for the joining node.
+
+        The configuration history shows this line, for example "node 3 (gamma) joins, from 192.0.2.3".
+        """
         assert self._hello is not None
         nodeid, name, address = self._nodeid, self._hello.name, self._hello.address
         if self._replaces is None:
@@ -255,7 +259,7 @@ class Sponsor:
                 return f"node {nodeid} ({name}) at {address} did not complete its join"
             return f"node {nodeid} ({name}) joins, from {address}"
         if self._state is _SponsorState.WITHHOLDING:
-            return f"quorum_votes of node {nodeid} ({name}) is lowered by 1 until the host at {address} replaces it"
+            return f"node {nodeid} ({name}) gives up its extra votes one by one, to be safely replaced by {address}"
         return f"node {nodeid} ({name}) is replaced, from {address}"
 
     def committed(self) -> list[SponsorAction]:
@@ -382,8 +386,9 @@ class Sponsor:
         networks = len(self._cluster.configuration.local.links)
         if networks > 1 and PROVES_IDENTITY <= hello.newest < KNOWS_LINKS:
             text = (
-                f"this cluster has {networks} links, but this host's version of totemd can only join clusters with "
-                "one; install the member's version here, then join with the same ticket"
+                f"this cluster has {networks} links, but this host's version of totemd supports only one link, "
+                "unlike the member that issued the ticket; install the member's version here, "
+                "then join with the same ticket"
             )
             return self._refuse("version", text)
         if hello.newest < PROVES_IDENTITY:

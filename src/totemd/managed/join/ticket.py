@@ -99,7 +99,11 @@ class Ticket:
 
 
 def secret_digest(secret: bytes, *, witness: bool = False) -> bytes:
-    """Return the hash that is stored in place of a join ticket's secret. Set `witness` for a witness's ticket."""
+    """Return the hash that is stored in place of a join ticket's secret.
+
+    Set `witness` if the ticket is for a witness (an external tie-breaker). The secret is then hashed with a different
+    prefix, so that the ticket cannot be used to join as a node.
+    """
     # The labels differ so that no version of totemd accepts a witness's secret from a node, which would get the key.
     return sha256((b"totemd witness ticket 1" if witness else b"totemd ticket 1") + secret).digest()
 

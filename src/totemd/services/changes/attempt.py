@@ -18,14 +18,15 @@ DISK_TIMEOUT_S: Final = 5.0
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """The state of one two-phase commit, in which the ring's members decide on a proposed change to corosync.conf.
+    """The state of one two-phase commit, in which the ring's members decide on a change to corosync.conf.
 
-    - `firm`: true if the change must be accepted, because an earlier ring may already have committed it.
-    - `voters`: the members that must write the decision to disk.
+    - `firm`: true if the change must be accepted. It was interrupted by a ring change, and absent nodes may already
+      have committed it.
+    - `voters`: the members whose approval is required. Each saves its approval to disk before answering.
     - `unable`: the members whose disk write failed, with their errors.
 
-    If the members reject the change, a second `Attempt` stores the rejection on their disks. In that attempt, `change`
-    is None and `refused` holds the rejected change.
+    If the change is rejected, a second `Attempt` overwrites the saved approvals, so that no later ring resumes the
+    change. In that attempt, `change` is None and `refused` holds the rejected change.
     """
 
     number: int

@@ -54,17 +54,19 @@ class Attempts:
     def synchronized(self, *, spares: bool, without_witness: tuple[NodeId, ...] = ()) -> None:
         """Record which features the members of a newly synchronized ring support.
 
-        - `spares`: whether a configuration change may be committed even if some members cannot write it to disk. All
-          members must support this.
-        - `without_witness`: the members whose totemd release is too old to use a witness.
+        - `spares`: true if every member's totemd release can spare (exempt) a node with a failing disk from saving a
+          configuration change. Such a node then need not block the change.
+        - `without_witness`: the members whose totemd release is too old to use a witness (an external tie-breaker).
         """
         self._tolerates_disk_failure, self._without_witness = spares, without_witness
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
         """Start the two-phase commit of a change to the cluster configuration.
 
-        A non-empty `objection` is a reason for this node to vote against the change. `firm` overrides the objection: it
-        means that an earlier ring may already have committed the change.
+        If `objection` is not empty, this node rejects the change with that text as the reason.
+
+        Set `firm` when resuming an interrupted change that absent nodes may already have committed. It is too late to
+        reject such a change, so `objection` is then ignored.
         """
         self._number += 1
         self.current = Attempt(self._number, change, firm, self._host.now + PREPARE_TIMEOUT_S, self._members)
@@ -224,7 +226,7 @@ class Attempts:
         try:
             attempt.key_ring = self._environment.open_box(change)
         except BadPacket as error:
-            self._refuse(attempt, f"cannot read the encryption keys in the proposed configuration: {error}")
+            self._refuse(attempt, f"the proposed key change cannot be applied: {error}")
             return
         # Skip the vote check for a firm change: it may have been decided in a different membership.
         members = () if attempt.firm else self._members

@@ -6,8 +6,8 @@ A node that stays without quorum for too long under an unconfirmed version retur
 rollback is provisional: the node cancels it on learning that other nodes have confirmed the new version. Otherwise the
 next quorate ring makes the rollback permanent, by committing the old text under a new version number.
 
-With a witness, one node keeps quorum even if a version breaks all ring traffic. A version that both nodes voted on is
-therefore confirmed only by a ring that has both.
+A two-node cluster with a witness (an external tie-breaker) is a special case: one node keeps quorum even if a version
+breaks all ring traffic. So if both nodes took part in a change, confirming it requires a ring that contains both nodes.
 """
 
 import hashlib
@@ -77,10 +77,11 @@ class Confirmation:
         )
 
     def _witness_hides_split(self, members: tuple[NodeId, ...]) -> bool:
-        """Return whether a new corosync.conf may have split the cluster, while the witness's vote preserves quorum.
+        """Return whether a new corosync.conf may have split the cluster without causing a loss of quorum.
 
-        A split is suspected if a node that voted on the new file is no longer among `members`. Return False if there is
-        no witness, or if the file cannot be rolled back.
+        This can happen with a witness (an external tie-breaker), which keeps one node quorate. A split is suspected if
+        a node that approved the new file is no longer among `members`. Return False if there is no witness, or if the
+        file cannot be rolled back.
         """
         configuration = self._environment.configuration()
         if configuration.quorum.witness is None:
@@ -143,10 +144,10 @@ class Confirmation:
         )
 
     def ring_begins(self) -> None:
-        """Roll back to the previous corosync.conf, if a rollback is due or was postponed.
+        """Handle the start of a new ring: carry out any pending rollback to the previous corosync.conf.
 
-        A rollback is due when this node has had no quorum for too long after applying a new file. Call this when a new
-        ring starts to synchronize, before the members compare their versions of the file.
+        A rollback becomes pending when quorum has been missing for too long under a new file. Call this before the
+        members compare their versions of the file.
         """
         if self._revert_is_due or self._revert_deferred:
             self._revert_deferred = False
@@ -174,6 +175,8 @@ class Confirmation:
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
         """Return a proposal that makes an automatic rollback of corosync.conf permanent.
+
+        A rollback is provisional until a quorate ring commits the previous text as a new version.
 
         The proposal contains the previous text, with `version` as its config_version. Return None in any of these
         cases:

@@ -50,7 +50,8 @@ class Accepted:
     - `seq`: the sequence number of the ring in which the vote took place.
     - `number`: counts the two-phase commits within that ring.
     - `members`: the participating nodes.
-    - `firm`: true if the change can no longer be rejected, because an earlier ring may have committed it.
+    - `firm`: true if the vote repeats one that a ring change interrupted, and absent nodes may have completed the
+      original. The change can then no longer be rejected.
     """
 
     seq: int
@@ -93,9 +94,10 @@ class Ledger:
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def without_own_vote(self) -> "Ledger":
-        """Return a copy of the stored corosync.conf versions, without this node's vote on a pending change.
+        """Return a copy of this node's configuration records that is suitable for sending to another node.
 
-        The copy is for sending to another node, which must not mistake the vote for its own.
+        The copy omits `accepted`, this node's answer in an unfinished two-phase commit. The receiver would mistake that
+        answer for its own.
         """
         return replace(self, accepted=None)
 
@@ -201,12 +203,13 @@ class WriteOrder:
     def objection(self, name: str) -> str:
         """Return why the file `name` in the state directory must not be written now, or "" if it may be.
 
-        Only the version metadata (STATE_FILE) is ever blocked, after a failure to save the configuration that it
-        describes. A mismatch between the two would look like a rollback after a restart.
+        Only STATE_FILE is ever blocked. It describes the configuration in COMMITTED_FILE, so it must wait if the last
+        write of COMMITTED_FILE failed.
         """
+        # After a restart, a COMMITTED_FILE that is older than STATE_FILE would be mistaken for a rollback.
         return (
-            "the state file cannot be written until the active configuration is saved; "
-            "the last attempt to save the configuration failed"
+            f"an earlier write of the file {COMMITTED_FILE!r} failed and must succeed first; "
+            "check the disk that holds the state directory"
             if self._committed_write_failed and name == STATE_FILE
             else ""
         )
@@ -214,8 +217,7 @@ class WriteOrder:
     def written(self, name: str, *, stored: bool) -> None:
         """Record whether the state file `name` was written successfully (`stored`).
 
-        If the active configuration could not be written, the version metadata file must not be written either until a
-        retry succeeds.
+        The method `objection` uses this result to block writes that depend on a failed one.
         """
         if name == COMMITTED_FILE:
             self._committed_write_failed = not stored
@@ -294,8 +296,7 @@ def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
             return replace(Ledger.decode(ledger), accepted=None), decode_entries(entries)
         case _:
             raise _bad(
-                "cannot decode the cluster configuration sent by another node: expected two binary fields, "
-                "the configuration versions and the change history"
+                "the cluster configuration sent by another node is malformed: expected a list of two binary fields"
             )
 
 

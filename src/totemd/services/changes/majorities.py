@@ -91,10 +91,10 @@ def next_votes(rights: VotingRights, nodeid: NodeId, target: int) -> int:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most votes that a former minority of nodes could have after a configuration change.
+    """Return the most votes that a set of nodes can have after a change, if it had at most `left` votes before.
 
-    `old` and `new` give each node's votes before and after the change. A minority is any set of nodes that had at most
-    `left` votes before. If a minority could become a majority, the change would risk split brain.
+    `old` and `new` give each node's votes before and after the configuration change. The caller uses the result to
+    check that no minority can become a majority, which would risk split brain.
     """
     # This is a knapsack problem.
     free = 0
@@ -122,7 +122,7 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
     if new.quorum.provider is not None and "quorum.expected_votes" in new.entries and new.quorum.expected_votes < total:
         return (
             f"quorum.expected_votes is {new.quorum.expected_votes}, fewer than the total of {total} votes, so two "
-            "partitions could both have quorum; remove the key to have the votes counted automatically"
+            "partitions could both have quorum; remove expected_votes to have the votes counted automatically"
         )
     if _tie_breaker_differs(old.quorum, new.quorum):
         return (

@@ -22,8 +22,9 @@ class Proposal:
     """A local client's request to change corosync.conf, which the cluster has yet to accept or reject.
 
     - `on_its_way`: this node has multicast the change, and the ring has not delivered it yet.
-    - `uncertain`: some node may have the change on disk, so this node can no longer alter or simply discard it.
-    - `elsewhere`: a node outside the current ring may have it on disk, because it was multicast in an earlier ring.
+    - `uncertain`: some node may have saved the change, so this node can no longer alter or simply discard it.
+    - `elsewhere`: a stronger form of `uncertain`. The ring has changed since the multicast, so even a node that is now
+      unreachable may have saved the change.
     """
 
     change: Change
@@ -94,11 +95,12 @@ class Proposals:
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
         """Report the outcome of a corosync.conf change to the local client that requested it, if any.
 
-        A rejection is not always final. If too few nodes have saved the rejection (`forgettable`), a later ring may
-        never learn of it. That ring could then commit a leftover copy of the change. So if such a copy may exist, the
-        client is told "undecided".
+        A rejected change is reported as "undecided" if a later ring could still commit it. That requires both of the
+        following:
 
-        `remembered` says that a current member may still have a copy on disk.
+        - Too few nodes have saved the rejection. The caller indicates this with `forgettable`.
+        - The change may still be on some node's disk. The caller sets `remembered` if that applies to a current member;
+          this method checks for former members.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

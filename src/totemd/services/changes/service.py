@@ -5,9 +5,10 @@ A change to corosync.conf is a two-phase commit:
 1. A node multicasts the change in a PROPOSE message.
 2. Every member validates the change and saves it to disk. It answers PREPARED, or else REJECTED.
 3. The member with the lowest id sends COMMIT or WITHDRAW. After WITHDRAW, the members run another two-phase commit
-   to agree that nothing changes.
+   that erases the saved change, so that no later ring resumes it.
 4. All members activate the new version when COMMIT is delivered.
-5. CONFIRM is sent once a quorate ring works with the new version.
+5. Once the ring has kept quorum with the new version, the member with the lowest id sends CONFIRM. From then on, the
+   version is never rolled back automatically.
 
 All decisions are made on message delivery, at the same point in the total order on every member. Votes are kept on
 disk. If the ring breaks up during a change, the next quorate ring can therefore find any change that may already have
@@ -69,10 +70,11 @@ _SAFE: Final = (Propose, Commit, Withdraw, Confirm, Revert)
 
 
 class ReplicatedConfiguration:
-    """The "changes" service (id 32), through which all nodes agree on each new version of the cluster configuration.
+    """The "changes" service (id 32), through which all nodes agree on each new version of corosync.conf.
 
-    `stored` maps state file names to their contents, and must include the file "committed". A corrupt file raises
-    BadPacket. `configuration` is the active configuration in parsed form.
+    The constructor takes the active `configuration` in parsed form, and `stored`, the contents of the service's state
+    files by name. It raises BadPacket if a file is corrupt, or if the saved copy of corosync.conf (COMMITTED_FILE) is
+    missing.
     """
 
     # The node must call `retry_pending` after synchronization, and whenever the send queue has room again.
@@ -117,8 +119,11 @@ class ReplicatedConfiguration:
     def recommit(self, version: int, what: str, done: OutcomeDone) -> None:
         """Propose the active corosync.conf again, with its config_version raised to at least `version`.
 
-        The higher number overrides any versions that a failed node has committed alone. `what` describes the change in
-        the history, and the callback `done` gets the outcome.
+        This is used when an operator forces a takeover in a two-node cluster with a witness (an external tie-breaker).
+        The failed node may have changed the file while it alone had quorum. The higher version makes this node's file
+        win when the failed node returns.
+
+        `what` describes the change in the history, and the callback `done` gets the outcome.
         """
         highest = self._synchronization.highest = max(self._synchronization.highest, version - 1)
         self._store.skip_versions(highest)
@@ -184,7 +189,10 @@ class ReplicatedConfiguration:
 
     @property
     def accepted(self) -> Accepted | None:
-        """This node's latest vote on the next change to corosync.conf, or None. The vote may not be on disk yet."""
+        """This node's latest answer in the two-phase commit of the next corosync.conf version, or None.
+
+        The answer may not be on disk yet.
+        """
         return self._store.ledger.accepted
 
     @property
@@ -218,8 +226,7 @@ class ReplicatedConfiguration:
         `data` is the download, as encoded by `record_for`; invalid data raises BadPacket. `key_ring` holds any new
         encryption keys. `done` is called with the outcome.
 
-        Always return the config_version that the other node is running. If that node has rolled back, this is the
-        version before the newest one in the download.
+        Return the config_version that the other node is running, whether or not the file is adopted.
         """
         record, entries = decode_record(data)
         own = self._store.ledger
@@ -235,6 +242,7 @@ class ReplicatedConfiguration:
             done(Outcome(True, version))
         else:
             self._adopt_fetched(record, entries, key_ring, done)
+        # If the other node has rolled back, this is older than `version`.
         return record.active.version
 
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
@@ -246,7 +254,8 @@ class ReplicatedConfiguration:
         - This node has stored the version, but has not activated it.
         - This node does not use those keys yet.
         - The sender knows that the version works. This node does not, and might roll it back automatically.
-        - This node has already rolled the version back, but the sender still uses it.
+        - This node has already rolled the version back, but the sender still uses it. Applying it again gives both
+          nodes the same settings, so that they can form a ring.
         """
         # Adopting forms a new ring, which is disruptive, so it needs a reason.
         own = self._store.ledger
@@ -296,7 +305,7 @@ class ReplicatedConfiguration:
             key_ring = self._environment.open_box(accepted.change)
         except BadPacket as error:
             self._host.log(
-                "err", f"the new keys of configuration version {accepted.change.version} cannot be read: {error}"
+                "err", f"the key change in configuration version {accepted.change.version} cannot be applied: {error}"
             )
             return
         if key_ring is not None:
@@ -318,9 +327,9 @@ class ReplicatedConfiguration:
         self._proceed()
 
     def retry_pending(self) -> bool:
-        """Resume the corosync.conf changes that were waiting to send, or for service synchronization to end.
+        """Continue any corosync.conf changes that a full send queue or service synchronization has delayed.
 
-        Return whether all queued messages about such changes have now been sent.
+        Return True if this service has no messages left to send.
         """
         self._proceed()
         return not self._outbox
@@ -358,9 +367,11 @@ class ReplicatedConfiguration:
         self._discard_superseded_vote()
 
     def _discard_superseded_vote(self) -> None:
-        """Withdraw this node's vote for a corosync.conf change that can no longer be committed.
+        """Discard this node's saved approval of a corosync.conf change that the cluster has abandoned.
 
-        Do nothing unless the cluster has a witness (an external tie-breaker) and both voting nodes are in the ring.
+        This matters only in a two-node cluster with a witness (an external tie-breaker), where this node could later
+        have quorum alone and wrongly resume the change. Nothing is discarded unless both nodes are in the ring, because
+        only then is the change's outcome certain.
         """
         # This node may later decide alone, without the node whose higher ballot has superseded the change.
         configuration = self._environment.configuration()
@@ -524,7 +535,10 @@ class ReplicatedConfiguration:
     def _expire_proposals(self, attempt: Attempt) -> None:
         """Fail the queued configuration changes that have waited too long for a two-phase commit to finish."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
-        waits = f"waiting for node {', '.join(map(str, missing))} to vote on version {attempt.subject.version}"
+        waits = (
+            f"waiting for node {', '.join(map(str, missing))} to vote on "
+            f"configuration version {attempt.subject.version}"
+        )
         # By then the reasons for the rejection are known, although not all members have stored it.
         late = (
             attempt.change is None and self._host.now >= attempt.deadline - PREPARE_TIMEOUT_S + REPORT_REJECTION_AFTER_S
@@ -544,9 +558,10 @@ class ReplicatedConfiguration:
         return self._host.nodeid == holders[0] and not self._environment.obstacle()
 
     def _advance_proposal(self, proposal: Proposal) -> bool:
-        """Multicast the first queued configuration change, let it wait, or report its failure to the client.
+        """Multicast `proposal`, the first queued configuration change, if the ring is ready for it.
 
-        Return True if the change was removed from the queue.
+        If the change has failed, for example by timing out, notify the client and remove the change from the queue.
+        Return True if it was removed.
         """
         now, ledger, change = self._host.now, self._store.ledger, proposal.change
         in_doubt = self._synchronization.in_doubt

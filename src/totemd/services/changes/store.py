@@ -1,9 +1,10 @@
 """Stores, parses and activates the versions of the cluster's replicated configuration on one node.
 
-State files are written in order. How a failed write is handled depends on its content:
+Writes reach the disk in the order in which they were requested. There are two ways of handling a failed write:
 
-- A committed configuration change: the write is retried until it succeeds, because other nodes already use the change.
-- This node's vote on a proposed change: the caller is told, because it must not send a vote that is not on disk.
+- Saving a committed change is retried until it succeeds, because other nodes already use the change.
+- A failure to save this node's approval of a proposed change is reported to the caller, which must not send an approval
+  that is not on disk.
 """
 
 from collections.abc import Callable, Mapping
@@ -55,7 +56,10 @@ class ChangeStore:
         """
         ledger = load(stored)
         if ledger is None:
-            raise BadPacket("bad configuration state", "the state directory has no committed configuration")
+            raise BadPacket(
+                "bad configuration state",
+                text="the saved copy of corosync.conf (the file 'committed') is missing from totemd's state directory",
+            )
         self.ledger = ledger
         self.history = History(decode_entries(stored[HISTORY_FILE]) if HISTORY_FILE in stored else [])
         if self.history.outcome(ledger.current.ident) is None:
@@ -103,9 +107,9 @@ class ChangeStore:
         self.examine(change.ident, change.text, on_parsed)
 
     def examine(self, ident: bytes, text: str, then: Callable[[ParseResult], None]) -> None:
-        """Parse the corosync.conf `text`, and pass the result to the callback `then`.
+        """Parse the corosync.conf `text` in the background, and pass the result to the callback `then`.
 
-        Concurrent requests with the same id (`ident`) share one result.
+        `ident` is a unique id of the text. If that text is already being parsed, `then` gets the result of that parse.
         """
         waiting = self._parse_callbacks.get(ident, [])
         if (not waiting and len(self._parse_callbacks) >= PENDING_PARSES_MAX) or len(waiting) >= PENDING_PARSES_MAX:
@@ -117,7 +121,10 @@ class ChangeStore:
             self._environment.check(ident, text)
 
     def configuration_checked(self, ident: bytes, meaning: ParseResult) -> None:
-        """Pass `meaning`, the result of parsing a corosync.conf text, to the callbacks of parse request `ident`."""
+        """Finish the background parse of a corosync.conf text, by calling the callbacks given to `examine`.
+
+        `ident` identifies the text. `meaning` is the parsed configuration, or an error message.
+        """
         for then in self._parse_callbacks.pop(ident, []):
             then(meaning)
 
@@ -156,12 +163,12 @@ class ChangeStore:
     def _retry_on_error(self, error: str | None) -> None:
         if error is not None:
             if not self._write_error:
-                self._host.log("err", f"the state of the replicated configuration cannot be stored, retrying: {error}")
+                self._host.log("err", f"saving the cluster configuration failed and will be retried: {error}")
             self._write_error = error
             self._host.set_timer(_STORE, STORE_AGAIN_S, self.store_all)
         elif self._write_error and not self._storing:
             self._host.log(
-                "notice", "the configuration state has now been stored on disk, after earlier write failures"
+                "notice", "the cluster configuration has now been stored on disk, after earlier write failures"
             )
             self._write_error = ""
 
@@ -310,13 +317,13 @@ class ChangeStore:
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Apply the stored configuration that is marked active to the daemon, and write it to corosync.conf.
+        """Make the daemon use the configuration `ledger.active`, and write that configuration to corosync.conf.
 
-        This store must have the parsed configuration in its cache, for example from `parse_change`. If the new settings
-        require a restart, the daemon shuts down.
+        The configuration must have been parsed first, for example by `parse_change`. If the new settings require a
+        restart, the daemon shuts down.
 
-        `key_ring` holds new encryption keys to use and save, or is None. Without new keys, applying the same
-        configuration again does nothing.
+        If `key_ring` is given, also switch to those encryption keys and save them. Do nothing if the configuration is
+        already in use and `key_ring` is None.
         """
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:
@@ -342,7 +349,7 @@ class ChangeStore:
         elif change.kind == "leave":
             reason = "this node has left the cluster"
         else:
-            reason = "this node was taken out of the cluster"
+            reason = "this node was taken out of the cluster's nodelist"
         if change.who and not replaced:
             reason = f"{reason}, as requested by {clipped(change.who)}"
         self._host.shut_down(f"{reason} (configuration version {change.version})")

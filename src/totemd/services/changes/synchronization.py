@@ -146,7 +146,10 @@ class Synchronization:
             self._sync.states[sender] = message
 
     def record_received(self, sender: NodeId, message: Record) -> None:
-        """Handle a RECORD message, which carries the newest corosync.conf. Keep it if this node is out of date."""
+        """Receive the newest corosync.conf, which one member multicasts while a new ring synchronizes.
+
+        The message is ignored unless this node's own copy is out of date.
+        """
         sync = self._sync
         if sync is None or len(sync.states) < len(sync.members):
             return
@@ -206,7 +209,7 @@ class Synchronization:
             key_ring = self._environment.open_box(target.current)
         except BadPacket as error:
             self._host.log(
-                "err", f"cannot read the encryption keys in configuration version {target.current.version}: {error}"
+                "err", f"the key change in configuration version {target.current.version} cannot be applied: {error}"
             )
             return
         if key_ring is not None:

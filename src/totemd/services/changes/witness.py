@@ -21,7 +21,10 @@ def witness_problem(old: Configuration, new: Configuration, members: Collection[
     absent = ", ".join(str(nodeid) for nodeid in voters if nodeid not in members)
     if after is None:
         if before is not None and absent and new.voter_keys != present:
-            return f"removing the witness needs both nodes, but node {absent} is not in the ring; start or remove it"
+            return (
+                f"removing the witness needs both nodes, but node {absent} is not in the ring; "
+                "start that node, or remove that node from the cluster"
+            )
     elif before is None:
         if len(voters) != 2 or sum(old.votes.values()) != 2 or new.voter_keys != voters:
             return (
@@ -35,8 +38,8 @@ def witness_problem(old: Configuration, new: Configuration, members: Collection[
     elif dropped := [nodeid for nodeid, key in present.items() if new.voter_keys.get(nodeid) != key]:
         # That node could become the holder before it learns of the commit, and would then never release the vote.
         return (
-            f"cannot remove the vote or change the public key of running node {dropped[0]} in a cluster with a "
-            "witness; stop that node first, or run `totemctl cluster witness remove`"
+            f"node {dropped[0]} must keep its vote and public key while it is running, or it could acquire the "
+            "witness's vote and never release it; stop that node first, or run `totemctl cluster witness remove`"
         )
     return None
 

@@ -20,5 +20,5 @@ class LiveKeys:
         self.read = read
 
     def concern(self, prefix: str) -> bool:
-        """Return whether a cmap query for the keys under `prefix` could match any key that this object computes."""
+        """Return whether a cmap query for the keys under `prefix` could match any key under `self.prefix`."""
         return prefix.startswith(self.prefix) or self.prefix.startswith(prefix)

@@ -262,7 +262,10 @@ class Cmap:
         return entry.value
 
     def retry_pending(self) -> bool:
-        """Send a new config_version that could not be queued. Return True if nothing is left to send."""
+        """Retry announcing this node's new config_version to the members, if the announcement is still unsent.
+
+        Return True if nothing is left to send.
+        """
         if not self._version_unsent:
             return True
         if self._host.sync_in_progress:

@@ -101,7 +101,9 @@ class Statistics:
         """
         if key.startswith(CLEAR_PREFIX):
             raise ServiceError(
-                Code.NOT_SUPPORTED, f"cannot delete {key}; to clear statistics, set this key to any value instead"
+                Code.NOT_SUPPORTED,
+                f"cannot delete {key}: stats.clear.NAME keys are triggers; "
+                "writing any value to one resets the NAME statistics",
             )
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
 

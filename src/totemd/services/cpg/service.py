@@ -6,12 +6,13 @@ member of a new ring announces its processes:
 
     sync_init      drop earlier announcements; note which nodes have stayed since the last completed synchronization
     sync_process   multicast a down list (for corosync's logs), then join lists, unless there is nothing to announce
-    sync_activate  remove lost nodes' processes (nodedown), add announced ones (nodeup), remove the rest (procdown)
+    sync_activate  remove lost nodes' processes (nodedown), add announced processes (nodeup),
+                   remove processes that their node no longer announces (procdown)
 
 Two things differ from corosync, though other nodes cannot tell:
 
 - A node counts as lost if any transitional configuration since the last completed synchronization lacked it.
-  corosync checks only the latest. So a pid that a restarted node reuses is treated as a new process.
+  totemd thus sees a new process even if a restarted node reuses a pid. corosync checks only the latest configuration.
 - If a client dies and its leave message cannot be queued, the join lists omit it.
 """
 
@@ -361,7 +362,8 @@ class Cpg:
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:
         """Return the local clients that should get a message from node `sender` to `group`.
 
-        Return None if the message must be dropped: the group has local clients, but no member on node `sender`.
+        Return None if there are such clients but the message must be dropped, because no process on `sender` has joined
+        the group.
         """
         hearers = self._local.hearers(group)
         if hearers and not self._table.node_in_group(group, sender):

@@ -111,7 +111,7 @@ def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
         # msgpack raises many exception types, and missing or mistyped fields raise the usual built-in ones.
         raise BadPacket(
             _DROP_REASON,
-            text=f"invalid cluster history event: cannot decode the event: {type(error).__name__}: {error}"[:200],
+            text=f"cannot decode a cluster history event: {type(error).__name__}: {error}"[:200],
         ) from None
     return HistoryEvent(node, number, float(time), kind, tuple(nodes), text, details)
 

@@ -30,8 +30,8 @@ _DEPARTURE_TEXTS: Final = {
     Departure.SILENT: ("{nodes} is unreachable", "{nodes} are unreachable"),
     Departure.CUT_OFF: ("{nodes} is cut off", "{nodes} are cut off"),
     Departure.QUARANTINED: (
-        "{nodes} is quarantined: its links stalled the ring",
-        "{nodes} are quarantined: their links stalled the ring",
+        "{nodes} is quarantined: kept out of the ring because its network faults disrupted ring traffic",
+        "{nodes} are quarantined: kept out of the ring because their network faults disrupted ring traffic",
     ),
 }
 

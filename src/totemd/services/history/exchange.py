@@ -108,7 +108,8 @@ class Exchange:
         """Prepare to compare this node's event history with that of the other members of a new ring.
 
         Normally each member multicasts a summary of its stored events. This node sends nothing if all members already
-        have its summary. Members that are known to have identical histories send one summary between them.
+        have its summary. If several members are known to have identical histories, the one with the lowest id sends a
+        summary on behalf of them all.
         """
         if change.kind is MembershipKind.TRANSITIONAL:
             self._transitional = change.members

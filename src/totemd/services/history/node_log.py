@@ -124,7 +124,11 @@ def entry_of(node: NodeId, item: Any) -> Entry:
 def unpacked(data: object) -> Any:
     """Decode msgpack data. Raise BadPacket if it is invalid."""
     if type(data) is not bytes:
-        raise BadPacket("bad history", f"invalid history data: expected bytes, got {type(data).__name__}")
+        raise BadPacket(
+            "bad history",
+            text=f"a stored or received part of the cluster event history is malformed: "
+            f"expected bytes, got {type(data).__name__}",
+        )
     try:
         return msgpack.unpackb(data, max_ext_len=0, strict_map_key=False)
     except Exception as error:

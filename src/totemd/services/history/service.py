@@ -34,7 +34,7 @@ def own_file(nodeid: NodeId) -> str:
 
 
 def others_file(nodeid: NodeId) -> str:
-    """Return the name of the state file that holds this node's copy of the other nodes' history events."""
+    """Return the name of the state file in which the local node, `nodeid`, keeps other nodes' history events."""
     # Writes to this file are delayed, because events lost in a crash can be fetched from the other nodes again.
     return f"history_{nodeid}_others"
 

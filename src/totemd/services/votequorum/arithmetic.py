@@ -10,16 +10,16 @@ Other setups can lead to split brain:
   raises E, but the raised E survives a restart only with expected_votes_tracking.
 - Changes at run time: the operator lowers E, or changes a node's votes, in one partition. Other partitions do not learn
   of the change until they merge.
-- two_node: a single vote makes a partition of one or two nodes quorate, so fencing must decide. Nodes that start
-  separately stay inquorate only with wait_for_all, which two_node enables by default.
+- two_node: one vote is enough for quorum. After a split both nodes are quorate, and fencing must stop one of them.
+  Nodes that start separately stay inquorate only with wait_for_all, which two_node enables by default.
 - auto_tie_breaker without wait_for_all: after several membership changes, two partitions with half of the votes each
   can disagree on which node breaks the tie. A node that was cut off earlier remembers an older tie breaker, and a
   restarted node remembers none. If several tie breaker nodes are listed, each partition may rely on a different one.
 - last_man_standing, even with wait_for_all: nodes that were cut off before E was lowered still use the old E. They can
   merge with nodes that were lost later, and form a majority of the old E.
-- allow_downscale: the risk is the same as with last_man_standing. Clean exits lower E according to the number of nodes,
-  but never below the configured value. E then omits nodes that were cut off at the time, and nodes that left and return
-  in another partition.
+- allow_downscale: the risk is the same as with last_man_standing. When a node shuts down cleanly, E drops to the number
+  of voters still present, but never below the configured value. E then omits the nodes that have left or were cut off.
+  Those nodes may later form a quorate partition of their own.
 - A quorum device, with or without master_wins: the device wrongly votes for both partitions at once.
 
 These cases are safe:

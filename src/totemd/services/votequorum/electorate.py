@@ -150,8 +150,10 @@ class Electorate:
 
     @property
     def unsure_of_ties(self) -> bool:
-        """Whether auto_tie_breaker could pick different winners on different nodes, because their corosync.conf
-        files differ.
+        """Whether the nodes might disagree on which partition wins a tie under auto_tie_breaker.
+
+        The winner depends on the nodelist and the quorum options. So this is true if auto_tie_breaker may be in use
+        while those settings are not known to be the same on all nodes.
         """
         # This includes the case that the option was recently turned off here: other nodes may still have it on.
         return not self.agreed and (self.settings.breaks_ties or self.broke_ties)

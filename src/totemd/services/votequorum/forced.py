@@ -47,7 +47,10 @@ class Forced:
 
 
 class Owner(Protocol):
-    """The part of the votequorum service that is needed to end an operator's override of the expected votes."""
+    """The interface through which this module calls the votequorum service, its owner.
+
+    The calls restore the configured expected votes when an operator's override ends.
+    """
 
     @property
     def electorate(self) -> Electorate: ...
@@ -105,9 +108,9 @@ class ForcedExpectation:
 
     @property
     def reported(self) -> Forced | None:
-        """The expected votes that an operator has forced, for status output; None if they are not forced.
+        """The operator's override of the expected votes, for status output, or None if there is no override.
 
-        This includes a value that was lowered without a time limit.
+        An override can be temporary or indefinite; both kinds are reported.
         """
         if self._until is not None:
             return self.now
@@ -194,7 +197,7 @@ class ForcedExpectation:
         """End an operator's temporary override of the expected votes if it is no longer needed.
 
         For example, an override from 5 down to 3 ends once corosync.conf itself expects 3 votes or fewer. Call this
-        whenever the expected votes may have changed, at run time or in corosync.conf.
+        after any event that may affect the expected votes, such as a reload.
         """
         if self._until is not None and _is_redundant(self._owner.electorate, lowered=self._lowered):
             self._end("the expected votes in corosync.conf now make the forced value unnecessary")
@@ -217,8 +220,8 @@ class ForcedExpectation:
         self._lowered = expected < configured
         self._original_members = frozenset(electorate.members)
         text = f"expected votes forced to {expected} instead of {configured} for {seconds} s"
-        risk = "; nodes outside this partition may also have quorum" if self._lowered else ""
-        self._host.log("warning", text + risk)
+        risk = "with the expected votes lowered, nodes outside this partition may also have quorum"
+        self._host.log("warning", f"{text}; {risk}" if self._lowered else text)
         self._end_in(seconds)
 
     def _end(self, why: str) -> None:

@@ -40,9 +40,10 @@ It is sent in the `nodeid` field of votequorum's RECONFIGURE message.
 def enter_configuration(
     electorate: Electorate, members: tuple[NodeId, ...], stayed: tuple[NodeId, ...] | None = None
 ) -> Electorate:
-    """Return the quorum state for a new ring of `members`, with all other nodes marked as dead.
+    """Return the quorum state at the start of a new ring. Nodes outside `members` are marked as dead.
 
-    `stayed` lists the members that were also in this node's previous ring; None means all of them.
+    `stayed` lists the members that were also in this node's previous ring; None means all members. With
+    auto_tie_breaker, members outside `stayed` also count as dead until they announce their votes.
     """
     here = {electorate.own_nodeid, *members}
     if stayed is not None and electorate.settings.tie_breaker is not TieBreaker.NONE:

@@ -125,10 +125,10 @@ class VoteQuorum:
         """Create the votequorum service.
 
         - `keys_changed` is called when the runtime.votequorum cmap keys may have changed.
-        - `listed` maps node ids to their votes in corosync.conf. These take precedence over the votes that nodes
-          announce. Pass None unless totemd replicates corosync.conf.
-        - `unlisted_votes(members)` returns the total votes of the nodes that `members` have in their nodelists, but
-          that the local nodelist lacks.
+        - `listed` is None if corosync.conf is maintained by hand. Otherwise it maps node ids to their configured votes,
+          which override the votes that nodes announce.
+        - `unlisted_votes(members)` returns the total votes of the nodes that are missing from the local nodelist. It
+          finds those nodes in the nodelists of `members`.
         """
         self._host = host
         self._keys_changed = keys_changed
@@ -223,12 +223,13 @@ class VoteQuorum:
             self._recount()
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the members in `granted` towards quorum. None means all members.
+        """Limit which members' votes count towards quorum, so that no vote counts in two rings at once.
 
-        - `granted`: the members that currently promise not to vote in a ring without this node.
-        - `withheld`: the members that are still bound by such a promise to a node that has left the ring.
+        To that end, each member gives the others a lease: a time-limited promise not to vote in a ring without them.
 
-        As an exception, `withheld` members count too if two partitions could be quorate anyway, as with two_node.
+        - `granted`: the members from which this node holds a lease, or None for all members. Their votes count.
+        - `withheld`: the members whose lease to a departed node has not expired yet. Their votes count only if the
+          settings allow two quorate partitions anyway, as two_node does.
         """
         self._granted, self._withheld = granted, tuple(withheld)
         if self._update_lease_state():
@@ -723,7 +724,10 @@ class VoteQuorum:
         self._adopt(recalculate(replace(self._electorate, expected_barrier=barrier), allow_decrease=True))
 
     def configured_expected_message(self) -> bytes:
-        """Return the message that resets all members to the configured expected votes."""
+        """Return the message that ends an operator's override of the expected votes on all members.
+
+        The message carries the value to restore, which this node computes from the members' corosync.conf files.
+        """
         self._expected_in_flight = self._host.nodeid, self._expected
         return encode_reconfigure(Reconfigure(BY_FILES, self._expected, RECONFIGURE_EXPECTED_VOTES))
 
