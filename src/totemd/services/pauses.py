@@ -95,7 +95,7 @@ class Pauses:
         seconds = min(seconds, PAUSE_MAX_S)
         self._host.log(
             "notice",
-            f"node {sender} announced a planned stall (`totemctl pause`); "
+            f"node {sender} announced a pause (`totemctl pause`); "
             f"the ring will wait up to {seconds} s before declaring the node failed",
         )
         self._ring.expect_silence(sender, seconds, self._host.now)

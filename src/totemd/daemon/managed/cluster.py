@@ -180,7 +180,7 @@ class ClusterFront:
             witness = self.configuration.quorum.witness
             if witness is None:
                 raise OperatorError("this cluster has no witness")
-            what = f"removal of the witness at {witness.address} from the cluster"
+            what = f"the witness at {witness.address} is removed"
             outcome = await self._proposer.propose("edit", lambda base: drop_witness(base.text), who=who, what=what)
             self._check_accepted(outcome)
             return {"id": witness.ident.hex(), "address": witness.address, "version": outcome.version}

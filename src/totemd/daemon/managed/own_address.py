@@ -82,7 +82,7 @@ class AddressSearch:
             store_provisional(self._state_dir, change)
             if change.nodeid == self._configuration.local.nodeid:
                 self._tell(
-                    f"the local node's address was changed to {change.new} in version {answer.version} "
+                    f"this node has the new address {change.new} in version {answer.version} "
                     "of the cluster's configuration; totemd will use the new address"
                 )
 

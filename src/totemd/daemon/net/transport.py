@@ -95,9 +95,7 @@ class Transport:
                 self._switch_address()
             except MachineError as error:
                 # The old sockets stay in use until `reopen` succeeds.
-                self._log_rate_limited(
-                    "warning", "TOTEM", f"cannot send to the other nodes from this node's new address: {error}"
-                )
+                self._cannot_send("the other nodes from this node's new address", str(error))
         self._configure_links()
 
     @property

@@ -119,7 +119,7 @@ class WitnessEnroller:
         self._invitations.tickets.use(ticket.digest, hello.witness_id)
         await self._invitations.store()
         who = f"ticket {ticket.ident} of node {self._node.nodeid}"
-        what = f"addition of the witness at {hello.address} to the cluster"
+        what = f"the witness at {hello.address} is added"
         outcome = await self._proposer.propose("edit", compose, who=who, what=what)
         if outcome.undecided:
             return Refused("busy", (explained(outcome, self._name_of),))

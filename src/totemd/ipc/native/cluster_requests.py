@@ -33,7 +33,7 @@ def not_managed(then: str) -> ServiceError:
 
 def describe_caller(services: Services, client: Client) -> str:
     """Describe who made a request, for the configuration history: "uid 0 on node 1" or "token NAME on node 1"."""
-    who = f"token {client.token_name}" if client.token_name else f"uid {client.credentials.uid}"
+    who = f"API token {client.token_name}" if client.token_name else f"uid {client.credentials.uid}"
     return f"{who} on node {services.node.nodeid}"
 
 

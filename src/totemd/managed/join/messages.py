@@ -244,7 +244,7 @@ def _fields(message: Message) -> dict[str, Any]:
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise BadPacket(_INVALID_MESSAGE, text=f"a binary field must have {size} bytes")
+        raise BadPacket(_INVALID_MESSAGE, text=f"a message field must contain {size} bytes of binary data")
     return value
 
 
@@ -259,7 +259,7 @@ def _octets_up_to(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) > size:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"a binary field must have at most {size} bytes",
+            text=f"a message field must contain up to {size} bytes of binary data",
         )
     return value
 
@@ -268,7 +268,7 @@ def _text(value: object, size: int = TEXT_MAX) -> str:
     if type(value) is not str or len(value) > size:
         raise BadPacket(
             _INVALID_MESSAGE,
-            text=f"a text field must have at most {size} characters",
+            text=f"a message field must contain a string of up to {size} characters",
         )
     return value
 

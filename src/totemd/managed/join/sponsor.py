@@ -72,10 +72,9 @@ class ClusterView(Protocol):
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
         """Prepare a connectivity test between the joining node at `address` and the online members.
 
-        Return the test parameters for the node, and the expected HMACs. Each member puts an HMAC in its reply, and the
-        node reports the HMACs to prove that the replies arrived.
+        Return the test parameters for the node, and the HMACs expected for link 0. Each member puts an HMAC in its
+        reply, and the node reports the HMACs to prove that the replies arrived.
         """
-        # The returned HMACs are those for link 0.
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
         """Return the HMACs that the joining node at `address` must report to pass the connectivity test `order`.
@@ -259,7 +258,7 @@ class Sponsor:
                 return f"node {nodeid} ({name}) at {address} did not complete its join"
             return f"node {nodeid} ({name}) joins, from {address}"
         if self._state is _SponsorState.WITHHOLDING:
-            return f"node {nodeid} ({name}) gives up its extra votes one by one, to be safely replaced by {address}"
+            return f"node {nodeid} ({name}) loses a vote before it is replaced by the host at {address}"
         return f"node {nodeid} ({name}) is replaced, from {address}"
 
     def committed(self) -> list[SponsorAction]:

@@ -68,7 +68,7 @@ class Rounds:
 
     @property
     def last_was_answered(self) -> bool:
-        """Whether the peer's daemon answered the most recent test of basic connectivity."""
+        """Whether the peer's daemon answered the latest batch of pings. Only small pings to its ring port count."""
         return bool(self._rounds and self._rounds[-1].answered & SMALL)
 
     def shows_fault(self, now: float) -> bool:

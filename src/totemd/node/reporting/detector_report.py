@@ -93,10 +93,7 @@ def missing_grants(core: Core, now: float) -> str | None:
         withhold = "withholds its vote" if len(others) == 1 else "withhold their votes"
         parts.append(f"{listed(others)} {withhold} ({_WHY_WITHHELD})")
     if lapsed := tuple(sorted(set(held.members) - counted - held.withheld)):
-        parts.append(
-            f"{listed(lapsed)} did not confirm ring membership in time, and unconfirmed votes do not count towards "
-            "quorum"
-        )
+        parts.append(f"{listed(lapsed)} did not renew the quorum lease in time, and votes without a lease do not count")
     return "; ".join(parts) or None
 
 

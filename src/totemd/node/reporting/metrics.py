@@ -180,10 +180,10 @@ METRICS: Final = (
     ),
     _ring(
         "token_loan_tx",
-        "times this node lent the token so that another could send without waiting for a rotation",
+        "times this node lent the token, or returned it after borrowing it",
         mapped=False,
     ),
-    _ring("token_loan_rx", "times this node borrowed the token to send without waiting for a rotation", mapped=False),
+    _ring("token_loan_rx", "times this node borrowed the token, or got it back after lending it", mapped=False),
     _ring(
         "token_return_rx",
         "times this node got the token back after lending it to a node with messages to send",

@@ -404,11 +404,11 @@ def history_warnings(
     for nodeid, verdict in sorted(envelope.refusals.items()):
         if not context.in_ring(nodeid):
             reason = refusal_sentence(f"node {me}", verdict.text)
-            text = f"node {nodeid} refuses to let node {me} join: {reason}; to fix this: {verdict.remedy}"
+            text = f"node {nodeid} refuses to let node {me} join: {reason}; to do: {verdict.remedy}"
             yield RingWarning("refused", (me,), text)
     excluded = mtu_exclusion.status()
     if excluded is not None:
-        text = f"node {me} is excluded from the ring: {excluded['text']}; to fix this: {excluded['remedy']}"
+        text = f"node {me} is excluded from the ring: {excluded['text']}; to do: {excluded['remedy']}"
         yield RingWarning("kept out", (me,), text)
 
 

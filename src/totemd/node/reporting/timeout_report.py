@@ -24,7 +24,7 @@ def failure_timeout_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingW
     nodes = tuple(sorted(nodeid for nodeid, silence in silences.items() if silence == wanted[-1]))
     others = " or ".join(f"{silence:g} s" for silence in wanted[:-1])
     text = (
-        f"the timeout for declaring a silent node dead is {wanted[-1]:g} s on node {', '.join(map(str, nodes))} "
+        f"the failure timeout is {wanted[-1]:g} s on node {', '.join(map(str, nodes))} "
         f"but {others} on other nodes, and the ring uses the longest; set the same totem.silence on all nodes"
     )
     yield RingWarning(SILENCE, nodes, text)

@@ -71,7 +71,7 @@ class LocalReplica:
 
     @property
     def permits_release(self) -> bool:
-        """Whether the other node of a two-node cluster has every file write that this node accepted alone.
+        """Whether the other node is known to have every file write that this node accepted alone.
 
         To write alone, a node acquires the vote of the witness (a tie-breaking server). It must keep that vote until
         this property is true.
