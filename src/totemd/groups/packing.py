@@ -1,7 +1,7 @@
 """Packs outgoing messages into ring packets (protocol/, chapter "Groups").
 
-Small messages share a packet, and large ones are fragmented. Three rules waste some space in packets, but ensure that a
-membership change never loses a message:
+Small messages share a packet, and large ones are fragmented. Three rules waste some space in packets, but ensure that
+packing never causes the loss of a message during a membership change:
 
 - All fragments of a message are queued at once. The ring uses a separate send queue during service synchronization, and
   a message must not be split between two queues.

@@ -26,7 +26,7 @@ class Cipher(Protocol):
     """The interface for encrypting and authenticating knet datagrams."""
 
     def close(self, data: bytes, /) -> bytes:
-        """Encrypt and sign a plaintext packet, and return the datagram to send.
+        """Encrypt and authenticate a plaintext packet, and return the datagram to send.
 
         The method is named `close` because it is the inverse of `open`, which decrypts.
         """

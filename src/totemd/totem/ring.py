@@ -252,8 +252,8 @@ class Ring:
     def note_release(self, join: Join, now: float) -> None:
         """Handle a join or leave message from a node that is not allowed in the ring. Call this instead of `receive`.
 
-        The message matters only if its sender is leaving or lists this node as failed. Such a sender no longer relies
-        on this node for quorum, so the next ring can form without waiting for the sender to time out.
+        The message matters only if its sender is leaving, or is still a member and lists this node as failed. Such a
+        sender no longer counts this node's vote, so the next ring can form without waiting for the sender to time out.
         """
         core = self._core
         core.now = now
@@ -346,6 +346,8 @@ class Ring:
 
         A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know
         how long to wait for its old leases to expire.
+
+        The bound is the failure timeout plus any planned pause (`totemctl pause`); it excludes the renewal margin.
         """
         self._core.now = now
         grants.bound_stored(self._core, seconds)

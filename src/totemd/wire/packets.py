@@ -687,13 +687,13 @@ def _decode_loan(data: bytes) -> TokenLoan:
     if len(data) < _LOAN_SIZE:
         raise BadPacket(
             "loan truncated",
-            text=f"truncated token handover packet: {len(data)} bytes, expected at least {_LOAN.size}",
+            text=f"truncated token loan packet: {len(data)} bytes, expected at least {_LOAN.size}",
         )
     (_, _, _, _, sender, _, rep, ring_seq, token_seq, seq, base, age_us, lap) = _LOAN.unpack_from(data)
     if lap > Lap.BUSY:
         raise BadPacket(
             "loan with an unknown wish",
-            text=f"malformed token handover packet: the instruction for the token is {lap}, "
+            text=f"malformed token loan packet: the instruction for the token is {lap}, "
             "expected 0 (hold), 1 (rotate once) or 2 (keep rotating)",
         )
     count = min((len(data) - _LOAN_SIZE) // 4, LOAN_WAITING_MAX)

@@ -88,7 +88,7 @@ class Leases:
     def set_watched(self, members: Collection[Member]) -> None:
         """Record `members`, the totemd-files processes that their local totemd will disconnect if they hang.
 
-        Only these processes are trusted to expire their own clients' locks.
+        Only these processes may renew their clients' locks without asking the other nodes.
         """
         # They are the members of the cpg group `totemd.locks`.
         self._watched = frozenset(members)

@@ -446,9 +446,8 @@ class Replica:
             if self.witness.view.ident and len(self.state.copies) == WITNESSED_REPLICAS:
                 raise FileError(
                     "invalid",
-                    "cannot remove either of the two replicas in a cluster with a witness. The witness keeps the "
-                    "shared files writable however long one node is gone. "
-                    "If a node returns with a new disk, its new replica "
+                    "cannot remove either of the two replicas in a cluster with a witness. The node that has the "
+                    "witness's vote can write without the other. If a node returns with a new disk, its new replica "
                     "replaces the old one automatically",
                 )
             if self.committed < self.state.copies_since:

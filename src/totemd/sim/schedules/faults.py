@@ -14,7 +14,7 @@ schedule names each fault with one of these verbs:
     pause                         the process is not scheduled, but its clock runs (SIGSTOP, a stalled host)
     stall                         the host stops together with its monotonic clock (a suspended virtual machine)
     announce                      like stall, after all members were told its maximum duration
-    jump                          the monotonic clock jumps forward
+    jump                          the monotonic clock jumps forward; like CLOCK_MONOTONIC, it never steps back
     drift                         the clock runs faster or slower from now on
     slow                          all processing takes longer for a while
     slowdisk                      the disk is slow

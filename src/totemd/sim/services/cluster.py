@@ -3,14 +3,14 @@
 A simulation's schedule can contain the actions below. S is a service's number. N and NODE are node ids.
 
     service_add S GRACE STOP WATCHDOG NODE FAILBACK
-                                     add or replace S, with a grace period, stop timeout and watchdog timeout in
-                                     seconds; NODE is the preferred node, and FAILBACK is 1 (on) or 0 (off)
-    service_start S NODE             start S, and move it to NODE unless that is 0
-    service_stop S                   stop S
-    service_remove S                 delete S if it is stopped
-    service_takeover S               if the node that ran S is powered off, let another node take over
-    service_erase S                  delete the shared file that records which node runs S
-    service_policy ON NODE           turn maintenance on (1) or off (0), and drain NODE or none (0)
+                                   add or replace S, with a grace period, stop timeout and watchdog timeout in
+                                   seconds; NODE is the preferred node, and FAILBACK is 1 (on) or 0 (off)
+    service_start S NODE           start S, and move it to NODE unless that is 0
+    service_stop S                 stop S
+    service_remove S               delete S if it is stopped
+    service_takeover S             if the node that ran S is powered off, let another node take over
+    service_erase S                delete the shared file that records which node runs S
+    service_policy ON NODE         turn maintenance on (1) or off (0), and drain NODE or none (0)
     service_steady SECONDS         all services must be running, and none may stop for SECONDS
     service_leaves N SECONDS       after SECONDS, all services must be running on other nodes than N
     runner_kill N SECONDS          the runner is killed, and restarts after SECONDS

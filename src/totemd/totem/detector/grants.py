@@ -171,6 +171,8 @@ def bound_stored(core: Core, seconds: float) -> None:
 
     A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know how
     long to wait for its old leases to expire.
+
+    The bound is the failure timeout plus any planned pause (`totemctl pause`); it excludes the renewal margin.
     """
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:

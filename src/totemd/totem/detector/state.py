@@ -49,6 +49,8 @@ class Voting(Protocol):
         A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know
         how long to wait for its old leases to expire.
 
+        The bound is the failure timeout plus any planned pause (`totemctl pause`); it excludes the renewal margin.
+
         The implementation must call `Ring.bound_stored` once the write is durable.
         """
 

@@ -129,7 +129,7 @@ def _evict_unresponsive(core: Core, nodes: list[NodeId]) -> bool:
     contacts = _contact_deadlines(core)
     deaf = [n for n in nodes if contacts.get(n, inf) <= core.now and not evidence.gets_long_timeout(core, n)]
     if deaf:
-        core.log("warning", f"node {_listed(deaf)} has stopped answering this node; continuing without it")
+        core.log("warning", f"node {_listed(deaf)} is running but does not answer this node; continuing without it")
         give_up(core, Cause(CauseKind.NO_ANSWER, tuple(deaf)))
     return bool(deaf)
 

@@ -166,7 +166,6 @@ def _must_renew_leases(core: Core) -> bool:
 
     Each call counts off one of those rotations, so call this exactly once per rotation.
     """
-    # Each call counts down the rotations that remain to be hurried.
     lending, detector = core.lending, core.detector
     slow_s = detector.timing.late_s - detector.timing.rest_s
     was_held_up = detector.guards and core.now - detector.lease.lap_begun_at > slow_s

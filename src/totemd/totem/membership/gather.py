@@ -261,7 +261,7 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """Cancel the quorum lease of the sender of `join`, if the sender has left or has declared this node failed.
+    """Cancel the sender's quorum lease if `join` is a leave, or a member's join that lists this node as failed.
 
     A quorum lease lets a peer count this node's vote for a limited time. A new ring without that peer normally waits
     for the lease to expire, so that the vote never counts twice. Cancelling the lease ends the wait.
