@@ -77,15 +77,15 @@ examples:
 LOCK_EPILOG: Final = """\
 The command receives a fencing token in TOTEMD_LOCK_TOKEN: a number larger than that of any previous holder.
 
-The lock is lost if it cannot be renewed within the --lease time, and a failure or pause of another node can delay
+The lock is lost if it cannot be renewed in time, and a failure or pause of another node can delay
 the renewal. To be safe, set --lease to more than twice the failover time shown by `totemctl status`. In a two-node
-cluster without a witness, losing the other node always loses the lock.
+cluster without a witness, the lock is still lost if the other node stays down.
 
-With a shorter --lease, the lock usually still survives another node's failure, provided that:
-  - all nodes run totemd 0.2.0 or later,
+With a shorter --lease, the lock usually still survives another node's failure or pause, provided that:
+  - all nodes run totemd and totemd-files 0.2.0 or later,
   - heartbeat failure detection is on (no node has totem.silence set to 0),
   - this node reaches a majority of the votes, not counting a quorum device, and
-  - this node reaches half of the replicas of the shared files.
+  - this node reaches at least half of the replicas of the shared files.
 
 This is not guaranteed: packet loss just before the failure can still delay the renewal.
 
@@ -389,32 +389,42 @@ With --json, the output has these keys:
 
 The value of "cause" is one of:
   left         a daemon left the ring cleanly
-  crash        a daemon crashed or was killed
-  hang         a daemon does not answer, although its port is open
+  crash        a daemon crashed, was killed or is not running; its host is up
+  crash_loop   a daemon or its host has crashed repeatedly
+  hang         a daemon does not answer, although its host does
   silence      neither a daemon nor its host answers
   cut          a link between two running nodes is broken
+  link_down    one of several links to a member is down
   isolated     this node has lost contact with all others
-  key          a node uses a different encryption key
-  file         a node's corosync.conf differs or was rejected
+  key          a node has a different encryption key or encryption setting
+  file         a node's corosync.conf differs or was rejected, or the local
+               daemon cannot start with its configuration, key or address
   unseen       a node has not been seen since this daemon started
   refused      other nodes refuse to let this node join
-  mtu          large packets do not get through
+  mtu          large packets do not get through, or the path MTU has dropped
+  firewall     a firewall blocks the ring's packets
+  multicast    unicast works between two nodes, but multicast does not
+  nat          a node's packets do not come from its address in the nodelist
+  delay        the network is too slow
+  flapping     a link keeps failing and recovering
+  duplicate_id, duplicate_address
+               two daemons use one node id, or two hosts use one IP address
   quarantined  another node is kept out of the ring because of bad links
   excluded     this node is kept out of the ring because of bad links
   lease        enough votes are present, but too few nodes confirm theirs
   disk         a node cannot write to its disk
-  loss         the network loses packets
-  overload     a daemon stalled because of high load
+  loss         the network loses packets, or the token is lost repeatedly
+  overload     a daemon stalled under high load, or stalls repeatedly
   frozen       a daemon stalled for a while, with no sign of high load
-  no_quorum    this node has no quorum
+  no_quorum    this node has no quorum, and no more specific cause applies
   stopped      the local daemon was shut down
   no_daemon    the local daemon is not running, for an unknown reason
   unknown      the cause was not found, or a check could not be evaluated
-  back         the cluster is healthy, and a node has rejoined
-  nothing      the cluster is healthy, and the history shows no changes
+  back         no problem was found, and a node has rejoined
+  nothing      no problem was found, and the history shows no changes
 
 The cause can also be the kind of a warning in `totemctl status`, or the id of a failed check of `totemctl health`. In a
-healthy cluster, it can be the kind of the last event in `totemctl history`.""",
+healthy cluster, it can be the kind of the last change in `totemctl history`.""",
     )
     add_file_options(why)
     report = commands.add(

@@ -103,7 +103,8 @@ def _parser() -> argparse.ArgumentParser:
         "--init",
         action="store_true",
         help="if no running node has a replica of the shared files, create a new, empty file system instead of "
-        "waiting for offline nodes. Files on those nodes are not merged in when the nodes return",
+        "waiting for offline nodes. If those nodes return with files, nothing is merged: the cluster uses the "
+        "file system with more online replicas",
     )
     mount = commands.add_parser(
         "mount",

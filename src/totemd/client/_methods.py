@@ -1,7 +1,7 @@
 """Helpers that turn a request builder into a client method with the same parameters and docstring.
 
-The helper `awaited` makes async methods, and the helper `answered` makes blocking methods. For example, writing `status
-= awaited(requests.status)` in a client class lets users call `await client.status()`.
+The helper `awaited` makes async methods, and the helper `answered` makes blocking methods. For example, writing
+`status = awaited(requests.status)` in a client class lets users call `await client.status()`.
 """
 
 from collections.abc import Callable, Coroutine

@@ -135,7 +135,7 @@ _TOTEM_TIMES = tuple(
 )
 
 _TOTEM = (
-    _integer("totem", "version", "not set; this key is required", _RESTART, span=(2, 2)),
+    _integer("totem", "version", "none; this key is required", _RESTART, span=(2, 2)),
     _text("totem", "transport", "knet", _TOGETHER, ("udp", "udpu", "knet")),
     _text("totem", "cluster_name", "none", _TOGETHER),
     _integer("totem", "config_version", "0", _EFFECTIVE, CmapType.U64),
@@ -168,7 +168,7 @@ _TOTEM = (
         _TOGETHER,
         by_commands=True,
     ),
-    _text("totem", "cluster_uuid", "not set; only the pcs tool uses this setting", _EFFECTIVE, by_commands=True),
+    _text("totem", "cluster_uuid", "none; only the pcs tool uses this setting", _EFFECTIVE, by_commands=True),
     _integer("totem", "join_port", "5406", _EFFECTIVE, CmapType.U16, (1, 65535)),
     _text("totem", "ip_version", "ipv4 (udp), ipv6-4 (else)", _TOGETHER, ("ipv4", "ipv6", "ipv4-6", "ipv6-4")),
     _knet("totem", "link_mode", "passive", choices=("passive", "active", "rr"), harmless=("passive",)),
@@ -283,7 +283,7 @@ _NODELIST = (
 )
 
 _REMOVED = (
-    _integer("removed.node", "nodeid", "not set; this key is required", _EFFECTIVE, span=(1, 2**32 - 1)),
+    _integer("removed.node", "nodeid", "none; this key is required", _EFFECTIVE, span=(1, 2**32 - 1)),
     _text("removed.node", "name", "none", _EFFECTIVE),
     _text("removed.node", "uuid", "none", _EFFECTIVE),
     _integer("removed.node", "version", "0", _EFFECTIVE, CmapType.U64),
@@ -345,7 +345,7 @@ _LOGGING = (
     _ignored("logging", "function_name", "off", _FORMAT_NOTE, choices=_ON_OFF, harmless=("off",)),
     _ignored("logging", "blackbox", "on", "totemd keeps no blackbox", choices=_ON_OFF, harmless=("off",)),
     *_LOG_OUTPUT,
-    _text("logging.logger_subsys", "subsys", "not set; this key is required", _EFFECTIVE),
+    _text("logging.logger_subsys", "subsys", "none; this key is required", _EFFECTIVE),
 )
 
 _CGROUP_NOTE = "totemd never moves itself to another cgroup; to choose its cgroup, set Slice= in its systemd unit"

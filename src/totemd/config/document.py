@@ -121,7 +121,9 @@ class Document:
         """
         if not self._running:
             raise error
-        text = f"{error.text}. The running daemon tolerates this error, but cannot be restarted with this file"
+        text = (
+            f"{error.text}. The running daemon continues with fallback values, but cannot be restarted with this file"
+        )
         self.warn(ConfigWarning(error.file, error.line, error.key, text))
 
     def _read(self, root: Section) -> None:

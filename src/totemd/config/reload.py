@@ -82,7 +82,7 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     links = _links_in_force(old.transport, new.transport)
     if links and links[-1].port > PORT_MAX:
         text = (
-            f"link {links[-1].number} would need port {links[-1].port} (mcastport plus the link number), "
+            f"link {links[-1].number} would need port {links[-1].port} (derived from mcastport), "
             f"but the highest port is {PORT_MAX}. A reload cannot change mcastport from {old.transport.port}; "
             "restart with a lower mcastport, then add links"
         )

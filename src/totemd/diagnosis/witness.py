@@ -21,7 +21,9 @@ def spare_votes(status: Status) -> int:
 def standby_note(status: Status) -> str:
     """Return the text to append to a vote count if the witness is ready to break a tie; otherwise ""."""
     return (
-        "; the witness adds its vote only if a node fails" if status.witness and status.witness.state == "ready" else ""
+        "; the witness adds its vote only if a node fails or is cut off"
+        if status.witness and status.witness.state == "ready"
+        else ""
     )
 
 

@@ -54,8 +54,8 @@ examples:
         "--token-ms",
         metavar="M",
         type=number(100, "timeout"),
-        help="set the token timeout (totem.token), and declare an unreachable node failed after this many ms. By "
-        "default, heartbeats detect a failed node after 1 s (5 s in virtual machines)",
+        help="token timeout (totem.token) in ms, which also determines when an unreachable node is declared failed. "
+        "By default, heartbeats detect a failed node after 1 s (5 s in virtual machines)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="only print the new cluster's corosync.conf")

@@ -67,7 +67,7 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
         elif status.witness is not None:
             yield "Forcing quorum bypasses the witness, and does not make the shared files writable."
             yield "Instead of forcing quorum, you can make a reachable witness vote for this node."
-        yield "For details: totemctl cluster witness takeover --help"
+            yield "For details: totemctl cluster witness takeover --help"
     yield f"The override ends after {_duration(seconds)}, or earlier if regular quorum returns or a daemon restarts."
     yield f"When the override ends, expected votes revert to {configured}."
     yield "To remove a node permanently: totemctl cluster remove NODE."

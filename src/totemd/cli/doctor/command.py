@@ -339,8 +339,8 @@ def _check_snooping(
     """Check that multicast still works after the IGMP snooping timeout, when a switch may stop forwarding it.
 
     The check passes if the ring has been stable for longer than the timeout. It also passes if the multicast test of
-    `totemctl doctor` still received packets after the timeout. That test ran for `lasted_s` seconds with the nodes in
-    `peers`.
+    `totemctl cluster doctor` still received packets after the timeout. That test ran for `lasted_s` seconds with the
+    nodes in `peers`.
     """
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s

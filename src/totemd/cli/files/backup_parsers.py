@@ -95,8 +95,8 @@ example:
 Other clients see all imported files appear at once, unless the command warns that the upload is not atomic. If the
 import is interrupted, run the same command again.
 
-Files under private/ are secrets: by default only root can read them. In Proxmox's config.db, its priv/
-directory is renamed to private/, and nodes/N/priv/ to private/nodes/N/.
+Files under private/ are secrets: by default only root can read them. When you import Proxmox's config.db, priv/
+becomes private/, and nodes/N/priv/ becomes private/nodes/N/.
 
 {EXIT}
 

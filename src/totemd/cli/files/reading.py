@@ -26,9 +26,9 @@ READ_ONLY: Final = 2
 _LETTERS: Final = {"file": "-", "directory": "d", "link": "l"}
 
 _WITNESS_STATES: Final = {
-    "ready": "the witness is ready: both replicas are up to date, and the files will stay writable if one node fails",
+    "ready": "ready; both replicas are up to date, and the files will stay writable if one node fails",
     "alone": "the witness lets this node write without the other node, so new writes may be on this node's disk only",
-    "pending": "the witness is not ready: it has not yet recorded that both replicas are up to date",
+    "pending": "not ready; the witness has not yet recorded that both replicas are up to date",
     "upgrade": "the witness cannot keep the shared files writable after a node failure until totemd-files is "
     "upgraded and restarted on all nodes",
 }

@@ -89,7 +89,7 @@ def remove(arguments: Namespace) -> int:
             try:
                 _wait(arguments, admin, admin.stop(name))
             except Refused as error:
-                error.message = f"{name} was not removed, because the attempt to stop it failed: {error.message}"
+                error.message = f"{name} was not removed, because it must stop first: {error.message}"
                 raise
         removal = admin.remove(name)
         text = f"Removed service {name}." if removal.changed else f"There is no service {name!r}."

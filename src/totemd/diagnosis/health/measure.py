@@ -221,4 +221,4 @@ def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Observat
         return Observation(
             Outcome.PASSED, "earlier writes to the shared files are all committed (no test write was sent)"
         )
-    return _timed_out("a pending write to the shared files was not committed", timeout_s)
+    return _timed_out("a pending write was not committed", timeout_s)

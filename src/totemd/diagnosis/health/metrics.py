@@ -149,7 +149,7 @@ GAUGES: Final = (
     _of_store("totemd_files_replicas_offline", "number of offline replicas", lambda store: len(store.offline)),
     _of_replicas(
         "totemd_files_replica_lag",
-        "number of changes to the shared files that the node has yet to write to its disk",
+        "number of changes to the shared files by which the node's disk is behind the most current replica",
         _lag,
     ),
     _of_replicas(
