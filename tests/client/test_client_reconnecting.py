@@ -4,7 +4,9 @@ import selectors
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import anyio
 import pytest
@@ -133,9 +135,9 @@ def test_groups_are_joined_once_the_members_have_synchronized(client: BlockingCl
         second.on("cpg_join", FakeRefusal("try_again", "synchronizing"))
         assert [type(group.next_event(5.0)) for _ in range(2)] == [MembersChanged, DaemonRestarted]
         assert group.next_event(0.01) is None
-        client._timeout_s = 0.01
-        closed.close()
-        client._timeout_s = 5.0
+        # Shorten only the wait for the reconnection. A short timeout for replies would drop the connection under load.
+        with patch.object(client, "call", partial(client.call, timeout_s=0.01)):
+            closed.close()
         second.handlers["cpg_join"] = join
         second.connections[-1].event(0, "ready", {})
         assert isinstance(group.next_event(5.0), MembersChanged)
