@@ -52,7 +52,7 @@ mkdir /root/totemd
 cd /root/totemd
 tar --create --directory=/lab/source --exclude=./.venv* --exclude=./.git --exclude=./build \
     --exclude=./.*_cache --exclude=./.hypothesis --exclude=__pycache__ . | tar --extract
-PIP_NO_INDEX=1 PIP_FIND_LINKS=/lab/out/wheels make install PYTHON={PYTHON}
+PIP_COMPILE=false PIP_NO_INDEX=1 PIP_FIND_LINKS=/lab/out/wheels make install PYTHON={PYTHON}
 totemd --version | grep "plain Python: "
 totemctl replace-corosync
 apt-get install --yes --no-install-recommends {" ".join(OF_CLUSTERS)} pcs
