@@ -47,7 +47,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
 from totemd.client.errors import TotemdClientError
-from totemd_lab.copies import PR_SET_PDEATHSIG
+from totemd_lab.fork_server import PR_SET_PDEATHSIG
 from totemd_lab.places import LabError
 from totemd_sick.cases import GRACE_S, Case, Limits, Result
 from totemd_sick.plan import sweep
