@@ -465,7 +465,7 @@ def test_one_user_cannot_take_all_connections(lonely, files, as_user, monkeypatc
 
 
 def test_secrets_require_an_encrypted_ring(files, tmp_path):
-    with pytest.raises(Refused, match=r"set totem\.secauth"):
+    with pytest.raises(Refused, match=r"turn on totem\.secauth"):
         files.make_directory("/private")
     (tmp_path / "sealed").mkdir()
     with LonelyFiles(tmp_path / "sealed", sealed=True) as lonely, open_files(lonely.socket) as sealed:
