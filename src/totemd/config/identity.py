@@ -122,7 +122,9 @@ def _check_not_removed(document: Document, removed: Sequence[RemovedNode], overr
 def _read_tombstone(table: Table) -> RemovedNode:
     nodeid = table.number("nodeid")
     if nodeid is None:
-        raise table.error("nodeid", "the node id is missing; every entry in the 'removed' section must have one")
+        raise table.error(
+            "nodeid", "the node id is missing; every former node listed in the section 'removed' must have one"
+        )
     return RemovedNode(
         nodeid=nodeid,
         name=table.text("name") or None,

@@ -148,8 +148,8 @@ RULES: Final = (
         lambda path: path.prohibited or (_is_one_way(path) and path.port_closed),
         "Totem packets to {who} are rejected by a firewall",
         _OPEN_PORT,
-        "the firewall may be on the node's host or on a router; "
-        "an IP address conflict could also be sending the packets to the wrong host",
+        "the firewall that rejects the packets may be on the destination node or on a router along the way. "
+        "It is also possible that another host has taken that node's IP address and is rejecting them",
     ),
     Rule(
         "multicast",

@@ -158,8 +158,9 @@ class NodeVoting:
         def stored(error: str | None) -> None:
             if error is not None:
                 text = (
-                    f"the restart delay ({BOUND_FILE}) was not saved: {error}; "
-                    "after a restart, two partitions may briefly both count this node's vote towards quorum"
+                    f"cannot write the state file {BOUND_FILE}: {error}. "
+                    "The file tells this node how long to withhold its quorum vote after a restart. "
+                    "If the node votes too early, two partitions may briefly both count its vote"
                 )
                 self._context.log("err", "TOTEM", text)
             self._note_stored(min(milliseconds / 1000, self._asked_s))
@@ -179,10 +180,10 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._shorten_restart_wait)
 
     def _shorten_restart_wait(self) -> None:
-        """Lower the restart delay that is saved on disk, if the ring's current timeouts allow a shorter one.
+        """Shorten the time for which this node withholds its vote after a restart, if the ring's timeouts allow it.
 
-        Other nodes count a crashed node's vote until a timeout expires. A restarted node waits out the delay before it
-        votes, so that its vote never counts in two partitions.
+        Other nodes count a crashed node's vote until a timeout expires. Without the wait, that vote could count in two
+        partitions. The waiting time is saved on disk.
         """
         # A restarted node waits for the stored duration before its vote counts, so a lower value shortens that wait.
         needed_s = self._ring.needed_bound_s(self._context.now)

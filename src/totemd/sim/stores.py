@@ -180,7 +180,8 @@ class FileChecker:
             late = [other.nodeid for other in store.companions() if other.replica.state.version < version]
             if late:
                 text = (
-                    f"node {store.nodeid} acknowledged file system version {version} before nodes {late} had applied it"
+                    f"node {store.nodeid} acknowledged file system version {version} too early, "
+                    f"before nodes {late} had applied it"
                 )
                 self._sim.violated("files are the same everywhere", "FIL-2", text)
             copies = store.replica.state.copies
@@ -190,7 +191,7 @@ class FileChecker:
                 self.answers_alone += 1
             elif 2 * len(durable) <= len(copies):
                 text = (
-                    f"node {store.nodeid} acknowledged version {version} "
+                    f"node {store.nodeid} acknowledged file system version {version} too early, "
                     f"while only {len(durable)} of {len(copies)} replicas had it on disk"
                 )
                 self._sim.violated("what was answered stays", "FIL-3", text)

@@ -68,7 +68,7 @@ def _check(current: str, text: str, remedy: str) -> None:
     if names:
         raise ServiceError(
             Code.INVALID_PARAM,
-            f"the proposed configuration's 'removed' section has no entry for {', '.join(names)}, "
+            f"the proposed configuration no longer lists {', '.join(names)} as removed from the cluster, "
             f"so a removed node could rejoin. {remedy}",
         )
     if replaced:
@@ -237,7 +237,10 @@ class ConfigurationFront:
         return [change.key for change in compare(self._node.configuration, parsed).kept]
 
     async def _check(
-        self, text: str, remedy: str = "Copy the 'removed' section of the current corosync.conf into your new version"
+        self,
+        text: str,
+        remedy: str = "Copy the list of removed nodes (the section 'removed') "
+        "from the current corosync.conf into your new version",
     ) -> None:
         """Validate a proposed corosync.conf. Raises ServiceError.
 

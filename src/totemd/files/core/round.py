@@ -27,9 +27,10 @@ REASONS: Final = {
     "no_witness_vote": "the other replica is absent, and this node does not have the witness's vote: the witness is "
     "unreachable, or the other replica may have newer writes. Start totemd-files on the other node. "
     "If that node's disk is lost, see: totemctl files forget --help",
-    "stale": "this replica lacks writes that the witness has recorded: the replica was offline, or a disk was rolled "
-    "back. Start totemd-files on the other node. To give up those writes instead, see `totemctl files forget --help` "
-    "or, if the other node is gone, `totemctl cluster witness takeover --help`",
+    "stale": "the witness reports that this replica is missing recent writes: the replica was offline, or a disk was "
+    "rolled back. To recover the writes, start totemd-files on the other node. "
+    "If that node is permanently down, see `totemctl cluster witness takeover --help`. "
+    "If it is up but has lost the writes too, see `totemctl files forget --help`. Both commands give up the writes",
     "no_store": "the shared files are not initialized yet: start all nodes, or run `totemd-files serve --init` on one",
     "other_store": "this node's replica belongs to another cluster or was initialized separately: "
     "move the replica's database elsewhere, so that this node can copy the files from the cluster",

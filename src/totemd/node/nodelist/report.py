@@ -109,11 +109,13 @@ def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the status warning that the quorum threshold is temporarily one vote higher after a nodelist change.
+    """Return the status warning that quorum temporarily needs one extra vote after a nodelist change.
 
-    The nodes in `waits_for` may still use the old nodelist. If the network split now, auto_tie_breaker could give them
-    quorum with only half of the old votes. The higher threshold keeps both sides from having quorum at once.
+    The extra vote prevents split brain in a cluster that uses auto_tie_breaker. It is required until the nodes in
+    `waits_for` confirm that they have the new nodelist.
     """
+    # auto_tie_breaker can give quorum to a partition with exactly half of the votes. In a network split, one side could
+    # therefore be quorate by the old nodelist, while the other side is quorate by the new one.
     text = (
         f"the quorum threshold is raised by one vote until node {_id_list(waits_for)} confirms that it has "
         "the same nodelist and quorum options as this node; "

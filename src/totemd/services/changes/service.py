@@ -254,8 +254,7 @@ class ReplicatedConfiguration:
         - This node has stored the version, but has not activated it.
         - This node does not use those keys yet.
         - The sender knows that the version works. This node does not, and might roll it back automatically.
-        - This node has already rolled the version back, but the sender still uses it. Applying it again gives both
-          nodes the same settings, so that they can form a ring.
+        - This node has rolled the version back, and the sender has not. This node undoes its rollback to match.
         """
         # Adopting forms a new ring, which is disruptive, so it needs a reason.
         own = self._store.ledger
@@ -265,6 +264,7 @@ class ReplicatedConfiguration:
             return True
         if record.confirmed:
             return not own.confirmed
+        # Undoing the rollback gives both nodes the same settings, so that they can form a ring.
         # Without the wait, two nodes that roll back a moment apart would undo each other's rollbacks forever.
         return own.reverted and not record.reverted and not self._confirmation.awaits_other_rollbacks
 

@@ -39,7 +39,7 @@ def healthy_stay(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
                     continue
                 for nodeid in event.left:
                     if any(_was_running(other, event.time) for other in chronicle.by_node.get(nodeid, ())):
-                        yield f"ring {event.ring} excludes node {nodeid}, which is still running", event.time
+                        yield f"ring {event.ring} wrongly excludes node {nodeid}, which is still running", event.time
 
 
 def _was_running(story: IncarnationLog, time: float) -> bool:

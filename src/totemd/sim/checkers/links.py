@@ -76,7 +76,10 @@ def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
             )
             if rings > MEMBERSHIPS_MAX:
                 yield (
-                    f"node {story.node} changed rings {rings} times while the links {_text(stay)} were cut",
+                    (
+                        f"too many membership changes: node {story.node} changed rings {rings} times "
+                        f"while the links {_text(stay)} were cut"
+                    ),
                     stay.until,
                 )
             share = _availability(story, stay.time + stay.within_s, stay.until)

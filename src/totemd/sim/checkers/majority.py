@@ -58,10 +58,13 @@ def _keeps_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
         healthy = tuple(sorted(majority))
         if isinstance(event, QuorumChanged):
             if not event.quorate:
-                yield f"node {event.node} of the healthy majority {healthy} loses quorum", event.time
+                yield f"node {event.node} lost quorum, although it is in the healthy majority {healthy}", event.time
         elif event.kind is MembershipKind.REGULAR and (excluded := majority.difference(event.members)):
             missing = tuple(sorted(excluded))
-            text = f"node {event.node} of the healthy majority {healthy} installs ring {event.ring} without {missing}"
+            text = (
+                f"healthy nodes were wrongly excluded: node {event.node} installed ring {event.ring} without nodes "
+                f"{missing}, although nodes {healthy} are healthy, connected and hold a majority of the votes"
+            )
             yield text, event.time
 
 

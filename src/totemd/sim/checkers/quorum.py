@@ -92,7 +92,7 @@ def verdict_in_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
                     ring = event.ring
                     if event.ring != span.ring:
                         text = (
-                            f"{story.node_label} reported a quorum state for ring {event.ring} "
+                            f"{story.node_label} reported a quorum state for the wrong ring: for {event.ring} "
                             f"while it was in ring {span.ring}"
                         )
                         yield text, event.time
@@ -127,9 +127,12 @@ def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
             claims = [event.time for event in span.events if isinstance(event, QuorumChanged) and event.quorate]
             if 2 * present <= total:
                 if claims:
-                    yield f"{story} is quorate in ring {span.ring}, which has {present} of {total} votes", claims[0]
+                    yield (
+                        f"{story} is wrongly quorate in ring {span.ring} with only {present} of {total} votes",
+                        claims[0],
+                    )
             elif (due := _quorum_due(chronicle, span, limits)) is not None and not (claims and claims[0] <= due):
-                yield f"{story} is not quorate in ring {span.ring}, which has {present} of {total} votes", due
+                yield f"{story} failed to gain quorum in ring {span.ring} despite {present} of {total} votes", due
 
 
 def _quorum_due(chronicle: IndexedHistory, span: Span, limits: Limits) -> float | None:

@@ -299,7 +299,10 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:
-        return "attacks are simulated on udp and udpu only; to encrypt a knet ring, use the fault set 'on-encrypted'"
+        return (
+            "a chosen fault set simulates an attacker who injects packets, which works only with udp or udpu, "
+            "not knet. To simulate encrypted knet without an attacker, use the fault set named 'on-encrypted' instead"
+        )
     if (union.managed or union.replicated) and "knet" in transports:
         return "managed clusters are simulated on udp or udpu, not on knet"
     if union.long_run and short:

@@ -448,14 +448,20 @@ class Generator:
         return options
 
     def _rekey(self, begin_s: float, calm_s: float) -> None:
-        """Schedule changes of knet's key, cipher or hash."""
+        """Schedule changes of knet's key, cipher or hash.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         random = Random(f"rekey {self.seed}")
         for _ in range(random.choice((1, 1, 2))):
             which = random.randrange(len(PROTECTIONS))
             self._add(random.uniform(begin_s, calm_s + 0.1), "rekey", random.randint(1, self.count), which)
 
     def _programs(self, begin_s: float, calm_s: float) -> None:
-        """Schedule client activity: bursts of messages, short-lived group members, and requests to kill nodes."""
+        """Schedule client activity: bursts of messages, short-lived group members, and requests to kill nodes.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         random = Random(f"programs {self.seed}")
         for _ in range(random.randint(2, 12)):
             at_s, nodeid = random.uniform(begin_s, calm_s + 0.2), random.randint(1, self.count)
@@ -472,7 +478,10 @@ class Generator:
                     self._add(at_s + random.choice((0.1, 0.5, 1.5)), "start", other)
 
     def _files(self, begin_s: float, calm_s: float) -> None:
-        """Schedule clients that write to the shared files and compete for a lock."""
+        """Schedule clients that write to the shared files and compete for a lock.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         random = Random(f"files {self.seed}")
         at_s, pace_s = begin_s, random.choice((0.03, 0.1, 0.3)) * self._unit_s
         while at_s < calm_s + 0.2:
@@ -482,7 +491,10 @@ class Generator:
             self._add(begin_s, "hold", nodeid, random.choice((0.5, 1.0, 2.0)), max(0.0, calm_s - begin_s), 0)
 
     def _false_accusations(self, begin_s: float, calm_s: float) -> None:
-        """Schedule failure detector errors: random nodes declare other nodes failed, even if those are healthy."""
+        """Schedule failure detector errors: random nodes declare other nodes failed, even if those are healthy.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         random = Random(f"lies {self.seed}")
         nodes = range(1, self.count + 1)
         at_s, pace_s = begin_s, random.choice((0.1, 0.2, 0.5)) * self._unit_s
@@ -499,7 +511,10 @@ class Generator:
     # Workload
 
     def _workload(self, begin_s: float, calm_s: float) -> None:
-        """Schedule the clients' multicasts, and a few other requests. They continue until just after the faults end."""
+        """Schedule the clients' multicasts, and a few other requests. They continue until just after the faults end.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         random = self.random
         sizes = random.choices(_SIZES, _SIZE_WEIGHTS)[0] if not self.faults.cuts else _SIZES[0]
         pace_s = random.choice((0.02, 0.05, 0.15) if sizes[-1] < 20_000 else (0.15, 0.3)) * self._unit_s
@@ -537,7 +552,10 @@ class Generator:
                         self._add(at_s + random.uniform(0.0, 0.05), "reload", other, token_ms)
 
     def _changes(self, begin_s: float, calm_s: float) -> None:
-        """Schedule changes of the cluster's replicated configuration, proposed by one node or by several at once."""
+        """Schedule changes of the cluster's replicated configuration, proposed by one node or by several at once.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         # Such a cluster changes its settings only through replication, so remove the local file edits and run-time vote
         # changes that were already scheduled.
         self.actions = [
@@ -562,7 +580,10 @@ class Generator:
                 self._interrupt(at_s, calm_s)
 
     def _interrupt(self, at_s: float, calm_s: float) -> None:
-        """Schedule a fault that interrupts the configuration change proposed at the time `at_s`."""
+        """Schedule a fault that interrupts the configuration change proposed at the time `at_s`.
+
+        `calm_s` is the simulated time at which fault injection ends.
+        """
         # The nodes take a few token rotations to decide on a change.
         random = self.random
         kind = random.choice(("nothing", "split", "split", "crash", "crash", "all crash", "pause"))
@@ -584,7 +605,10 @@ class Generator:
                 self._add(at_s, "pause", nodes[0], random.choice((0.2, 0.6, 1.5)) * self._unit_s)
 
     def _full_disks(self, begin_s: float, calm_s: float) -> None:
-        """Schedule full disks that coincide with changes of the replicated configuration."""
+        """Schedule full disks that coincide with changes of the replicated configuration.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         # In one scenario, only one node can store a change, all nodes crash, and the nodes without the change restart
         # first. They must not commit a different change under the same version number.
         random = Random(f"full {self.seed}")
@@ -609,7 +633,10 @@ class Generator:
             self._add(calm_s, "start", only)
 
     def _nodelists(self, begin_s: float, calm_s: float) -> None:
-        """Schedule configuration edits that remove one node from the nodelists of some other nodes, or add it back."""
+        """Schedule configuration edits that remove one node from the nodelists of some other nodes, or add it back.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         # Only one node is ever omitted, and all nodes have one vote, so that majorities of different nodelists still
         # overlap. In the end, at most one nodelist omits the node.
         random = Random(f"nodelists {self.seed}")
@@ -681,7 +708,10 @@ class Generator:
         return (*options, ("device", str(votes)))
 
     def _renumber(self, random: Random, begin_s: float, calm_s: float) -> None:
-        """Schedule edits that temporarily list a running node under a wrong id in some other nodes' corosync.conf."""
+        """Schedule edits that temporarily list a running node under a wrong id in some other nodes' corosync.conf.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         at_s, other = random.uniform(begin_s, calm_s), random.randint(1, self.count)
         for nodeid in range(1, self.count + 1):
             if nodeid != other and random.random() < 0.6:
@@ -689,7 +719,10 @@ class Generator:
                 self._add(random.uniform(at_s + 0.1, calm_s + 0.1), "renumber", nodeid, other, 0)
 
     def _force_expected_votes(self, begin_s: float, calm_s: float) -> None:
-        """Schedule operator commands that temporarily override the expected votes."""
+        """Schedule operator commands that temporarily override the expected votes.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         # Some commands confirm that split brain is acceptable, which disables the split brain check. Managed clusters
         # get no such confirmation, to keep that check. They get more overrides, to combine them with vote changes.
         random = Random(f"force {self.seed}")
@@ -716,6 +749,8 @@ class Generator:
 
         The option makes an idle ring pass the token directly to a node that wants to send. It may be enabled on all,
         some or no nodes, and may be toggled during the run.
+
+        `calm_s` is the simulated time at which fault injection ends.
         """
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))
@@ -732,7 +767,10 @@ class Generator:
         return replace(path, delay_s=random.choice((0.0003, 0.001)), jitter=0.1, reordering=int(random.random() < 0.2))
 
     def _message_trains(self, begin_s: float, calm_s: float) -> None:
-        """Make a few nodes multicast repeatedly at short intervals."""
+        """Make a few nodes multicast repeatedly at short intervals.
+
+        `begin_s` and `calm_s` are the simulated times at which fault injection begins and ends.
+        """
         random = self.random
         for _ in range(random.randint(1, 5)):
             senders = [self._victim() for _ in range(random.choice((1, 2, 2, 3)))]
