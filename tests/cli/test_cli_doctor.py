@@ -548,7 +548,7 @@ def test_multicast_must_outlast_the_snooping_timeout(
     assert multicast in found["multicast"].text
     assert found["multicast"].verdict == ("ok" if multicast == "works both ways" else "PROBLEM")
     assert (found["igmp"].verdict if "igmp" in found else None) == igmp
-    assert any("multicast keeps working" in one.text for one in found.values()) == (igmp == "ok")
+    assert any(one.text.startswith("multicast keeps working") for one in found.values()) == (igmp == "ok")
 
 
 # --- the command

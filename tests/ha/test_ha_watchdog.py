@@ -90,7 +90,7 @@ def test_a_crash_leaves_it_armed_until_the_next_runner_disarms_it(device):
         (lambda device: device.path.unlink(), "there is no watchdog device"),
         (lambda device: (device.attributes / "nowayout").write_text("1\n"), "nowayout=0"),
         (lambda device: setattr(device, "options", 0), "magic close"),
-        (lambda device: setattr(device, "step_s", 60), "supports is 60 s"),
+        (lambda device: setattr(device, "step_s", 60), "up to 60 s"),
         (lambda device: setattr(device, "is_open", True), "another program"),
     ],
 )

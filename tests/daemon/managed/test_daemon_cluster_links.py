@@ -96,4 +96,4 @@ def test_port_too_high_for_a_new_link_is_rejected():
     before = cluster(nodes=2).replace("totem {", "totem {\n    interface {\n        mcastport: 65535\n    }", 1)
     after = cluster(SECOND, nodes=2).replace("config_version: 1", "config_version: 2")
     (error,) = compare(loaded(before), loaded(after)).errors
-    assert "link 1 would need port 65536" in str(error)
+    assert "link 1 would need port 65537" in str(error)

@@ -185,8 +185,8 @@ class NodeEditor:
         await self._wait_confirmed()
         if not self._changes.confirmed or self._new_settings(nodeid, wanted):
             raise OperatorError(
-                f"the node's address was changed to {wanted.address}, but the change may not last. Either the cluster "
-                "then lost quorum and may undo the change automatically, or the address was changed again. "
+                f"cannot confirm the node's new address {wanted.address}: the cluster lost quorum, or the address was "
+                "changed again. A change that costs quorum may be rolled back automatically. "
                 "Keep the old address on the host, and check the result with totemctl cluster config history"
             )
 

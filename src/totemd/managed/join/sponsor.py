@@ -381,7 +381,7 @@ class Sponsor:
             return self._refuse("votes", text)
         name = self._cluster.configuration.cluster_name
         if hello.cluster != name:
-            return self._refuse("cluster", f'the ticket is for another cluster: this is the cluster "{name}"')
+            return self._refuse("cluster", f'the ticket is for another cluster: the contacted node is in "{name}"')
         networks = len(self._cluster.configuration.local.links)
         if networks > 1 and PROVES_IDENTITY <= hello.newest < KNOWS_LINKS:
             text = (

@@ -11,7 +11,8 @@ handling is:
 3. Joins and leaves. These start a membership change, which would discard an unhandled token and its messages.
 4. Commit tokens. A commit token is often valid only after an earlier join has been handled.
 
-corosync instead drops joins while it drains its socket for a token, so a lost leave costs a timeout.
+corosync instead drops joins while it drains its socket for a token, and with them leave messages, which are
+sent as joins. It then notices the departure only after a timeout.
 """
 
 from collections.abc import Callable

@@ -59,7 +59,7 @@ def failure_timeout(core: Core) -> dict[str, object]:
 def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
     """Return the status fields that describe this node's quorum leases, or None if the ring uses no leases.
 
-    A quorum lease is a member's time-limited permission for this node to count its vote. `blocks_quorum` is the message
+    A quorum lease from a member lets this node count that member's vote for some time. `blocks_quorum` is the message
     to report if missing leases leave this node without quorum, and None otherwise.
     """
     detector = core.detector
