@@ -12,7 +12,7 @@ SEED ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
 
-.PHONY: help demo test test-system test-bytecode quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
+.PHONY: help demo test test-system test-bytecode before-tests quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
@@ -62,7 +62,11 @@ quick: lint
 test-bytecode: $(VENV)/installed
 	$(BIN)/pytest --collect-only -qq >/dev/null || true
 
-test: lint test-bytecode
+# Each of these two steps uses one CPU.
+before-tests: $(VENV)/installed
+	$(MAKE) --jobs=2 --no-print-directory lint test-bytecode
+
+test: before-tests
 	$(BIN)/pytest -n $(or $(WORKERS),4) --suite basic $(PYTEST_ARGS)
 
 # These tests start daemons from the compiled build; everything else is tested from source.

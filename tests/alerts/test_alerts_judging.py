@@ -208,6 +208,7 @@ def test_each_stall_alerts_once(cluster):
 
 @pytest.mark.parametrize("between_s", [3.0, 40.0])
 @pytest.mark.parametrize("one_stays_down", [False, True])
+@pytest.mark.slow
 def test_each_loss_of_quorum_fires_and_is_resolved(between_s, one_stays_down):
     cluster, alerts = Watched(1), []
     cluster.tell = lambda _, new: alerts.extend(new)

@@ -69,6 +69,7 @@ def test_linearizability_checker_agrees_with_brute_force(history):
     assert explained == is_explained_by_trying(history, ("", 0), file_after)
 
 
+@pytest.mark.slow
 def test_checker_accepts_a_long_history_and_finds_one_wrong_reply():
     random = Random(1)
     state, history, free_at = ("", 0), [], [0.0] * 6

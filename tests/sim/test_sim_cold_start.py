@@ -38,7 +38,7 @@ def cold_start(seed: int) -> Schedule:
     )
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 10))])
 def test_quorum_comes_with_enough_votes_and_never_before(seed: int) -> None:
     """R10: nothing guarded by wait-quorum starts before quorum, everything starts after; no upper time limit."""
     schedule = cold_start(seed)
