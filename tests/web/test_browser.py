@@ -193,7 +193,7 @@ def test_a_crashed_node_is_shown_and_removed_by_keyboard(page, cluster):
     page.locator("#actions").wait_for()
     check(page, "node")
     press(page, "Remove")
-    assert "Permanent" in page.locator("#action-risk").inner_text()
+    assert "cannot be undone" in page.locator("#action-risk").inner_text()
     page.keyboard.type("ling\n")
     assert page.get_by_label("To confirm").input_value() == "ling"
     check(page, "remove")

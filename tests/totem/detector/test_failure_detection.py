@@ -406,7 +406,7 @@ def test_status_names_the_member_with_the_longest_failure_timeout():
     for life in world.living:
         (found,) = [found for found in status(life.node)["warnings"] if found["kind"] == SILENCE]
         assert found["nodes"] == [2]
-        assert "node 2, 5 s" in found["text"]
+        assert "5 s on node 2" in found["text"]
 
 
 @pytest.mark.parametrize("count", [2, 3])
