@@ -1,4 +1,4 @@
-"""What a ticket holder and a removed node can and cannot do, tested with real daemons on loopback.
+"""Tests of the permissions of ticket holders and removed nodes, with real daemons on loopback.
 
 The table in protocol/13-sealed-datagrams.md refers to these tests and to others in test_cluster_membership.py.
 """

@@ -1,4 +1,4 @@
-"""How the daemon reads the key file, and that unencrypted rings need none of the encryption code."""
+"""Tests of reading the key file, and of running an unencrypted ring without the encryption code."""
 
 import errno
 import subprocess

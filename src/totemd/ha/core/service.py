@@ -34,7 +34,7 @@ WARM_UP_S: Final = 5.0
 FAILBACK_S: Final = 30.0
 """How long a more preferred node must be available before a service with failback returns to it."""
 KILL_LEAD_S: Final = 0.1
-"""How long before its stop deadline a service is killed.
+"""A service that is still running is killed this many seconds before its stop deadline.
 
 At the deadline itself, systemd would kill both the service and totemd-services.
 """

@@ -58,12 +58,12 @@ class History:
         self._noted = 0
         """Number of history events that this node has recorded since startup."""
         self._stored = 0
-        """How many of this node's history events since startup have been written to disk, or have failed to be.
+        """The number of local history events since startup whose disk write has finished or failed.
 
         Only these events may be sent to other nodes.
         """
         self._settled = 0
-        """How many of this node's history events since startup have left the send queue, replicated or discarded."""
+        """The number of local history events since startup that have been either replicated or discarded."""
         self._others_dirty = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
