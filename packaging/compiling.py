@@ -42,7 +42,7 @@ HOT: Final = (
     "services/base.py",
     "services/cpg/*.py",
     "ipc/native/{arguments,backlog,client,events,frames,group_requests,outbox,ports,services,session,subscriptions}.py",
-    "ipc/libqb/{api,codec,cpg,cpg_messages,handling,ring,session,sessions}.py",
+    "ipc/libqb/{api,codec,counters,cpg,cpg_messages,handling,ring,session,sessions}.py",
     "daemon/{batching,clock,driver,emitter,stalls,syscalls}.py",
     "daemon/net/{knet,knet_transport,receiver,segments,sender,transport}.py",
     "daemon/clients/{native,output,qb_connection,qb_datagrams,qb_dispatcher,qb_memory}.py",

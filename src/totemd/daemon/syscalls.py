@@ -1,6 +1,6 @@
 """Python wrappers for the system calls that send, receive and deliver messages.
 
-The compiled build replaces them with faster C versions from _syscalls.c.
+The compiled build replaces the frequent ones with faster C versions from _syscalls.c.
 """
 
 import ctypes
@@ -24,6 +24,7 @@ FUTEX_STEP_MAX: Final = 2047
 """The largest amount that one futex(2) call can add to or subtract from a word."""
 
 _FUTEX_WAKE_OP: Final = 5
+_FUTEX_OP_SET: Final = 0
 _FUTEX_OP_ADD: Final = 1 << 28
 # FUTEX_WAKE_OP does a second wake-up if its comparison holds. A semaphore's count is never less than 0, so this
 # comparison disables that wake-up.
@@ -70,15 +71,24 @@ def python_futex_add(address: int, step: int) -> None:
 
     Raise OSError if the address is not backed by memory.
     """
-    if _SYSCALL(*_futex_arguments(address, step)) < 0:
+    _futex(address, _FUTEX_OP_ADD, step)
+
+
+def futex_clear(address: int) -> None:
+    """Atomically set the shared 32-bit word at `address` to 0. Raise OSError if the address is not backed by memory."""
+    _futex(address, _FUTEX_OP_SET, 0)
+
+
+def _futex(address: int, operator: int, operand: int) -> None:
+    if _SYSCALL(*_futex_arguments(address, operator, operand)) < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 # Building ctypes arguments costs as much as delivering several messages.
 @lru_cache(maxsize=256)
-def _futex_arguments(address: int, step: int) -> tuple[ctypes.c_long, ...]:
-    operation = _FUTEX_OP_ADD | _FUTEX_OP_CMP_LT | (step & 0xFFF) << 12
-    return tuple(map(ctypes.c_long, (FUTEX_NUMBER, address, _FUTEX_WAKE_OP, step > 0, 0, address, operation)))
+def _futex_arguments(address: int, operator: int, operand: int) -> tuple[ctypes.c_long, ...]:
+    operation = operator | _FUTEX_OP_CMP_LT | (operand & 0xFFF) << 12
+    return tuple(map(ctypes.c_long, (FUTEX_NUMBER, address, _FUTEX_WAKE_OP, operand > 0, 0, address, operation)))
 
 
 def _from_c(name: str, twin: _Function) -> _Function:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from probes.qb_raw import join_request
 from totemd.daemon.clients.qb_connection import MemoryChannel
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
-from totemd.daemon.clients.qb_memory import SharedMemory
+from totemd.daemon.clients.qb_memory import SharedFile, SharedMemory
 from totemd.ipc.libqb.cpg_messages import SMALL, CpgEvent
 from totemd.ipc.libqb.ring import RingReader
 from totemd.ipc.libqb.services import QB_SERVICES
@@ -43,7 +43,9 @@ class LibcpgClient:
         channel = MemoryChannel(stream, memory, MESSAGE_MAX, lambda *_: None, dispatcher.unannounced)
         self.session = channel.session = life.node.qb.open(QB_SERVICES["cpg"], Credentials(pid, 0, 0), channel)
         self.events = events = memory.events
-        self._reader = RingReader(events._header, events._data, events._semaphore, events._size, MESSAGE_MAX)
+        self.header = SharedFile(os.open(f"{memory.paths[2]}-header", os.O_RDWR))
+        stack.callback(os.close, self.header.descriptor)
+        self._reader = RingReader(self.header, events._data, events._semaphore, events._size, MESSAGE_MAX)
         self._count = 0
         life.call(lambda: self.session.receive(join_request(group, pid)))
 
@@ -147,7 +149,7 @@ def without_semaphore(client):
 
 
 def with_truncated_header(client):
-    os.ftruncate(client.events._header.descriptor, 0)
+    os.ftruncate(client.header.descriptor, 0)
 
 
 def without_data(client):

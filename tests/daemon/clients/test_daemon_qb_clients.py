@@ -288,8 +288,8 @@ def test_rings_consist_of_whole_pages(monkeypatch: pytest.MonkeyPatch, page_size
     memory = SharedMemory("cpg", OURSELVES, 0, 1_048_576)
     try:
         mapped += [path.stat().st_size for path in memory.directory.glob("*-data")]
-        assert len(mapped) == 9
-        assert [number % page_size for number in mapped] == [0] * 9
+        assert len(mapped) == 11
+        assert [number % page_size for number in mapped] == [0] * 11
         assert memory.events.put(b"event")
     finally:
         memory.close()

@@ -14,6 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_s
 from totemd.daemon.clients.qb_memory import (
     SharedFile,
     SharedMemory,
+    SharedPosition,
     SharedSemaphore,
     check_semaphore_support,
     new_semaphore,
@@ -47,6 +48,8 @@ class LibqbRing:
         self.header, self.data = (self._open(f"/dev/shm/qb-{name}-{part}") for part in ("header", "data"))
         self.semaphore = SharedSemaphore(self.header)
         self._opened.callback(self.semaphore.close)
+        self.position = SharedPosition(self.header)
+        self._opened.callback(self.position.close)
         assert os.fstat(self.data).st_size == SIZE
         assert os.fstat(self.header).st_size >= ring.HEADER_SIZE
 
@@ -87,7 +90,7 @@ class AgainstLibqb(RuleBasedStateMachine):
         self.theirs = LibqbRing()
         parts = (SharedFile(self.theirs.header), SharedFile(self.theirs.data), self.theirs.semaphore)
         self.writer = RingWriter(*parts, SIZE)
-        self.reader = RingReader(*parts, SIZE, MESSAGE_MAX)
+        self.reader = RingReader(*parts, SIZE, MESSAGE_MAX, self.theirs.position)
         self.there: deque[bytes] = deque()
 
     @rule(size=st.one_of(st.integers(0, 40), st.integers(0, MESSAGE_MAX)), fill=st.binary(min_size=1, max_size=5))

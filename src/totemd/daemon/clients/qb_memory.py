@@ -7,8 +7,8 @@ cannot be sealed against truncation.
 The daemon uses system calls instead, which are safe on a truncated file:
 
 - Data is copied with pread(2) and pwrite(2). At worst, a read is short or a write extends the file.
-- Semaphores are updated with futex(2). FUTEX_WAKE_OP changes the value and wakes the waiters in one step, or fails with
-  EFAULT. One page of each header is mapped, only because futex needs an address.
+- Semaphores and the read position are updated with futex(2). FUTEX_WAKE_OP changes the value atomically and wakes the
+  waiters, or fails with EFAULT. Their pages are mapped, only because futex needs an address.
 """
 
 import ctypes
@@ -21,14 +21,14 @@ import sys
 import tempfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from struct import Struct
 from typing import Final
 
-from totemd.daemon.syscalls import FUTEX_NUMBER, FUTEX_STEP_MAX, futex_add
+from totemd.daemon.syscalls import FUTEX_NUMBER, FUTEX_STEP_MAX, futex_add, futex_clear
 from totemd.errors import BadRing, MachineError
 from totemd.host.access_lists import ENTER, READ, WRITE, allow_user
 from totemd.host.portability import anonymous_file
 from totemd.ipc.libqb import ring
+from totemd.ipc.libqb.counters import Counter
 from totemd.ipc.libqb.ring import RingReader, RingWriter
 from totemd.ipc.native.ports import Credentials
 
@@ -44,7 +44,6 @@ PAGE_SIZE = max(mmap.PAGESIZE, 16384) if platform.machine().startswith("ppc") el
 CONTROL_FLOW: Final = 4
 """The byte offset of the flow-control flag in libqb's control file, which only socket-based connections have."""
 
-_WORD: Final = Struct("=I")
 _pwrite: Final = os.pwrite
 
 _READ_WRITE: Final = 3
@@ -82,55 +81,89 @@ class SharedFile:
             raise BadRing("cannot write to a libqb client's shared memory: no space left on device")
 
 
-class SharedSemaphore:
-    """The semaphore in a libqb ring buffer's shared-memory header, which signals that messages are waiting."""
+class SharedWord:
+    """A 32-bit word in a libqb ring buffer's shared-memory header, which the daemon changes atomically."""
 
-    __slots__ = ("_file", "_page", "address")
+    __slots__ = ("_page", "address")
 
-    def __init__(self, descriptor: int) -> None:
-        """Map a ring buffer's semaphore into memory, or raise MachineError.
+    def __init__(self, descriptor: int, offset: int) -> None:
+        """Map the word at `offset` into memory, or raise MachineError.
 
         `descriptor` refers to the ring buffer's header file, which must already have its full size.
         """
-        self._file = SharedFile(descriptor)
-        begin = ring.SEMAPHORE // PAGE_SIZE * PAGE_SIZE
-        page: int | None = _LIBC.mmap(None, PAGE_SIZE, _READ_WRITE, _SHARED, descriptor, begin)
+        page: int | None = _LIBC.mmap(None, PAGE_SIZE, _READ_WRITE, _SHARED, descriptor, offset - offset % PAGE_SIZE)
         if page is None or page == _MAP_FAILED:
             raise MachineError(f"cannot map shared memory: {os.strerror(ctypes.get_errno())}")
         self._page: int | None = page
-        self.address = page + ring.SEMAPHORE % PAGE_SIZE
-        """The semaphore's address for futex(2), or 0 after `close`."""
+        self.address = page + offset % PAGE_SIZE
+        """The word's address for futex(2), or 0 after `close`."""
 
-    def post(self, count: int) -> None:
-        self._change(count, 1)
-
-    def take(self, count: int) -> None:
-        self._change(count, -1)
-
-    def _change(self, count: int, sign: int) -> None:
-        while count:
-            step = min(count, FUTEX_STEP_MAX)
-            try:
-                futex_add(self.address, sign * step)
-            except OSError as error:
-                raise BadRing(
-                    f"cannot signal the libqb client, whose shared semaphore is gone: {error.strerror}"
-                ) from None
-            count -= step
-
-    def value(self) -> int:
-        data = self._file.read(ring.SEMAPHORE, _WORD.size)
-        if len(data) < _WORD.size:
-            raise BadRing("a ring buffer's header was truncated in the client's shared memory")
-        value: int = _WORD.unpack(data)[0]
-        return value
+    def _add(self, amount: int) -> None:
+        """Add a positive or negative `amount` in one or more atomic steps. Raises OSError."""
+        while amount:
+            step = max(-FUTEX_STEP_MAX, min(amount, FUTEX_STEP_MAX))
+            futex_add(self.address, step)
+            amount -= step
 
     def close(self) -> None:
-        """Unmap the semaphore's shared memory. The semaphore must not be used afterwards."""
+        """Unmap the shared memory. The word must not be used afterwards."""
         if self._page is not None:
             _LIBC.munmap(self._page, PAGE_SIZE)
             self._page = None
             self.address = 0
+
+
+class SharedSemaphore(SharedWord):
+    """The semaphore in a libqb ring buffer's shared-memory header, which signals that messages are waiting."""
+
+    __slots__ = ("_counter", "_known")
+
+    def __init__(self, descriptor: int) -> None:
+        super().__init__(descriptor, ring.SEMAPHORE)
+        self._counter = Counter(SharedFile(descriptor).read, ring.SEMAPHORE)
+        self._known = 0
+        """A lower bound on the semaphore's value."""
+
+    def post(self, count: int) -> None:
+        self._change(count)
+
+    def take(self, count: int) -> None:
+        self._change(-count)
+        self._known = max(0, self._known - count)
+
+    def _change(self, amount: int) -> None:
+        try:
+            self._add(amount)
+        except OSError as error:
+            raise BadRing(f"cannot signal the libqb client, whose shared semaphore is gone: {error.strerror}") from None
+
+    def value(self) -> int:
+        """Return a lower bound on the number of unread messages. Only the ring buffer's reader may call this."""
+        self._known = self._counter.count_since(self._known)
+        return self._known
+
+
+class SharedPosition(SharedWord):
+    """The daemon's read position in the header of a libqb client's request ring buffer.
+
+    pwrite(2) could let the client see a half-written position, and overwrite requests that are still unread.
+    """
+
+    __slots__ = ("_published",)
+
+    def __init__(self, descriptor: int) -> None:
+        super().__init__(descriptor, ring.READ_POSITION)
+        self._published = 0
+
+    def advance_to(self, position: int) -> None:
+        try:
+            if position < self._published:
+                futex_clear(self.address)
+                self._published = 0
+            self._add(position - self._published)
+        except OSError as error:
+            raise BadRing(f"cannot write to a libqb client's shared memory: {error.strerror}") from None
+        self._published = position
 
 
 def new_semaphore(value: int = 0) -> bytes:
@@ -257,6 +290,8 @@ class SharedMemory:
             self.directory = self._directory.path
             names = [f"{BASE_NAME}-{direction}-{service}" for direction in DIRECTIONS]
             request, response, event = map(self._make_ring, names)
+            position = SharedPosition(request[0].descriptor)
+            self._opened.callback(position.close)
             self._directory.grant_access()
         except OSError as error:
             self.close()
@@ -266,7 +301,7 @@ class SharedMemory:
             raise
         self.paths = tuple(str(self.directory / name) for name in names)
         self.flow_file = request[0]
-        self.requests = RingReader(*request, self._size, message_max)
+        self.requests = RingReader(*request, self._size, message_max, position)
         self.responses = RingWriter(*response, self._size)
         self.events = RingWriter(*event, self._size)
 

@@ -4,7 +4,8 @@ The client can overwrite the shared memory at any time. The daemon therefore kee
 private memory, and validates everything that it reads from the buffer.
 
 The client can also truncate the files behind the shared memory. Accessing a truncated file through mmap would kill the
-daemon with SIGBUS, so this module uses ordinary file reads and writes.
+daemon with SIGBUS, so this module uses ordinary file reads and writes. Those are not atomic, so counters that the
+client uses at the same time are read through `Counter` and written through `Position`.
 """
 
 from collections.abc import Sequence
@@ -12,6 +13,7 @@ from struct import Struct
 from typing import Final, Protocol
 
 from totemd.errors import BadRing
+from totemd.ipc.libqb.counters import Counter
 
 WORD: Final = 4
 """The size in bytes of a word, the unit of the read and write positions in a libqb ring buffer."""
@@ -82,7 +84,15 @@ class Semaphore(Protocol):
     def take(self, count: int) -> None:
         """Subtract `count` from the semaphore without blocking. The caller must know that its value is high enough."""
 
-    def value(self) -> int: ...
+    def value(self) -> int:
+        """Return the semaphore's value. If the client is posting, the result may be too low, but never too high."""
+
+
+class Position(Protocol):
+    """The daemon's read position in a ring buffer's header, from which the client computes the free space."""
+
+    def advance_to(self, position: int) -> None:
+        """Publish a new position in words, or raise BadRing. The client sees only values from the old to the new."""
 
 
 def data_size(message_max: int, page_size: int) -> int:
@@ -102,8 +112,20 @@ def new_header(size: int, header_path: bytes, data_path: bytes, semaphore: bytes
 class RingReader:
     """Reads a libqb client's requests from a ring buffer in shared memory."""
 
-    def __init__(self, header: File, data: File, semaphore: Semaphore, size: int, message_max: int) -> None:
-        """Create a reader for a ring buffer of `size` bytes. The reader rejects messages over `message_max` bytes."""
+    def __init__(
+        self,
+        header: File,
+        data: File,
+        semaphore: Semaphore,
+        size: int,
+        message_max: int,
+        position: Position | None = None,
+    ) -> None:
+        """Create a reader for a ring buffer of `size` bytes. The reader rejects messages over `message_max` bytes.
+
+        `position` is required if the writer runs concurrently. Without it, `header` is updated with plain writes.
+        """
+        self._position = position
         self._header = header
         self._data = data
         self._semaphore = semaphore
@@ -208,7 +230,10 @@ class RingReader:
         if self._taken:
             self._semaphore.take(self._taken)
             self._taken = 0
-            self._header.write(READ_POSITION, _POSITION.pack(self._at // WORD))
+            if self._position is None:
+                self._header.write(READ_POSITION, _POSITION.pack(self._at // WORD))
+            else:
+                self._position.advance_to(self._at // WORD)
 
 
 class RingWriter:
@@ -217,14 +242,14 @@ class RingWriter:
     """
 
     def __init__(self, header: File, data: File, semaphore: Semaphore, size: int) -> None:
-        self._header = header
+        self._position = Counter(header.read, READ_POSITION)
         self._data = data
         self._semaphore = semaphore
         self._size = size
         self._at = 0
         """The byte offset in the ring buffer at which the next message will be written."""
         self._read_at = 0
-        """The client's read position when it was last checked."""
+        """A byte offset in the ring buffer up to which the client is known to have read."""
         self._parts: list[bytes] = []
         """The headers, payloads and padding of outgoing messages, collected to be written to the ring buffer in one
         call.
@@ -287,9 +312,8 @@ class RingWriter:
             self._data.write(0, data[room:])
 
     def has_unread(self) -> bool:
-        """Return whether the client has unread messages. May raise BadRing."""
-        self._refresh_read_position()
-        return self._read_at != self._at
+        """Return whether the client has unread messages; only a hint while it is reading. May raise BadRing."""
+        return self._position.peek() * WORD != self._at
 
     def announce(self) -> None:
         """Make newly added messages visible to the client. Raise BadRing if the ring buffer is corrupt."""
@@ -318,10 +342,4 @@ class RingWriter:
         return (self._read_at - self._at) % self._size - WORD
 
     def _refresh_read_position(self) -> None:
-        place = self._header.read(READ_POSITION, _POSITION.size)
-        if len(place) < _POSITION.size:
-            raise BadRing("the shared-memory file with a libqb ring buffer's header was truncated")
-        words = _POSITION.unpack(place)[0]
-        if words >= self._size // WORD:
-            raise BadRing(f"corrupt ring buffer: read position {words} is outside its {self._size // WORD} words")
-        self._read_at = words * WORD
+        self._read_at = self._position.position_since(self._read_at // WORD, self._size // WORD) * WORD
