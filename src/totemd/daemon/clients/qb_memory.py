@@ -146,7 +146,7 @@ class SharedSemaphore(SharedWord):
 class SharedPosition(SharedWord):
     """The daemon's read position in the header of a libqb client's request ring buffer.
 
-    pwrite(2) could let the client see a half-written position, and overwrite requests that are still unread.
+    With pwrite(2), the client could see a half-written position and overwrite unread requests.
     """
 
     __slots__ = ("_published",)

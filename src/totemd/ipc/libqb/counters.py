@@ -3,8 +3,9 @@
 pread(2) is atomic only for single bytes. If a counter goes from 0x0ff to 0x100 during the call, the result can be 0x1ff
 or 0x000 (a torn read). The daemon would then overwrite unread events, or handle old requests again.
 
-Reading the bytes one at a time in a fixed order gives bounds on the true value, without locks or retries (Lamport,
-"Concurrent Reading and Writing", 1977). Both bounds are exact if the counter does not change.
+Reading the bytes one at a time in a fixed order gives bounds on the true value, without locks or waiting (Lamport,
+"Concurrent Reading and Writing", 1977). Both bounds are exact if the counter does not change, and neither holds if
+the counter wraps around during the read.
 """
 
 from collections.abc import Callable
@@ -40,23 +41,26 @@ class Counter:
         value = self.peek()
         if known < value <= BYTE_MAX:
             return value
-        # Any result other than `known`, torn or not, proves that the counter has moved.
+        # Any result above `known`, torn or not, proves that the counter has moved.
         return max(known + 1, self._lower_bound()) if self._upper_bound() > known else known
 
     def position_since(self, known: int, size: int) -> int:
         """Return a position that the client has reached or passed in a ring buffer of `size` words.
 
-        The client must be less than one lap ahead of the position `known`. The result is never before `known`.
+        The client must be less than one lap ahead of the position `known`. In ring order, the result lies between
+        `known` and the client's true position.
         """
         if self._upper_bound() < known:
             # The position has wrapped around, and can only grow from here.
             known = 0
         position = self._lower_bound()
         if position >= size:
-            # Wrapping around during the read can cause this, but not twice.
+            # A wraparound during the read can combine old high bytes with new low bytes. The client cannot wrap again
+            # until the daemon writes more.
             known, position = 0, self._lower_bound()
         if position >= size:
             raise BadRing(f"corrupt ring buffer: read position {position} is outside its {size} words")
+        # After an undetected wraparound, the client has passed every position from `known` to the end.
         return max(known, position)
 
     def _lower_bound(self) -> int:

@@ -5,7 +5,8 @@ private memory, and validates everything that it reads from the buffer.
 
 The client can also truncate the files behind the shared memory. Accessing a truncated file through mmap would kill the
 daemon with SIGBUS, so this module uses ordinary file reads and writes. Those are not atomic, so counters that the
-client uses at the same time are read through `Counter` and written through `Position`.
+client uses at the same time are read through `Counter` and written through `Position` and `Semaphore`.
+The flow control field and the reference count need neither, because their values fit into one byte.
 """
 
 from collections.abc import Sequence
@@ -85,14 +86,20 @@ class Semaphore(Protocol):
         """Subtract `count` from the semaphore without blocking. The caller must know that its value is high enough."""
 
     def value(self) -> int:
-        """Return the semaphore's value. If the client is posting, the result may be too low, but never too high."""
+        """Return the semaphore's value. If the client is posting, the result may be too low, but never too high.
+
+        If messages were waiting that no earlier call has counted, at least one of them is counted.
+        """
 
 
 class Position(Protocol):
     """The daemon's read position in a ring buffer's header, from which the client computes the free space."""
 
     def advance_to(self, position: int) -> None:
-        """Publish a new position in words, or raise BadRing. The client sees only values from the old to the new."""
+        """Publish a new position in words, or raise BadRing.
+
+        The client sees only positions between the old and the new one, in ring order.
+        """
 
 
 def data_size(message_max: int, page_size: int) -> int:
@@ -136,7 +143,7 @@ class RingReader:
         self._taken = 0
         """The number of messages read from the ring buffer whose space `release` has not freed yet."""
         self._available = 0
-        """The number of unread messages in the ring buffer, as of the last time the semaphore was read."""
+        """A lower bound on the unread messages in the ring buffer, as of the last time the semaphore was read."""
         # The estimate is the size of the previous request, subject to a fixed minimum.
         self._size_estimate = REQUEST_SIZE_ESTIMATE
         """The estimated size in bytes of the client's next request, used to decide how much to read at once."""
