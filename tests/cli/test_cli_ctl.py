@@ -716,6 +716,7 @@ def test_errors_are_json_objects_with_json_option(tmp_path, capsys, monkeypatch,
     assert told["error"]
 
 
+@pytest.mark.slow
 def test_usage_errors_are_json_objects_with_json_option(capsys):
     for command in manuals.programs()["totemctl"].walk():
         words = " ".join(command.words)

@@ -39,7 +39,12 @@ BASIC_PATHS: Final = (
 """Exceptions to SYSTEM_PATHS: real daemons on the loopback interface, and the shorter tests of the simulator."""
 
 
+def is_system_only(path: str) -> bool:
+    """Return whether a test file, or a test's id, belongs to the system suite regardless of markers."""
+    return path.startswith(SYSTEM_PATHS) and not path.startswith(BASIC_PATHS)
+
+
 def suite_of(item: pytest.Item) -> str:
     """Return the name of the one suite that runs a test."""
-    listed = item.nodeid.startswith(SYSTEM_PATHS) and not item.nodeid.startswith(BASIC_PATHS)
+    listed = is_system_only(item.nodeid)
     return "system" if listed or any(item.get_closest_marker(name) for name in SYSTEM_MARKERS) else "basic"
