@@ -85,7 +85,6 @@ def test_interrupted_demo_cleans_up(directory: Path, number: signal.Signals) -> 
     assert "Traceback" not in err
 
 
-@pytest.mark.slow
 def test_demo_whose_daemon_dies_says_so(directory: Path) -> None:
     with start_demo(directory) as process:
         victim = int(read_until(process, "== 3.").split()[-1].rstrip(")"))

@@ -27,6 +27,24 @@ SYSTEM_PATHS: Final = (
 )
 """Tests that mount, build packages, install earlier releases, need other programs, or run or simulate clusters."""
 
+SLOW_FILES: Final = (
+    "tests/alerts/test_alerts_judging.py",
+    "tests/cli/cluster/test_cli_cluster_config.py",
+    "tests/cli/files/test_cli_files_backup.py",
+    "tests/cli/test_cli_demo.py",
+    "tests/cli/test_cli_manuals.py",
+    "tests/diagnosis/test_causes.py",
+    "tests/files/store/test_store_interface.py",
+    "tests/totem/detector/test_starting_nodes.py",
+    "tests/totem/test_direct_token.py",
+    "tests/totem/test_lost_token.py",
+    "tests/totem/test_totem_consensus_machine.py",
+    "tests/totem/test_totem_window_machine.py",
+    "tests/web/test_http_api.py",
+    "tests/witness/test_witness_files.py",
+)
+"""Files whose tests are too slow in total for the basic suite, which has other tests of the same packages."""
+
 BASIC_PATHS: Final = (
     "tests/integration/test_loopback.py",
     "tests/sim/test_sim_checkers.py",
@@ -41,7 +59,7 @@ BASIC_PATHS: Final = (
 
 def is_system_only(path: str) -> bool:
     """Return whether a test file, or a test's id, belongs to the system suite regardless of markers."""
-    return path.startswith(SYSTEM_PATHS) and not path.startswith(BASIC_PATHS)
+    return path.startswith(SYSTEM_PATHS + SLOW_FILES) and not path.startswith(BASIC_PATHS)
 
 
 def suite_of(item: pytest.Item) -> str:

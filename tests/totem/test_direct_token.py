@@ -669,7 +669,6 @@ def test_an_ask_is_forwarded_four_times_at_most(ring: Ring3, hops: int) -> None:
 @given(nodes=st.integers(3, 8), sign=st.sampled_from(("none", "gap", "aru")), recent=st.booleans())
 @example(nodes=20, sign="gap", recent=True)
 @settings(generated, max_examples=12)
-@pytest.mark.slow
 def test_the_quiet_time_depends_on_recent_loss(make_cluster: Any, nodes: int, sign: str, recent: bool) -> None:
     ring = steady_ring(make_cluster, nodes)
     lending = ring.core(1).lending
