@@ -30,6 +30,11 @@ OWNERS: Final = f"{ROOT}/owners"
 NODES: Final = f"{ROOT}/nodes"
 POLICY: Final = f"{ROOT}/policy"
 
+RUNNER_LEVEL: Final = 1
+"""Rises when runners learn settings that older ones would ignore. Runners of release 0.2.0 have level 0."""
+ESCAPES: Final = "escapes"
+"""The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
+
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+(?!\.mount$))?\.(service|mount|socket|timer|path)", re.ASCII)
 _UNIT_LENGTH_MAX: Final = 250
@@ -63,6 +68,8 @@ class Resources:
     interface: str = ""
     """The network interface for the service's floating IP addresses; "" lets each node choose it by subnet."""
     check: str = ""
+    shared: tuple[str, ...] = ()
+    """Units that the service's units pull in, but that belong to the host and may be active on every node."""
 
     def validate(self) -> None:
         """Validate a service's systemd units, IP addresses, network interface and health check URL.
@@ -118,6 +125,24 @@ def _is_check(url: str) -> bool:
 
 
 @record
+class Supervision:
+    """How the owner checks a service, and how long it waits for it. A change takes effect without a restart."""
+
+    check_command: str = ""
+    """A shell command that runs as root on the owner, and passes with exit status 0."""
+    check_interval_s: float = 1.0
+    check_timeout_s: float = 3.0
+    check_failures: int = 3
+    """The number of consecutive failed checks that fail the service."""
+    startup_s: float = 120.0
+    """How long the check may keep failing after a unit has started or restarted."""
+    restart_wait_s: float = 120.0
+    """How long to wait for the start of a unit that someone has stopped, before the service moves."""
+    stop_limit_s: float = 120.0
+    """The limit for a planned stop of a unit that has no stop timeout of its own."""
+
+
+@record
 class Definition:
     """An administrator's settings for one highly available service."""
 
@@ -137,6 +162,14 @@ class Definition:
     """
     target: NodeId = 0
     """The node to which the administrator's latest request moves the service; 0 if that request was not a move."""
+    supervision: Supervision = Supervision()
+    adopt: NodeId = 0
+    """The node that already ran the units when the service was added. It becomes the first owner without a restart."""
+    restart: int = 0
+    """The value of `request` at the latest request to restart the service."""
+    maintenance: bool = False
+    acknowledged: tuple[str, ...] = ()
+    """The ids of the warnings that an administrator has accepted."""
 
 
 @record
@@ -145,6 +178,44 @@ class Policy:
 
     maintenance: bool = False
     drained: tuple[NodeId, ...] = ()
+
+
+@record
+class Caveat:
+    """A warning about a service on one node."""
+
+    id: str
+    """KIND:SUBJECT, such as "kill-mode:ssh.service". It is the same on all nodes and in all releases."""
+    text: str
+
+
+@record
+class ManagedUnit:
+    """A systemd unit that belongs to a service on one node, by its real name."""
+
+    name: str
+    origin: str = ""
+    """Why it belongs to the service, such as "part of postgresql.service"; empty if it is listed by this name."""
+
+
+@record
+class Assessment:
+    """What a proposed definition would do on one node."""
+
+    problem: str = ""
+    """Why the node could not run the service; empty if it could."""
+    objections: tuple[str, ...] = ()
+    """The harm that the definition would do, whichever node runs it."""
+    hazards: tuple[str, ...] = ()
+    """Why it would be unsafe to run the service on this node."""
+    warnings: tuple[Caveat, ...] = ()
+    units: tuple[ManagedUnit, ...] = ()
+    active: tuple[str, ...] = ()
+    """Those of `units` that are active now."""
+    dependents: tuple[str, ...] = ()
+    """Other active units that systemd would stop together with `units`."""
+    running: bool = False
+    """Whether a unit that does the service's work is active, as opposed to only a mount or a wrapper."""
 
 
 @record
@@ -160,6 +231,9 @@ class Fitness:
     """Whether some of the service's units or addresses are active here, although this node must not be running it."""
     failures: int = 0
     last_failure: str = ""
+    warnings: tuple[Caveat, ...] = ()
+    """All warnings, acknowledged or not. `warning` joins the unacknowledged ones for readers of release 0.2.0."""
+    units: tuple[ManagedUnit, ...] = ()
 
 
 @record
@@ -173,6 +247,8 @@ class NodeReport:
     leaving: bool = False
     overlap: str = ""
     services: tuple[Fitness, ...] = ()
+    level: int = 0
+    """The writer's RUNNER_LEVEL."""
 
 
 class Snapshot:
