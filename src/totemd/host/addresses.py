@@ -1,11 +1,10 @@
-"""The host's own addresses, read and changed through rtnetlink(7).
+"""The host's own addresses, read through rtnetlink(7).
 
 They are queried at startup and whenever the kernel reports a change. One query takes about 30 us.
 """
 
 import errno
 import fcntl
-import os
 import socket
 import struct
 from collections.abc import Iterator
@@ -15,48 +14,38 @@ from typing import Final, TypeAlias
 from totemd.config.addresses import needs_zone, without_zone
 from totemd.config.model import TransportSettings
 from totemd.errors import MachineError
+from totemd.host import netlink
 from totemd.record import record
 
-NLMSG_ERROR: Final = 2
-NLMSG_DONE: Final = 3
-RTM_NEWADDR: Final = 20
-RTM_DELADDR: Final = 21
-RTM_GETADDR: Final = 22
-RTM_NEWNEIGH: Final = 28
-RTM_GETNEIGH: Final = 30
 NDA_DST: Final = 1
 NDA_LLADDR: Final = 2
-NLM_F_REQUEST: Final = 1
-NLM_F_ACK: Final = 4
-NLM_F_REPLACE: Final = 0x100
-NLM_F_DUMP: Final = 0x300
-NLM_F_CREATE: Final = 0x400
-IFA_ADDRESS: Final = 1
-# IFA_ADDRESS is not enough: on point-to-point links it holds the peer's address.
-IFA_LOCAL: Final = 2
-"""The netlink attribute for an interface's local address."""
-IFA_CACHEINFO: Final = 6
-IFA_FLAGS: Final = 8
-IFA_F_NODAD: Final = 2
-IFA_F_NOPREFIXROUTE: Final = 0x200
-FOREVER: Final = 0xFFFFFFFF
-"""The lifetime value that tells the kernel that an IP address never expires."""
-
-_HEADER: Final = struct.Struct("=IHHII")
-_MESSAGE: Final = struct.Struct("=BBBBI")
 _NEIGHBOUR_SIZE: Final = 12
-_ATTRIBUTE: Final = struct.Struct("=HH")
-_ERROR: Final = struct.Struct("=i")
-# At least twice the size of the largest datagram that the kernel sends.
-_ANSWER_SIZE_MAX: Final = 1 << 16
-"""The size in bytes of the receive buffer for one netlink datagram."""
-
-_TIMEOUT_S: Final = 1.0
-"""Timeout for the kernel's reply to a netlink address query, which is normally immediate."""
 
 RTMGRP_LINK: Final = 1
 RTMGRP_IPV4_IFADDR: Final = 0x10
 RTMGRP_IPV6_IFADDR: Final = 0x100
+_RTMGRP_ROUTES_AND_RULES: Final = 0x40 | 0x80 | 0x400 | 0x40000
+_RT_TABLE_COMPAT: Final = 252
+_FLOATING_FLAGS: Final = netlink.IFA_F_NODAD | netlink.IFA_F_DEPRECATED
+
+_RELEVANT: Final = (
+    (netlink.BPF_LOAD_16, 0, 0, 4),
+    # Drop new routes and rules, and deleted routes unless their table is above 255, as those of floating addresses are.
+    (netlink.BPF_IF_EQUAL, 11, 0, socket.htons(netlink.RTM_NEWROUTE)),
+    (netlink.BPF_IF_EQUAL, 10, 0, socket.htons(netlink.RTM_NEWRULE)),
+    (netlink.BPF_IF_EQUAL, 0, 2, socket.htons(netlink.RTM_DELROUTE)),
+    (netlink.BPF_LOAD_8, 0, 0, 20),
+    (netlink.BPF_IF_EQUAL, 6, 7, _RT_TABLE_COMPAT),
+    # Drop the renewals of floating addresses: IPv4 by sequence number, IPv6 by prefix length and flags.
+    (netlink.BPF_IF_EQUAL, 0, 5, socket.htons(netlink.RTM_NEWADDR)),
+    (netlink.BPF_LOAD_32, 0, 0, 8),
+    (netlink.BPF_IF_EQUAL, 4, 0, socket.htonl(netlink.SEQUENCE)),
+    (netlink.BPF_LOAD_16, 0, 0, 17),
+    (netlink.BPF_AND, 0, 0, 0xFF00 | _FLOATING_FLAGS),
+    (netlink.BPF_IF_EQUAL, 1, 0, 128 << 8 | _FLOATING_FLAGS),
+    netlink.BPF_ACCEPT,
+    netlink.BPF_DROP,
+)
 
 NOTICES_MAX: Final = 1000
 """Maximum number of netlink notifications about interface changes that are read at once. The rest stay queued."""
@@ -86,12 +75,16 @@ class Interface:
 class AddressMonitor:
     """A netlink socket that becomes readable when an interface or address is added, changed or removed."""
 
-    def __init__(self) -> None:
-        """Subscribe to netlink notifications of network interface and IP address changes. Raises OSError."""
+    def __init__(self, *, routing: bool = False) -> None:
+        """Subscribe; with `routing`, also to the deletion of routing rules and their routes. Raises OSError."""
+        groups = RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR | (_RTMGRP_ROUTES_AND_RULES if routing else 0)
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         self._socket = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
         try:
-            self._socket.bind((0, RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR))
+            # The filter only saves work.
+            with suppress(OSError):
+                netlink.attach_filter(self._socket, _RELEVANT)
+            self._socket.bind((0, groups))
         except OSError:
             self.close()
             raise
@@ -99,17 +92,16 @@ class AddressMonitor:
     def fileno(self) -> int:
         return self._socket.fileno()
 
-    def forget(self) -> None:
-        """Discard the queued netlink notifications. They serve only as a signal to query the interfaces again."""
-        for _ in range(NOTICES_MAX):
+    def forget(self) -> bool:
+        """Discard the queued notifications, and return whether there were any. They only signal to query again."""
+        for count in range(NOTICES_MAX):
             try:
-                self._socket.recv(_ANSWER_SIZE_MAX)
-            except BlockingIOError:
-                return
+                self._socket.recv(1)
             except OSError as error:
                 # ENOBUFS means that the notification queue overflowed, which also signals a change.
                 if error.errno != errno.ENOBUFS:
-                    return
+                    return count > 0
+        return True
 
     def close(self) -> None:
         self._socket.close()
@@ -218,99 +210,16 @@ def address_is_up(settings: TransportSettings) -> bool:
 
 def interface_addresses() -> Iterator[tuple[int, bytes, int]]:
     """Yield (interface index, packed address, prefix length) for every IPv4 and IPv6 address. Raises OSError."""
-    for body in _dump(RTM_GETADDR, _MESSAGE.size, RTM_NEWADDR):
-        _, prefix, _, _, index = _MESSAGE.unpack_from(body)
-        address = _own_address(body[_MESSAGE.size :])
-        if address is not None:
-            yield index, address, prefix
+    for found in netlink.assignments():
+        yield found.link, found.packed, found.prefix
 
 
 def hardware_addresses() -> dict[str, str]:
     """Return the kernel's neighbour table (ARP and NDP) as MAC addresses by IP address. Raises OSError."""
     found = {}
-    for body in _dump(RTM_GETNEIGH, _NEIGHBOUR_SIZE, RTM_NEWNEIGH):
-        attributes = _attributes(body[_NEIGHBOUR_SIZE:])
+    for body in netlink.dump(netlink.RTM_GETNEIGH, _NEIGHBOUR_SIZE):
+        attributes = netlink.attributes(body[_NEIGHBOUR_SIZE:])
         if body[0] in (socket.AF_INET, socket.AF_INET6) and NDA_DST in attributes and attributes.get(NDA_LLADDR):
             with suppress(ValueError):
                 found[socket.inet_ntop(body[0], attributes[NDA_DST])] = attributes[NDA_LLADDR].hex(":")
     return found
-
-
-def add_address(index: int, packed: bytes, prefix: int, lifetime_s: int, *, route: bool) -> None:
-    """Add an IP address to the interface `index`, or renew the address's lifetime. Raises OSError.
-
-    `packed` is the address in binary form, and `prefix` is its prefix length. With `route`, also add a route to the
-    subnet. An IPv6 address is usable at once, and is marked as deprecated so that it is not chosen as a source address.
-    """
-    is_ipv6 = len(packed) == 16
-    attributes = {
-        IFA_CACHEINFO: struct.pack("=II8x", 0 if is_ipv6 else lifetime_s, lifetime_s),
-        IFA_FLAGS: struct.pack("=I", (IFA_F_NODAD if is_ipv6 else 0) | (0 if route else IFA_F_NOPREFIXROUTE)),
-    }
-    _change(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, index, packed, prefix, attributes)
-
-
-def remove_address(index: int, packed: bytes, prefix: int) -> None:
-    """Remove an address from an interface. Raises OSError."""
-    _change(RTM_DELADDR, 0, index, packed, prefix, {})
-
-
-def _change(request: int, flags: int, index: int, packed: bytes, prefix: int, attributes: dict[int, bytes]) -> None:
-    body = _MESSAGE.pack(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, prefix, 0, 0, index)
-    for kind, value in {IFA_LOCAL: packed, IFA_ADDRESS: packed, **attributes}.items():
-        body += _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value
-    list(_exchange(request, flags | NLM_F_ACK, body))
-
-
-def _dump(request: int, request_size: int, wanted: int) -> Iterator[bytes]:
-    """Request a kernel table for all address families, and yield the bodies of the replies of type `wanted`."""
-    return (body for kind, body in _exchange(request, NLM_F_DUMP, bytes(request_size)) if kind == wanted)
-
-
-def _exchange(request: int, flags: int, payload: bytes) -> Iterator[tuple[int, bytes]]:
-    """Send a netlink request to the kernel, and yield the type and body of each reply."""
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as netlink:
-        netlink.settimeout(_TIMEOUT_S)
-        header = _HEADER.pack(_HEADER.size + len(payload), request, NLM_F_REQUEST | flags, 1, 0)
-        netlink.sendto(header + payload, (0, 0))
-        while True:
-            for kind, body in _messages(netlink.recv(_ANSWER_SIZE_MAX)):
-                if kind == NLMSG_DONE:
-                    return
-                if kind == NLMSG_ERROR:
-                    (code,) = _ERROR.unpack_from(body)
-                    if not code:
-                        return
-                    raise OSError(-code, f"the kernel rejected the netlink request ({os.strerror(-code)})")
-                yield kind, body
-
-
-def _messages(answer: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the type and body of each message in one datagram (netlink(7))."""
-    while len(answer) >= _HEADER.size:
-        length, kind, *_ = _HEADER.unpack_from(answer)
-        if not _HEADER.size <= length <= len(answer):
-            raise OSError(errno.EBADMSG, "the kernel's netlink reply is truncated")
-        yield kind, answer[_HEADER.size : length]
-        answer = answer[_aligned(length) :]
-
-
-def _attributes(attributes: bytes) -> dict[int, bytes]:
-    found: dict[int, bytes] = {}
-    while len(attributes) >= _ATTRIBUTE.size:
-        length, kind = _ATTRIBUTE.unpack_from(attributes)
-        if not _ATTRIBUTE.size <= length <= len(attributes):
-            break
-        found[kind] = attributes[_ATTRIBUTE.size : length]
-        attributes = attributes[_aligned(length) :]
-    return found
-
-
-def _own_address(attributes: bytes) -> bytes | None:
-    found = _attributes(attributes)
-    address = found.get(IFA_LOCAL, found.get(IFA_ADDRESS))
-    return address if address is not None and len(address) in (4, 16) else None
-
-
-def _aligned(length: int) -> int:
-    return length + 3 & ~3

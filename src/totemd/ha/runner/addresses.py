@@ -1,161 +1,415 @@
-"""Adds and removes the floating IP addresses of highly available services, and announces them on the LAN.
+"""Keeps the floating addresses of all services: follows the host's network, renews, announces and finds conflicts."""
 
-The kernel removes an address when its lifetime expires, so totemd-services keeps renewing the lifetime.
-"""
-
-import errno
-import socket
-import struct
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from functools import cache
 from ipaddress import ip_address, ip_interface
 from math import inf
-from pathlib import Path
 from typing import Final
 
-from totemd.ha.host_files import RUN
-from totemd.host.addresses import FOREVER, add_address, interface_addresses, remove_address
+import trio
 
-EXPIRY_DELAY_S: Final = 1.0
-"""The longest delay between the expiry of an IP address's lifetime and its removal by the kernel."""
+from totemd.client._plans import clock
+from totemd.ha.core.model import Assessment, Caveat
+from totemd.ha.runner.address_removal import read_marker, remove_floating
+from totemd.ha.runner.floating import FloatingAddress
+from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, gateways
+from totemd.ha.runner.neighbours import Arp, Discovery
+from totemd.host import netlink
+from totemd.host.addresses import AddressMonitor
+
 ANNOUNCE_AFTER_S: Final = (0.0, 0.2, 0.6, 2.0, 5.0)
+PROBE_WAITS_S: Final = (0.3, 0.3, 0.4)
+"""The wait for an answer after each probe of a new address."""
+WATCH_S: Final = 15.0
+"""The interval of the owner's probes, which find hosts that use an address without announcing it."""
+CONFLICT_WATCH_S: Final = 2.0
+CONFLICT_PROBES: Final = 3
+"""A conflict ends after this many unanswered probes."""
+# How long an address may be unusable before its service fails.
+CARRIER_WAIT_S: Final = 3.0
+RECONFIGURE_WAIT_S: Final = 10.0
+RETRY_S: Final = 1.0
+SETTLE_S: Final = 0.01
+"""The delay before a reaction to the kernel. `ip address flush` fails if addresses keep coming back at once."""
+BATCH_S: Final = 0.05
+"""The pause after reading notifications or packets, which limits the cost of a flood."""
 
-_INTERFACES: Final = Path("/sys/class/net")
-_ETH_P_ARP: Final = 0x0806
-_ARP_REQUEST: Final = struct.pack("!HHBBH", 1, 0x0800, 6, 4, 1)
-_NEIGHBOUR_ADVERTISEMENT: Final = 136
-_ROUTER: Final = 0x80
-_OVERRIDE: Final = 0x20
-_TARGET_MAC_OPTION: Final = bytes([2, 1])
 
+class Network:
+    """The floating addresses of one runner."""
 
-def lifetime_s(left_s: float) -> int:
-    """Return the lifetime to set on an IP address so that the kernel removes it within `left_s` seconds.
+    def __init__(self) -> None:
+        self._groups: list[AddressGroup] = []
+        self._monitor = AddressMonitor(routing=True)
+        self._view: Interfaces | None = None
+        self._reconcile_at = inf
+        self._sleep = trio.CancelScope()
+        self._holders: dict[bytes, AddressGroup] = {}
+        self._inquiries: dict[object, dict[tuple[int, bytes], bytes]] = {}
+        """For each running assessment: the MAC address that has answered, by interface index and address."""
+        self._protocols: dict[int, Arp | Discovery] = {}
+        """By address size. A host may lack IPv6, or a container the right to use raw sockets."""
+        with suppress(OSError):
+            self._protocols[4] = Arp()
+        with suppress(OSError):
+            self._protocols[16] = Discovery()
 
-    The result is at least one second, which is the kernel's minimum.
-    """
-    return FOREVER if left_s == inf else int(max(1, left_s - EXPIRY_DELAY_S))
+    def group(self, addresses: Sequence[str], interface: str, changed: Callable[[], object]) -> "AddressGroup":
+        """Return the manager for one service's addresses. Only `run` calls `changed`."""
+        group = AddressGroup(self, addresses, interface, changed)
+        if addresses:
+            self._groups.append(group)
+            group._reconcile()
+        return group
 
+    def announce_all(self) -> None:
+        for group in self._groups:
+            if group._added:
+                group._announce()
 
-class FloatingAddress:
-    """Manages one floating IP address of a highly available service on this host. Failures raise OSError."""
-
-    def __init__(self, text: str, interface: str) -> None:
-        address = ip_interface(text)
-        self.ip, self._prefix = address.ip, address.network.prefixlen
-        self._wanted_interface = interface
-        self._marker = RUN / f"{self.ip}.address"
-        self._index = 0
-        """The index of the network interface to which this process has added the address, or 0 if none."""
-        self._needs_route = False
-        self._renewed_at, self._lifetime_s = -inf, 0
-        self._announcements: list[float] = []
-
-    def _assignments(self) -> list[tuple[int, bytes, int]]:
-        return [found for found in interface_addresses() if found[1] == self.ip.packed]
-
-    def remains(self) -> str:
-        """Return "IP is still assigned" if this floating address was added and is still on the host, else ""."""
-        return f"{self.ip} is still assigned" if self._marker.exists() and self._assignments() else ""
-
-    def problem(self) -> str:
-        """Return why this host cannot use the floating IP address, such as a missing interface; "" if it can."""
+    async def run(self) -> None:
+        """Work until cancelled. Addresses then stay until they expire or are removed."""
         try:
-            name = socket.if_indextoname(self._index or self._choose_interface()[0])
-            is_down = (_INTERFACES / name / "operstate").read_text().strip().endswith("down")
-        except OSError as error:
-            return str(error)
-        return f"network interface {name} is down" if is_down else ""
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_read, self._monitor.fileno(), self._read_changes)
+                for protocol in self._protocols.values():
+                    nursery.start_soon(_read, protocol.socket.fileno(), self._read_claims)
+                while True:
+                    with trio.CancelScope() as self._sleep:
+                        await trio.sleep(max(0, self._step() - clock()))
+        finally:
+            self._monitor.close()
+            for protocol in self._protocols.values():
+                protocol.socket.close()
 
-    def _choose_interface(self) -> tuple[int, bool]:
-        """Choose the network interface for the floating IP address.
+    def _step(self) -> float:
+        """Do what is due, and return the time of the next step."""
+        self._read_changes()
+        if clock() >= self._reconcile_at:
+            self._reconcile_at, self._view = inf, None
+            for group in self._groups:
+                group._reconcile()
+        now = clock()
+        live = [group for group in self._groups if group._added and now < group._deadline]
+        lifetimes = [(group, address.lifetime) for group in live for address in group._addresses if address.link]
+        if any(now >= lifetime.due for _, lifetime in lifetimes):
+            self._renew({group for group, lifetime in lifetimes if now >= lifetime.early})
+        times = [lifetime.due for _, lifetime in lifetimes] + [group._send_due(now) for group in live]
+        for group in tuple(self._groups):
+            group._publish()
+        return min([self._reconcile_at, *times])
 
-        Return the interface's index, and whether a route to the address's subnet must be added.
-        """
-        subnets = {}
-        for index, packed, prefix in interface_addresses():
-            own = ip_address(packed)
-            if self.ip in ip_interface(f"{own}/{prefix}").network and not (RUN / f"{own}.address").exists():
-                if own == self.ip:
-                    raise OSError(f"{self.ip} is one of the host's own addresses, so it cannot be a floating address")
-                subnets[index] = prefix
-        if self._wanted_interface:
-            try:
-                index = socket.if_nametoindex(self._wanted_interface)
-            except OSError:
-                raise OSError(f"there is no network interface {self._wanted_interface}") from None
-            return index, index not in subnets
-        if not subnets:
-            raise OSError(f"no network interface is in the subnet of {self.ip}: name one with --interface")
-        return max(subnets, key=subnets.__getitem__), False
+    def _wake(self) -> None:
+        self._sleep.cancel()
 
-    def add(self, deadline: float, now: float) -> None:
-        """Add the floating IP address to an interface, and announce the address on the LAN.
+    def _reconcile_by(self, time: float) -> None:
+        if time < self._reconcile_at:
+            self._reconcile_at = time
+            self._wake()
 
-        The kernel removes the address by `deadline` unless `maintain` renews it.
-        """
-        self._index, self._needs_route = self._choose_interface()
-        self._marker.touch()
-        self._renewed_at = -inf
-        self.announce(now)
-        self.maintain(deadline, now)
+    def _read_changes(self) -> None:
+        if self._monitor.forget():
+            self._view = None
+            self._reconcile_by(clock() + SETTLE_S)
 
-    def announce(self, now: float) -> None:
-        """Schedule gratuitous ARP packets or IPv6 neighbour advertisements for the address. `maintain` sends them."""
-        self._announcements = [now + delay_s for delay_s in ANNOUNCE_AFTER_S]
+    def _interfaces(self) -> Interfaces:
+        if self._view is None:
+            self._view = Interfaces()
+        return self._view
 
-    def maintain(self, deadline: float, now: float) -> None:
-        """Renew the floating IP address, and send any gratuitous ARP or neighbour advertisement that is due.
+    def _renew(self, groups: Collection["AddressGroup"]) -> None:
+        # A renewal also creates an address, so first find out whether it is still wanted.
+        if self._reconcile_at < inf:
+            for group in groups:
+                group._reconcile()
+        requests, now = [], clock()
+        for group in groups:
+            requests += [address.renewal(group._deadline, now) for address in group._addresses if address.link]
+        # After a failure the address expires, which causes a notification.
+        with suppress(OSError):
+            netlink.change(requests)
 
-        The new lifetime makes the kernel remove the address by `deadline`. This does nothing unless the address has
-        been added.
-        """
-        if not self._index:
-            return
-        wanted_s, age_s = lifetime_s(deadline - now), now - self._renewed_at
-        # Each renewal wakes every process that monitors addresses, so renew no more often than needed.
-        too_long = self._lifetime_s - age_s > max(wanted_s, deadline - now - EXPIRY_DELAY_S)
-        if too_long or age_s >= min(self._lifetime_s / 3, 1) or wanted_s == FOREVER != self._lifetime_s:
-            try:
-                add_address(self._index, self.ip.packed, self._prefix, wanted_s, route=self._needs_route)
-            except OSError as error:
-                raise OSError(f"cannot add {self.ip}: {error.strerror or error}") from None
-            self._renewed_at, self._lifetime_s = now, wanted_s
-        if self._announcements and now >= self._announcements[0]:
-            del self._announcements[0]
+    def _send(self, link: Link | None, packed: bytes, *, probe: bool) -> bool:
+        """Send a probe or an announcement. Return whether that was possible."""
+        protocol = self._protocols.get(len(packed))
+        if protocol and link and link.is_ethernet:
             with suppress(OSError):
-                self._send_announcement()
+                (protocol.probe if probe else protocol.announce)(link, packed)
+                return True
+        return False
+
+    def _read_claims(self) -> None:
+        with suppress(OSError):
+            for protocol in self._protocols.values():
+                for index, packed, mac in protocol.claims():
+                    holder = self._holders.get(packed)
+                    # A second interface of this host on the same LAN answers too.
+                    if not (holder or self._inquiries) or mac in self._interfaces().macs:
+                        continue
+                    if holder:
+                        holder._claimed(index, packed, mac)
+                    for answers in self._inquiries.values():
+                        if (index, packed) in answers:
+                            answers[index, packed] = mac
+
+    def _link_warnings(self, link: Link, packed: bytes) -> list[Caveat]:
+        if link.is_ethernet and len(packed) in self._protocols:
+            return []
+        ip = ip_address(packed)
+        cause = "raw sockets are not available" if link.is_ethernet else f"{link.name} is not Ethernet with ARP"
+        text = f"{ip} is neither announced nor probed, because {cause}: clients may be slow to find a new owner"
+        return [Caveat(f"unannounced:{ip}", text)]
+
+    async def assess(self, addresses: Sequence[str], interface: str, known: Collection[str]) -> Assessment:
+        """Find out what adding `addresses` would do. Those in `known` are the service's already, and are not probed."""
+        ips = [ip_interface(text).ip for text in addresses]
+        new = set(ips) - {ip_interface(text).ip for text in known}
+        problem, objections, warnings, targets = "", [], [], {}
+        try:
+            routers = await trio.to_thread.run_sync(gateways, abandon_on_cancel=True) if new else set()
+            self._read_changes()
+            view = self._interfaces()
+        except OSError as error:
+            return Assessment(problem=f"cannot read the host's network configuration: {error}")
+        for ip in ips:
+            if ip in new and ip.packed in routers:
+                objections.append(f"{ip} is in use as the host's gateway")
+            try:
+                link, _ = view.choose(ip.packed, interface)
+                link.require_carrier()
+                warnings += (unannounced := self._link_warnings(link, ip.packed))
+                if ip in new and ip.packed not in routers and not unannounced:
+                    targets[ip.packed] = link
+                view.require_removable(link, ip.packed)
+            except OSError as error:
+                problem = problem or str(error)
+                if ip in new and isinstance(error, Harmful):
+                    objections.append(str(error))
+        answers = await self._probe(targets)
+        for packed, link in targets.items():
+            ip = ip_address(packed)
+            if (link.index, packed) not in answers:
+                warnings.append(Caveat(f"unprobed:{ip}", f"{ip} may be in use: cannot send a probe on {link.name}"))
+            elif mac := answers[link.index, packed]:
+                objections.append(f"{ip} is already in use by the host with MAC address {mac.hex(':')}")
+        return Assessment(problem=problem, objections=tuple(objections), warnings=tuple(warnings))
+
+    async def _probe(self, targets: dict[bytes, Link]) -> dict[tuple[int, bytes], bytes]:
+        """Return the answering MAC address, or b"", for each target to which a probe could be sent."""
+        self._read_claims()
+        key = object()
+        answers = self._inquiries.setdefault(key, {})
+        try:
+            for wait_s in PROBE_WAITS_S if targets else ():
+                for packed, link in targets.items():
+                    if self._send(link, packed, probe=True):
+                        answers.setdefault((link.index, packed), b"")
+                await trio.sleep(wait_s)
+                self._read_claims()
+        finally:
+            del self._inquiries[key]
+        return answers
+
+
+async def _read(descriptor: int, read: Callable[[], None]) -> None:
+    while True:
+        await trio.lowlevel.wait_readable(descriptor)
+        read()
+        await trio.sleep(BATCH_S)
+
+
+class AddressGroup:
+    """The floating addresses of one service. It shares its private members with `Network`."""
+
+    def __init__(
+        self, network: Network, addresses: Sequence[str], interface: str, changed: Callable[[], object]
+    ) -> None:
+        self._network, self._interface, self._changed = network, interface, changed
+        self._addresses = [FloatingAddress(text, interface) for text in addresses]
+        self.ips = tuple(address.ip for address in self._addresses)
+        self.problem = ""
+        """Why this host cannot take the addresses."""
+        self.interruption = ""
+        """Why an added address is unusable at the moment."""
+        self.failure = ""
+        """The interruption, once it has lasted too long."""
+        self.warnings: tuple[Caveat, ...] = ()
+        self._added = self._stray = False
+        self._deadline = -inf
+        self._interrupted_at, self._patience_s = inf, 0.0
+        self._announcements: list[float] = []
+        self._probe_at = inf
+        self._conflicts: dict[str, tuple[bytes, int]] = {}
+        """By address: the other host's MAC address, and the number of probes since its last answer."""
+        self._link_warnings: list[Caveat] = []
+        self._published = self._state()
+
+    def add(self, deadline: float) -> None:
+        """Add or adopt the addresses, and announce them. After an OSError, none of them is left."""
+        if not self._addresses:
+            return
+        network = self._network
+        # The previous owner's announcements are no conflict.
+        network._read_claims()
+        network._read_changes()
+        try:
+            if clock() >= deadline:
+                raise OSError(f"cannot add {self.ips[0]}: the service's deadline has passed")
+            view = network._interfaces()
+            for address in self._addresses:
+                address.claim(view)
+                address.place(view, deadline)
+                network._holders[address.packed] = self
+        except OSError:
+            self.remove()
+            raise
+        self._added, self._stray, self._deadline = True, False, deadline
+        self._note_errors([])
+        self._announce()
+        self._send_due(clock())
+
+    def expire_at(self, deadline: float) -> None:
+        """Have the kernel remove the addresses by `deadline`. An earlier deadline is in force on return."""
+        before, self._deadline = self._deadline, deadline
+        if not self._added or deadline == before:
+            return
+        now = clock()
+        if now >= before:
+            self._network._reconcile_by(now)
+        if not (before < deadline < inf or all(address.lifetime.fits(deadline, now) for address in self._addresses)):
+            self._network._read_changes()
+            self._network._renew([self])
+            self._network._wake()
 
     def remove(self) -> None:
-        """Remove the floating IP address from this host, but only if totemd-services added it."""
-        self._index = 0
-        for assignment in self._assignments() if self._marker.exists() else ():
+        """Remove the addresses, also those of an earlier runner. `remains` tells whether it has worked."""
+        self._release()
+        remove_floating(self.ips)
+
+    def remains(self) -> str:
+        """Return which floating address the kernel still has, as a message; "" if none."""
+        try:
+            markers = {address.packed: marker for address in self._addresses if (marker := read_marker(address.ip))}
+            for found in netlink.assignments() if markers else ():
+                if found.packed in markers and markers[found.packed].covers(found):
+                    return f"{ip_address(found.packed)} is still assigned"
+        except OSError as error:
+            return f"cannot list the host's addresses: {error}"
+        return ""
+
+    def close(self) -> None:
+        """Stop managing the addresses, without removing them."""
+        self._release()
+        with suppress(ValueError):
+            self._network._groups.remove(self)
+
+    def _release(self) -> None:
+        if self._added:
+            self._network._reconcile_by(clock() + BATCH_S)
+        self.problem = self.interruption or self.problem
+        self._added, self.interruption, self.failure = False, "", ""
+        self._probe_at = inf
+        self._conflicts.clear()
+        self._update_warnings()
+        for address in self._addresses:
+            address.release()
+            if self._network._holders.get(address.packed) is self:
+                del self._network._holders[address.packed]
+
+    def _reconcile(self) -> None:
+        """Follow a change of the host's network configuration."""
+        errors: list[OSError] = []
+        self._link_warnings, self._stray = [], False
+        for address in self._addresses:
             try:
-                remove_address(*assignment)
+                view = self._network._interfaces()
+                if self._added:
+                    self._restore(address, view)
+                elif address.packed in view.floating:
+                    self._stray = True
+                link = address.link or view.choose(address.packed, self._interface)[0]
+                self._link_warnings += self._network._link_warnings(link, address.packed)
+                link.require_carrier()
             except OSError as error:
-                if error.errno != errno.EADDRNOTAVAIL:
-                    raise
-        self._marker.unlink(missing_ok=True)
+                errors.append(error)
+        self._note_errors(errors)
+        self._update_warnings()
 
-    def _send_announcement(self) -> None:
-        """Send a gratuitous ARP request (RFC 5227) or an unsolicited neighbour advertisement (RFC 4861)."""
-        name, ip = socket.if_indextoname(self._index), self.ip.packed
-        mac = bytes.fromhex((_INTERFACES / name / "address").read_text().replace(":", ""))
-        if len(mac) != 6:
+    def _restore(self, address: FloatingAddress, view: Interfaces) -> None:
+        if clock() < self._deadline:
+            if address.place(view, self._deadline):
+                self._announce()
+        elif address.packed not in view.floating:
+            address.link = None
+            raise OSError(f"{address.ip} has expired")
+
+    def _note_errors(self, errors: list[OSError]) -> None:
+        text, now = str(errors[0]) if errors else "", clock()
+        if errors and (self._added or self._network._view is None):
+            self._network._reconcile_by(now + RETRY_S)
+        if not (errors and self._added):
+            self.problem, self.interruption, self.failure = text, "", ""
+            self._interrupted_at, self._patience_s = inf, CARRIER_WAIT_S
             return
-        if self.ip.version == 4:
-            _packet_socket().sendto(_ARP_REQUEST + mac + ip + bytes(6) + ip, (name, _ETH_P_ARP, 0, 0, b"\xff" * 6))
-            return
-        # Without the router flag, neighbours would drop their default routes through this address.
-        forwards = int(Path(f"/proc/sys/net/ipv6/conf/{name}/forwarding").read_text())
-        header = struct.pack("!B3xB3x", _NEIGHBOUR_ADVERTISEMENT, _OVERRIDE | (_ROUTER if forwards else 0))
-        with socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMPV6) as icmp:
-            icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
-            icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
-            icmp.sendto(header + ip + _TARGET_MAC_OPTION + mac, ("ff02::1", 0, 0, self._index))
+        self._interrupted_at = min(self._interrupted_at, now)
+        if not any(isinstance(error, NoCarrier) for error in errors):
+            self._patience_s = RECONFIGURE_WAIT_S
+        self.interruption = text
+        if self.failure or now >= self._interrupted_at + self._patience_s:
+            self.problem = self.failure = text
+        else:
+            self._network._reconcile_by(self._interrupted_at + self._patience_s)
 
+    def _announce(self) -> None:
+        now = clock()
+        self._announcements = [now + delay_s for delay_s in ANNOUNCE_AFTER_S]
+        self._probe_at = min(self._probe_at, now + CONFLICT_WATCH_S)
+        self._network._wake()
 
-@cache
-def _packet_socket() -> socket.socket:
-    """Return the socket for sending ARP packets. It stays open, because closing one blocks for many milliseconds."""
-    return socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    def _send_due(self, now: float) -> float:
+        """Send the probes and announcements that are due. Return the time of the next ones."""
+        if now >= self._probe_at:
+            self._age_conflicts()
+            for address in self._addresses:
+                self._network._send(address.link, address.packed, probe=True)
+            # All groups probe at the same moments, and so share a wake-up.
+            self._probe_at = now + (CONFLICT_WATCH_S if self._conflicts else WATCH_S - now % WATCH_S)
+        if self._announcements and now >= self._announcements[0] - BATCH_S:
+            del self._announcements[0]
+            for address in self._addresses:
+                self._network._send(address.link, address.packed, probe=False)
+        return min([self._probe_at, *self._announcements[:1]])
+
+    def _claimed(self, index: int, packed: bytes, mac: bytes) -> None:
+        for address in self._addresses:
+            if address.packed == packed and address.link and address.link.index == index:
+                # Keep the first MAC address, or two other hosts would change the warning with every packet.
+                self._conflicts[address.ip] = self._conflicts.get(address.ip, (mac, 0))[0], 0
+                self._probe_at = min(self._probe_at, clock() + CONFLICT_WATCH_S)
+                self._update_warnings()
+
+    def _age_conflicts(self) -> None:
+        for ip, (mac, probes) in tuple(self._conflicts.items()):
+            self._conflicts[ip] = mac, probes + 1
+            if probes >= CONFLICT_PROBES:
+                del self._conflicts[ip]
+                self._update_warnings()
+                # Clients may still be sending to the other host.
+                self._announce()
+
+    def _update_warnings(self) -> None:
+        conflicts = [
+            Caveat(f"address-conflict:{ip}", f"{ip} is also in use by the host with MAC address {mac.hex(':')}")
+            for ip, (mac, _) in self._conflicts.items()
+        ]
+        self.warnings = (*conflicts, *self._link_warnings)
+        if self._state() != self._published:
+            self._network._wake()
+
+    def _state(self) -> tuple[object, ...]:
+        return self.problem, self.interruption, self.failure, self.warnings, self._stray
+
+    def _publish(self) -> None:
+        if (state := self._state()) != self._published:
+            self._published = state
+            self._changed()

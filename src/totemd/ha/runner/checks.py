@@ -1,43 +1,78 @@
-"""The TCP and HTTP health checks that totemd-services runs on highly available services."""
+"""The health checks of highly available services: TCP, HTTP, HTTPS and shell commands."""
 
 import os
 import re
-from typing import Final
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cache, lru_cache
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 import trio
 
-TIMEOUT_S: Final = 3.0
+from totemd.ha.core.model import Supervision
+from totemd.limits import SERVICES_MAX
+
+if TYPE_CHECKING:
+    import ssl
+
+OUTPUT_MAX: Final = 2000
+"""How many bytes from the end of a failed command's output are logged."""
+LOG_REPEAT_S: Final = 60.0
 
 _STATUS_BYTES: Final = len("HTTP/1.1 200")
+_PIPE_BYTES: Final = 1 << 16
+_READ_PAUSE_S: Final = 0.005
+_REAP_S: Final = 0.1
+_INHERITED: Final = ("PATH", "LANG")
+# The command must not inherit the runner's protection from the OOM killer, or its priority.
+_LAUNCHER: Final = '{ echo 0 >/proc/self/oom_score_adj; } 2>/dev/null; exec nice -n "$1" /bin/sh -c -- "$2"'
 
 
-async def check(url: str) -> str:
-    """Run a service's health check on a tcp:// or http:// URL. Return an error message, or "" if it passes.
+async def check(url: str, supervision: Supervision, environment: Mapping[str, str]) -> str:
+    """Request `url` and run the check command, where they are set. Return an error message, or "" if they pass.
 
-    A TCP check passes if the port accepts a connection. An HTTP check needs a status from 200 to 399.
+    All users can read the message, so it contains neither the command nor its output.
     """
-    cause = f"no reply within {TIMEOUT_S:g} s"
-    with trio.move_on_after(TIMEOUT_S):
+    if url and (cause := await _check_url(url, supervision.check_timeout_s)):
+        return f"the check of {url} failed: {cause}"
+    if supervision.check_command and (cause := await _check_command(supervision, environment)):
+        return f"the check command failed: {cause}"
+    return ""
+
+
+async def _check_url(url: str, timeout_s: float) -> str:
+    with trio.move_on_after(timeout_s):
         try:
-            cause = await _request(url)
-        except (OSError, trio.BrokenResourceError) as error:
-            cause = _describe(error)
-    return cause and f"the check of {url} failed: {cause}"
+            return await _request(url)
+        except (OSError, ValueError, trio.BrokenResourceError) as error:
+            return _describe(error)
+    return f"no reply within {timeout_s:g} s"
 
 
 def _describe(error: BaseException) -> str:
     if inner := error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__:
         return _describe(inner)
+    if type(error).__module__ == "ssl":
+        # Its errno is a code of OpenSSL.
+        reason = getattr(error, "reason", None) or "connection closed"
+        return f"TLS error: {reason.lower().replace('_', ' ')}"
     number = getattr(error, "errno", None) or 0
     return os.strerror(number) if number > 0 else str(error)
 
 
 async def _request(url: str) -> str:
     parts = urlsplit(url)
-    async with await trio.open_tcp_stream((parts.hostname or "").encode(), parts.port or 80) as stream:
+    host, port = (parts.hostname or "").encode(), parts.port or (443 if parts.scheme == "https" else 80)
+    stream: trio.abc.Stream
+    async with await trio.open_tcp_stream(host, port) as stream:
         if parts.scheme == "tcp":
             return ""
+        if parts.scheme == "https":
+            stream = trio.SSLStream(stream, _tls_context(), server_hostname=host, https_compatible=True)
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         headers = f"Host: {parts.netloc}\r\nUser-Agent: totemd-services\r\nConnection: close\r\n"
         await stream.send_all(f"GET {target} HTTP/1.1\r\n{headers}\r\n".encode())
@@ -48,3 +83,79 @@ async def _request(url: str) -> str:
     if status is None:
         return "the reply to the health check is not an HTTP/1.x response"
     return "" if 200 <= int(status[1]) < 400 else f"HTTP status {int(status[1])}"
+
+
+@cache
+def _tls_context() -> "ssl.SSLContext":
+    import ssl
+
+    # The check sends no secret, and neither a restart nor a move would repair a certificate.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+async def _check_command(supervision: Supervision, environment: Mapping[str, str]) -> str:
+    output = bytearray()
+    try:
+        status = await _run(supervision.check_command, environment, supervision.check_timeout_s, output)
+    except (OSError, ValueError) as error:
+        return f"cannot run it: {_describe(error)}"
+    if status == 0:
+        return ""
+    if text := output.decode(errors="replace").strip():
+        _log_once(environment.get("TOTEMD_SERVICE", "service"), text, trio.current_time() // LOG_REPEAT_S)
+    if status is None:
+        return f"it did not end within {supervision.check_timeout_s:g} s"
+    return f"exit status {status}" if status > 0 else f"killed by signal {-status}"
+
+
+@lru_cache(SERVICES_MAX)
+def _log_once(name: str, output: str, _period: float) -> None:
+    with suppress(OSError):
+        print(f"{name}: output of the failed check command: {output!r}", file=sys.stderr, flush=True)
+
+
+async def _run(command: str, environment: Mapping[str, str], timeout_s: float, output: bytearray) -> int | None:
+    """Return a command's exit status, or None after the timeout. Its process group is killed in any case."""
+    reader, writer = os.pipe()
+    with open(reader, "rb", buffering=0), open(writer, "wb", buffering=0):
+        os.set_blocking(reader, False)
+        process = await trio.lowlevel.open_process(
+            ["/bin/sh", "-c", _LAUNCHER, "sh", str(max(0, -os.nice(0))), command],
+            stdin=subprocess.DEVNULL,
+            stdout=writer,
+            stderr=writer,
+            cwd="/",
+            env={**{name: os.environ[name] for name in _INHERITED if name in os.environ}, **environment},
+            start_new_session=True,
+        )
+        try:
+            with trio.move_on_after(timeout_s) as waiting:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(_collect, reader, output)
+                    await process.wait()
+                    waiting.cancel()
+            _read_tail(reader, output)
+            return process.returncode
+        finally:
+            with suppress(OSError):
+                os.killpg(process.pid, signal.SIGKILL)
+            # A process that hangs in disk IO must not delay the service's stop. The subprocess module reaps it later.
+            with trio.CancelScope(deadline=trio.current_time() + _REAP_S, shield=True):
+                await process.wait()
+
+
+async def _collect(reader: int, output: bytearray) -> None:
+    while True:
+        await trio.lowlevel.wait_readable(reader)
+        _read_tail(reader, output)
+        # Endless output must not keep the runner busy.
+        await trio.sleep(_READ_PAUSE_S)
+
+
+def _read_tail(reader: int, output: bytearray) -> None:
+    with suppress(BlockingIOError):
+        output += os.read(reader, _PIPE_BYTES)
+        del output[:-OUTPUT_MAX]

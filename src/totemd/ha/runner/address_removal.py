@@ -1,0 +1,115 @@
+"""Tells floating addresses from the host's own, and removes them. It works without the runner, and imports little.
+
+The marker file IP.address exists from before an address is added until it is gone. It contains the subnet's prefix
+length and the address's routing table (0 for none). Release 0.2.0 left it empty, and added the address with the
+subnet's prefix length.
+"""
+
+import errno
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from totemd.ha.host_files import RUN
+from totemd.host import netlink
+from totemd.host.netlink import Assignment
+
+_ATTEMPTS: Final = 3
+_ANY_SCOPE: Final = 255
+_ABSENT: Final = (0, errno.ENOENT, errno.ESRCH, errno.EOPNOTSUPP, errno.EAFNOSUPPORT)
+
+
+class Marker(NamedTuple):
+    prefix: int = 0
+    table: int = 0
+
+    def covers(self, found: Assignment) -> bool:
+        """Return whether a runner made this assignment of the marked address, rather than the administrator."""
+        is_single = found.prefix == 8 * len(found.packed) and bool(found.flags & netlink.IFA_F_NOPREFIXROUTE)
+        return is_single or not self.prefix
+
+
+def marker_path(ip: str) -> Path:
+    return RUN / f"{ip}.address"
+
+
+def read_marker(ip: str) -> Marker | None:
+    try:
+        prefix, table = marker_path(ip).read_bytes().split()
+        return Marker(int(prefix), int(table))
+    except FileNotFoundError:
+        return None
+    except ValueError:
+        return Marker()
+
+
+def marked() -> list[str]:
+    """Return the floating addresses that may be on this host."""
+    return [path.stem for path in RUN.glob("*.address")]
+
+
+def remove_floating(ips: Iterable[str]) -> None:
+    """Remove those of `ips` that a runner has added, with their routes. After a failure, the marker stays."""
+    markers, names = {}, {}
+    for ip in ips:
+        with suppress(OSError, ValueError):
+            packed = socket.inet_pton(socket.AF_INET6 if ":" in ip else socket.AF_INET, ip)
+            if marker := read_marker(ip):
+                markers[packed], names[packed] = marker, ip
+    with suppress(OSError):
+        for packed in withdraw(markers):
+            marker_path(names[packed]).unlink(missing_ok=True)
+
+
+def withdraw(markers: dict[bytes, Marker]) -> list[bytes]:
+    """Take addresses and their routes out of the kernel, but keep the markers. Return those that are gone."""
+    if not markers:
+        return []
+    for attempt in range(_ATTEMPTS + 1):
+        left = [one for one in netlink.assignments() if one.packed in markers and markers[one.packed].covers(one)]
+        if not left or attempt == _ATTEMPTS:
+            break
+        for found in left:
+            with suppress(OSError):
+                _delete(found)
+    gone = markers.keys() - {found.packed for found in left}
+    return [packed for packed in gone if _delete_routing(packed, markers[packed])]
+
+
+def _delete(found: Assignment) -> None:
+    deletion = [netlink.request(netlink.RTM_DELADDR, netlink.address_body(found.link, found.packed, found.prefix))]
+    if len(found.packed) == 16 or found.prefix == 32 or not _has_secondaries(found):
+        netlink.change(deletion)
+        return
+    # An address of release 0.2.0 has become its subnet's primary, and would take the other addresses with it.
+    setting = Path(f"/proc/sys/net/ipv4/conf/{socket.if_indextoname(found.link)}/promote_secondaries")
+    before = setting.read_bytes()
+    setting.write_bytes(b"1")
+    try:
+        netlink.change(deletion)
+    finally:
+        setting.write_bytes(before)
+
+
+def _has_secondaries(found: Assignment) -> bool:
+    place = found.link, found.prefix, subnet(found.packed, found.prefix)
+    peers = [one for one in netlink.assignments() if (one.link, one.prefix, subnet(one.packed, one.prefix)) == place]
+    return len(peers) > 1 and peers[0].packed == found.packed
+
+
+def subnet(packed: bytes, prefix: int) -> bytes:
+    host_bits = 8 * len(packed) - prefix
+    return (int.from_bytes(packed) >> host_bits << host_bits).to_bytes(len(packed))
+
+
+def _delete_routing(packed: bytes, marker: Marker) -> bool:
+    if not marker.table:
+        return True
+    family, table = netlink.family(packed), netlink.pack({netlink.RTA_TABLE: netlink.U32.pack(marker.table)})
+    # Each of these requests deletes one of the two rules that refer to the table.
+    rule = netlink.request(netlink.RTM_DELRULE, netlink.ROUTE.pack(family, 0, 0, 0, 0, 0, 0, 0) + table)
+    route = netlink.ROUTE.pack(family, marker.prefix, 0, 0, 0, 0, _ANY_SCOPE, 0) + table
+    route += netlink.pack({netlink.RTA_DST: subnet(packed, marker.prefix)})
+    return all(error in _ABSENT for error in netlink.change([rule, rule, netlink.request(netlink.RTM_DELROUTE, route)]))
