@@ -39,6 +39,7 @@ from totemd.errors import BadFrame, BadPacket, ConfigError, OperatorError
 from totemd.files.core.survey import decode_report, encode_report
 from totemd.groups.reassembly import Reassembly
 from totemd.ha.core import documents, model
+from totemd.ha.core.snapshot import Snapshot
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.session import Session
@@ -447,7 +448,7 @@ def store_report(data: bytes) -> None:
 def service_files(data: bytes) -> None:
     """Each kind of file about services is reported as invalid, or survives another round of encoding."""
     paths = model.POLICY, f"{model.DEFINITIONS}/web", f"{model.OWNERS}/web", f"{model.NODES}/1"
-    snapshot = model.Snapshot(dict.fromkeys(paths, (1, data)))
+    snapshot = Snapshot(dict.fromkeys(paths, (1, data)))
     for found in (
         snapshot.policy,
         *snapshot.definitions.values(),

@@ -74,6 +74,7 @@ import totemd.totem.ordering.fast_messages
 import totemd.totem.ordering.old_ring
 import totemd.totem.ordering.token
 import totemd.totem.ring
+from totemd.ha.core.daemon_restart import DaemonRestart
 from totemd.ha.core.ownership import Ownership, Terms
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.service import Service
@@ -242,7 +243,7 @@ STUCK = ("one ring", "settles", "all delivered")
 
 
 def _ownership(
-    name: str, where: type, function: str, old: str, new: str, case: str, finds: str = "one owner"
+    name: str, where: Any, function: str, old: str, new: str, case: str, finds: str = "one owner"
 ) -> Mutation:
     return Mutation(name, where, function, old, new, (finds,), schedule=f"planted/service-{case}.txt")
 
@@ -1419,15 +1420,15 @@ MUTATIONS = (
     _ownership(
         "a hung runner has no deadline (OWN-3)",
         Service,
-        "step",
-        "expire_at(ownership.stopped_by)",
+        "_pass_deadline",
+        "expire_at(self.ownership.stopped_by)",
         "expire_at(inf)",
         "hang",
     ),
     _ownership(
         "a slow service is killed late (OWN-3)",
         Ownership,
-        "stopped_by",
+        "_set_deadlines",
         "terms.stop_s",
         "2 * terms.stop_s",
         "slow-stop",
@@ -1504,6 +1505,68 @@ MUTATIONS = (
         " or now < self._distrust_until",
         "",
         "erased",
+    ),
+    _ownership(
+        "an owner without a store gives up a running service (OWN-10)",
+        Service,
+        "_end_idle_tenure",
+        "is_idle and ",
+        "",
+        "storeless",
+    ),
+    _ownership(
+        "an owner without a store keeps a dead service (OWN-10)",
+        Service,
+        "_signal",
+        "if ended else",
+        "if False else",
+        "storeless",
+        "a service fails over",
+    ),
+    _ownership(
+        "a reservation can be taken over (OWN-11)",
+        totemd.ha.core.ownership,
+        "reservation",
+        "mode=MANUAL",
+        "mode=AUTOMATIC",
+        "adopter-late",
+    ),
+    _ownership(
+        "a first start does not wait for a slow runner (OWN-12)",
+        Service,
+        "_is_stopped_elsewhere",
+        "self._examination.complete and ",
+        "",
+        "slow-runner",
+    ),
+    _ownership(
+        "a start does not wait for a stray copy (OWN-12)",
+        Service,
+        "_is_stopped_elsewhere",
+        " and not self.placement.strays",
+        "",
+        "slow-runner",
+    ),
+    _ownership(
+        "a planned restart keeps the short terms (OWN-13)",
+        Service,
+        "_terms",
+        "situation.grace_s",
+        "0",
+        "daemon-restart",
+        "bystanders stop no service",
+    ),
+    _ownership(
+        "the long terms outlast the restart (OWN-13)",
+        DaemonRestart,
+        "grace_s",
+        "now >= self._settled_at",
+        "False",
+        "daemon-restart",
+        "a service fails over",
+    ),
+    _ownership(
+        "a payload that escapes its unit is taken over (OWN-14)", Service, "_escapes", "== ESCAPES", "== ''", "escapes"
     ),
     # knet
     Mutation(

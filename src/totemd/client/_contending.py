@@ -6,7 +6,7 @@ All times are those of `clock`, which keeps running while the host is suspended.
 """
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Final, NoReturn, TypeAlias
@@ -15,7 +15,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from totemd.client import requests
-from totemd.client._async import connected, open_client
+from totemd.client._async import BaseClient, connected, open_client
 from totemd.client._files_async import AsyncFiles
 from totemd.client._plans import clock
 from totemd.client.errors import ConnectionLost, ProtocolError, Refused, TotemdClientError
@@ -25,6 +25,8 @@ from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20
 """The largest shared file that `Follower` reads. To limit memory use, it reports larger files as empty."""
+WRITES_MAX: Final = 32
+"""Concurrent writes of a `Follower`. The store takes 64 requests of a client at once, and reads must get through."""
 
 Socket: TypeAlias = str | os.PathLike[str] | None
 Failed: TypeAlias = Callable[[TotemdClientError], object]
@@ -39,6 +41,7 @@ async def poll_lease(
     timeout_s: float,
     polled: Callable[[LeaseState, float, float], object],
     failed: Failed = lambda error: None,
+    signals: Callable[[], Iterable[str]] = tuple,
 ) -> NoReturn:
     """Poll totemd for this node's quorum and for the candidates of a service or election, until cancelled.
 
@@ -50,6 +53,7 @@ async def poll_lease(
     - `polled(reply, sent_at, now)` is called after each poll.
     - `failed(error)` is called after each error. Just before, `polled` gets an empty reply, so that the caller stops
       relying on the last successful poll.
+    - `signals()` returns the further groups to be in, without `prefix`.
     """
     while True:
         try:
@@ -58,15 +62,29 @@ async def poll_lease(
                     raise ProtocolError("the running totemd is too old for services and elections: upgrade it")
                 # Closing the connection leaves the group, without the wait for a reply that `join` has at its end.
                 await client.persist(requests.cpg_join(prefix + instance.encode()))
+                joined: set[bytes] = set()
                 while True:
                     sent_at = clock()
                     lease = await client.persist(requests.lease_poll(prefix, instance, timeout_s))
                     polled(lease, sent_at, clock())
-                    await anyio.sleep(interval() if lease.present is not None else min(interval(), RETRY_S))
+                    next_at = clock() + (interval() if lease.present is not None else min(interval(), RETRY_S))
+                    await _change_groups(client, joined, {prefix + one.encode() for one in signals()}, next_at)
+                    await anyio.sleep(max(0.0, next_at - clock()))
         except TotemdClientError as error:
             polled(LeaseState(), clock(), clock())
             failed(error)
         await anyio.sleep(RETRY_S)
+
+
+async def _change_groups(client: BaseClient, joined: set[bytes], wanted: set[bytes], until: float) -> None:
+    """Join and leave groups, and update `joined`. What is refused, or not reached by `until`, is left for later."""
+    # Joins go first, so that there is no gap when one signal replaces another.
+    for group in (*(wanted - joined), *(joined - wanted)):
+        with suppress(Refused):
+            await client.call(requests.cpg_join(group) if group in wanted else requests.cpg_leave(group))
+            joined ^= {group}
+        if clock() >= until:
+            return
 
 
 class Follower:
@@ -101,6 +119,7 @@ class Follower:
         self._store: AsyncFiles | None = None
         self._tasks: TaskGroup | None = None
         self._outdated = anyio.Event()
+        self._writers = anyio.Semaphore(WRITES_MAX)
         self._cache: dict[str, FileEntry] = {}
 
     async def run(self) -> None:
@@ -175,7 +194,8 @@ class Follower:
         assert self._store is not None
         version = 0
         try:
-            version = await _put(self._store, path, data, if_version)
+            async with self._writers:
+                version = await _put(self._store, path, data, if_version)
         except TotemdClientError as error:
             if not (isinstance(error, Refused) and error.code in ("conflict", "exists")):
                 self._failed(error)

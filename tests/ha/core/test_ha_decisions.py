@@ -4,45 +4,82 @@ from math import inf
 
 import pytest
 
+from totemd.ha.core.daemon_restart import RESTART_GRACE_S, SETTLED_S
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, Definition, Policy, Resources, Snapshot
-from totemd.ha.core.ownership import Contender, LeaseState, Terms
+from totemd.ha.core.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
+from totemd.ha.core.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
+from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, Caveat, Definition, ManagedUnit, Policy, Resources
+from totemd.ha.core.ownership import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, Terms, reservation
+from totemd.ha.core.placement import Placement
 from totemd.ha.core.ports import Condition
+from totemd.ha.core.reporter import REPORT_BYTES_MAX
 from totemd.ha.core.runner import Runner
-from totemd.ha.core.service import FAILBACK_S, FAILURE_EXPIRY_S, LAST_RESORT_S
+from totemd.ha.core.service import ADOPT_S, FAILBACK_S, IDLE_TENURE_S, Service
+from totemd.ha.core.snapshot import Snapshot
+from totemd.limits import SERVICES_MAX
+from totemd.record import replace
 
 
-class Node:
-    """A host and its only workload, on which everything succeeds at once."""
+class Workload:
+    """Everything succeeds at once, unless `is_slow` holds up a stop. Changes are told to the runner."""
 
-    detail = problem = warning = watchdog_error = ""
+    detail = "details"
+    problem = unconfirmed = ""
+    warnings = units = ()
+    abandoned = is_slow = False
     condition = Condition.STOPPED
-    deadline = deadline_at_write = inf
-    token = withdrawals = 0
-    has_store = True
+    deadline = inf
+    token = 0
 
-    def __init__(self, cluster, nodeid):
-        self.cluster, self.nodeid = cluster, nodeid
-        self.restart()
+    def __init__(self, node, name):
+        self.node, self.name = node, name
 
-    def restart(self):
-        self.me = Contender(f"{self.nodeid} {self.cluster.now}", self.nodeid)
-        self.runner, self.writes = Runner(self.me, self), []
+    def __setattr__(self, key, value):
+        super().__setattr__(key, value)
+        if key in ("condition", "problem", "unconfirmed", "warnings", "units"):
+            self.node.runner.workload_changed(self.name)
 
-    def workload(self, name, resources):
-        self.resources = resources
-        return self
+    def configure(self, definition):
+        self.definition = definition
 
     def start(self, token):
         if self.condition is Condition.STOPPED:
-            self.cluster.starts.append(self.nodeid)
+            self.node.cluster.starts.append(self.node.nodeid)
         self.condition, self.token = Condition.RUNNING, token
 
     def stop(self):
-        self.condition = Condition.STOPPED
+        self.condition = Condition.STOPPING if self.is_slow else Condition.STOPPED
 
     def expire_at(self, deadline):
         self.deadline = deadline
+
+    def close(self):
+        assert self.condition is Condition.STOPPED
+
+
+class Node(Workload):
+    """A host, and also its workload for the service "web"."""
+
+    watchdog_error = ""
+    deadline_at_write = inf
+    has_store = has_runner = True
+    store_hangs = False
+    term = "term"
+    """Empty while the daemon is down."""
+
+    def __init__(self, cluster, nodeid):
+        super().__init__(self, "web")
+        self.cluster, self.nodeid, self.workloads, self.notes = cluster, nodeid, {"web": self}, []
+        self.restart()
+
+    def restart(self, boot_id="first"):
+        self.me = Contender(f"{self.nodeid} {self.cluster.now}", self.nodeid, f"machine {self.nodeid}")
+        self.runner, self.writes = Runner(self.me, self, boot_id), []
+
+    def workload(self, name, definition):
+        workload = self.workloads.setdefault(name, Workload(self, name))
+        workload.resources = definition.resources
+        return workload
 
     def write(self, path, data, if_version, done):
         self.deadline_at_write = self.deadline
@@ -51,18 +88,17 @@ class Node:
     def feed_watchdog(self, timeout_s):
         return self.watchdog_error if timeout_s else ""
 
-    def withdraw(self):
-        self.withdrawals += 1
-
     def note(self, name, event, text):
-        pass
+        self.notes.append((event, text))
 
 
 class Cluster:
-    def __init__(self, **settings):
+    def __init__(self, count=1, **settings):
         self.now, self.version, self.files, self.starts, self.overlap = 0.0, 0, {}, [], ""
-        self.nodes = {nodeid: Node(self, nodeid) for nodeid in (1, 2, 3)}
+        self.nodes, self._snapshot = {nodeid: Node(self, nodeid) for nodeid in (1, 2, 3)}, None
         self.put(f"{DEFINITIONS}/web", encode(Definition(Resources(("a.service",)), **settings)))
+        for number in range(1, count):
+            self.put(f"{DEFINITIONS}/s{number}", encode(Definition(Resources((f"s{number}.service",)), **settings)))
 
     def put(self, path, data, if_version=None):
         if if_version not in (None, self.files.get(path, (0,))[0]):
@@ -71,22 +107,54 @@ class Cluster:
         self.files[path] = self.version, data
         return self.version
 
-    def run(self, seconds=2.0):
-        """Take 20 steps. Return the nodes on which the service was started meanwhile."""
+    def change(self, **settings):
+        self.put(f"{DEFINITIONS}/web", encode(replace(self.snapshot.definitions["web"], **settings)))
+
+    @property
+    def snapshot(self):
+        self._snapshot = Snapshot(self.files, self._snapshot)
+        return self._snapshot
+
+    @property
+    def record(self):
+        return self.snapshot.owners["web"]
+
+    @property
+    def present(self):
+        nodes = [node for node in self.nodes.values() if node.has_runner and node.term]
+        return {entry: node.nodeid for node in nodes for entry in (node.me.instance, *node.runner.signals())}
+
+    @property
+    def placement(self):
+        return Placement(self.snapshot, self.present, "web", self.snapshot.definitions["web"])
+
+    def run(self, seconds=2.0, steps=20):
+        """Return the nodes on which a service was started meanwhile."""
         self.starts = []
-        present = {node.me.instance: nodeid for nodeid, node in self.nodes.items()}
-        lease = LeaseState("" if self.overlap else "term", True, self.overlap, present, tuple(self.nodes))
-        for _ in range(20):
-            self.now += seconds / 20
+        for _ in range(steps):
+            self.now += seconds / steps
             for node in self.nodes.values():
-                writes, node.writes = node.writes, []
-                for done, version in writes:
-                    done(version, self.now)
-                if node.has_store:
-                    node.runner.observe(Snapshot(self.files), self.now, self.now)
-                node.runner.polled(lease, self.now, self.now)
-                node.runner.step(self.now)
+                if node.has_runner:
+                    self._step(node)
         return self.starts
+
+    def _step(self, node):
+        if not node.store_hangs:
+            writes, node.writes = node.writes, []
+            for done, version in writes:
+                done(version, self.now)
+            if node.has_store:
+                node.runner.observe(self.snapshot, self.now, self.now)
+        lease = LeaseState("" if self.overlap else node.term, True, self.overlap, self.present, tuple(self.nodes))
+        node.runner.polled(lease if node.term else LeaseState(), self.now, self.now)
+        assert any(node.runner.step(self.now) > self.now for _ in range(10)), "the runner never rests"
+
+
+def running(count=1, **settings):
+    """Return a cluster whose services run on node 1, and that node."""
+    cluster = Cluster(count, revision=1, **settings)
+    assert cluster.run() == [1] * count
+    return cluster, cluster.nodes[1]
 
 
 def test_a_failing_service_is_restarted_once_and_then_moved_until_the_failures_expire():
@@ -159,16 +227,6 @@ def test_a_faulty_edit_stops_nothing(path):
     assert (cluster.run(), cluster.nodes[1].condition) == ([], Condition.RUNNING)
 
 
-def test_an_owner_that_cannot_record_its_stop_withdraws():
-    cluster = Cluster()
-    cluster.run()
-    owner = cluster.nodes[1]
-    owner.has_store = False
-    assert (cluster.run(10), owner.withdrawals) == ([], 0)
-    owner.runner.leave()
-    assert (cluster.run(6), owner.withdrawals) == ([], 1)
-
-
 def test_a_stopped_service_of_a_lost_owner_is_released_after_the_takeover_wait():
     cluster = Cluster(allow=(1,))
     cluster.run()
@@ -183,7 +241,6 @@ def test_a_timeout_that_the_watchdog_rejects_fails_only_the_service_that_needs_i
     cluster = Cluster(terms=Terms(watchdog_s=60))
     cluster.nodes = {1: (owner := cluster.nodes[1])}
     cluster.run()
-    owner.workload = Node(cluster, 1).workload
     owner.feed_watchdog = lambda timeout_s: "too short" if timeout_s == 3 else ""
     cluster.put(f"{DEFINITIONS}/db", encode(Definition(Resources(("b.service",)), Terms(watchdog_s=3))))
     assert (cluster.run(), owner.condition) == ([], Condition.RUNNING)
@@ -211,3 +268,266 @@ def test_a_move_waits_briefly_for_a_target_that_the_owner_has_not_seen_yet(unsee
     cluster.nodes[3] = target
     assert cluster.run() == starts
     assert Snapshot(cluster.files).owners["web"].request == 1
+
+
+# What the workload reports
+
+
+def test_a_pause_and_an_unconfirmed_state_are_published_and_are_no_failures():
+    cluster, owner = running()
+    owner.condition = Condition.PAUSED
+    assert (cluster.run(100), cluster.record.state, cluster.record.reason) == ([], "waiting", "details")
+    owner.condition, owner.unconfirmed = Condition.RUNNING, "no answer"
+    assert (cluster.run(100), cluster.record.state, cluster.record.reason) == ([], "unknown", "no answer")
+    owner.unconfirmed = ""
+    assert (cluster.run(), cluster.record.state, [event for event, _ in owner.notes]) == ([], "running", ["started"])
+
+
+def test_a_paused_service_stops_without_quorum():
+    cluster, owner = running()
+    owner.condition, owner.term = Condition.PAUSED, ""
+    assert (cluster.run(3.1), owner.condition) == ([], Condition.STOPPED)
+
+
+@pytest.mark.parametrize(("allow", "successor"), [((), 2), ((1, 3), 3), ((1,), 1)])
+def test_an_abandoned_service_moves_at_once_if_it_can(allow, successor):
+    cluster, owner = running(allow=allow)
+    owner.abandoned, owner.condition = True, Condition.FAILED
+    assert cluster.run(0.5) == [successor]
+    assert (cluster.placement.obstacle(1), cluster.placement.fitness[1].failures) == ("", 0)
+
+
+def test_an_abandoned_service_returns_if_no_candidate_takes_it():
+    cluster, owner = running(allow=(1, 2))
+    owner.abandoned, owner.condition, cluster.nodes[2].has_store = True, Condition.FAILED, False
+    assert (cluster.run(LAST_RESORT_S - 1), cluster.run(5)) == ([], [1])
+
+
+@pytest.mark.parametrize("after_reboot", [False, True])
+def test_a_copy_on_a_standby_is_stopped_and_reported_for_a_while_except_after_add(after_reboot):
+    cluster = Cluster(revision=1)
+    standby = cluster.nodes[2]
+    standby.condition = Condition.STRAY
+    assert (cluster.run(), standby.condition, cluster.placement.fitness[2].warnings) == ([1], Condition.STOPPED, ())
+    if after_reboot:
+        standby.restart()
+    standby.condition = Condition.STRAY
+    assert (cluster.run(STRAY_WARNING_S), standby.condition) == ([], Condition.STOPPED)
+    assert standby.notes[-1] == ("stopped", "the service was started outside the cluster's control (details)")
+    assert [one.id for one in cluster.placement.fitness[2].warnings] == ["stray:web"]
+    cluster.run(STRAY_WARNING_S / 10)
+    assert cluster.placement.fitness[2].warnings == ()
+
+
+@pytest.mark.parametrize("text", ["x" * 20, "x" * 2000, "\U0001f41f" * 300], ids=["short", "long", "escaped"])
+def test_a_report_is_bounded(text):
+    cluster, owner = running(SERVICES_MAX)
+    for workload in owner.workloads.values():
+        workload.problem, workload.warnings = text, (Caveat("kind:unit", text),) * 5
+        workload.units = (ManagedUnit("a.service", text),) * 70
+    cluster.run()
+    assert len(cluster.files[f"{NODES}/1"][1]) <= REPORT_BYTES_MAX
+    entries, version = cluster.snapshot.reports[1].services, cluster.version
+    assert [bool(one.problem and one.warning) and one.units[-1].name for one in entries] == ["..."] * SERVICES_MAX
+    assert (cluster.run(), cluster.version) == ([], version)
+
+
+@pytest.mark.parametrize(
+    ("settings", "mode"),
+    [({}, MANUAL), ({"acknowledged": ("escapes:a",)}, AUTOMATIC), ({"terms": Terms(watchdog_s=5)}, AUTOMATIC)],
+)
+def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(settings, mode):
+    cluster, owner = running()
+    owner.warnings = (Caveat("escapes:a", "it escapes"),)
+    cluster.run()
+    cluster.change(**settings)
+    assert (cluster.run(), cluster.record.terms.mode, cluster.record.escapes) == ([], mode, mode == MANUAL)
+    assert bool(cluster.placement.fitness[1].warning) == ("acknowledged" not in settings)
+    del cluster.nodes[1]
+    assert cluster.run(20, 100) == ([] if mode == MANUAL else [2])
+
+
+# An owner without a store
+
+
+@pytest.mark.parametrize(("has_store", "hangs"), [(False, False), (False, True), (True, True)])
+def test_a_dead_service_leaves_an_owner_without_a_store_and_the_others_stay(has_store, hangs):
+    cluster, owner = running(3)
+    owner.has_store, owner.store_hangs, owner.condition = has_store, hangs, Condition.PAUSED
+    assert (cluster.run(2.5), cluster.placement.signalled_state) == ([], "waiting")
+    owner.condition = Condition.FAILED
+    assert (cluster.run(60), cluster.placement.signalled_state) == ([1], "running")
+    owner.is_slow, owner.condition = True, Condition.FAILED
+    assert (cluster.run(60), cluster.placement.signalled_state) == ([], "stopping")
+    owner.condition = Condition.STOPPED
+    assert cluster.run(0.5) == [2]
+    owner.has_store, owner.store_hangs = True, False
+    assert (cluster.run(), owner.runner.signals()) == ([], [])
+    assert [one.condition.value for one in owner.workloads.values()] == ["stopped", "running", "running"]
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+@pytest.mark.parametrize("steps", range(1, 6))
+def test_a_service_starts_once_wherever_in_the_claim_the_store_fails(steps, hangs):
+    cluster = Cluster()
+    first, starts = cluster.nodes[1], cluster.run(0.1, steps)
+    first.has_store, first.store_hangs = False, hangs
+    assert len(starts + cluster.run(IDLE_TENURE_S + 5, 100)) == 1
+    first.has_store, first.store_hangs = True, False
+    assert (cluster.run(), cluster.record.state) == ([], "running")
+
+
+def test_a_signal_that_lingers_does_not_release_a_later_service_of_the_same_name():
+    cluster, owner = running(allow=(1,))
+    owner.has_store = False
+    for _ in range(2):
+        owner.condition = Condition.FAILED
+        cluster.run(3)
+    assert cluster.placement.released
+    owner.runner.signals, owner.has_store = owner.runner.signals().copy, True
+    definition = cluster.files[f"{DEFINITIONS}/web"][1]
+    del cluster.files[f"{DEFINITIONS}/web"], cluster.files[f"{OWNERS}/web"]
+    cluster.run()
+    cluster.put(f"{DEFINITIONS}/web", definition)
+    cluster.put(f"{OWNERS}/web", encode(reservation(1, Terms())))
+    assert (cluster.run(), cluster.placement.released) == ([1], False)
+
+
+def test_a_standby_without_a_store_holds_up_a_start_only_while_its_copy_lasts():
+    cluster = Cluster()
+    standby = cluster.nodes[2]
+    standby.is_slow, standby.condition = True, Condition.STRAY
+    assert cluster.run(100) == []
+    standby.has_store, standby.condition = False, Condition.STOPPED
+    assert cluster.run(4) == [1]
+
+
+# Adoption and the first start
+
+
+def to_adopt(terms):
+    cluster = Cluster(revision=1, adopt=2, terms=terms)
+    cluster.put(f"{OWNERS}/web", encode(reservation(2, terms)))
+    for node in cluster.nodes.values():
+        node.condition = Condition.STRAY
+    return cluster, cluster.nodes[2]
+
+
+@pytest.mark.parametrize("terms", [Terms(), Terms(0.5, 0.5), Terms(watchdog_s=5)])
+@pytest.mark.parametrize("late_s", [0.1, 1000])
+def test_the_adopter_keeps_its_units_once_and_nobody_overtakes_it(terms, late_s):
+    cluster, adopter = to_adopt(terms)
+    adopter.has_runner, cluster.nodes[3].is_slow = False, True
+    assert (cluster.run(late_s), cluster.nodes[1].condition) == ([], Condition.STOPPED)
+    adopter.has_runner = True
+    assert (cluster.run(2 * ADOPT_S), adopter.condition, cluster.record.terms.mode) == ([], Condition.STRAY, MANUAL)
+    cluster.nodes[3].condition = Condition.STOPPED
+    assert (cluster.run(), adopter.condition, cluster.record.terms) == ([], Condition.RUNNING, terms)
+    adopter.restart()
+    adopter.condition = Condition.STRAY
+    assert cluster.run() == [2]
+
+
+def test_an_adopter_that_cannot_claim_stops_its_units():
+    cluster, adopter = to_adopt(Terms())
+    adopter.term = ""
+    assert (cluster.run(ADOPT_S), adopter.condition) == ([], Condition.STRAY)
+    assert (cluster.run(10), adopter.condition) == ([], Condition.STOPPED)
+
+
+@pytest.mark.parametrize("changed", [False, True])
+@pytest.mark.parametrize(("lacks", "wait_s"), [("has_runner", NO_RUNNER_WAIT_S), ("has_store", SILENT_RUNNER_WAIT_S)])
+def test_a_silent_member_delays_new_resources_for_a_while_but_no_failover(lacks, wait_s, changed):
+    cluster = running()[0] if changed else Cluster()
+    setattr(cluster.nodes[3], lacks, False)
+    cluster.change(resources=Resources(("b.service",)), revision=2, request=1)
+    assert (cluster.run(wait_s - 1, 100), cluster.run(3)) == ([], [1])
+    cluster.nodes[2].restart()
+    del cluster.nodes[1]
+    assert cluster.run(Terms().takeover_s + 0.3, 100) == [2]
+
+
+# Requests
+
+
+def test_a_new_check_needs_no_restart():
+    cluster, owner = running()
+    cluster.change(resources=Resources(("a.service",), check="tcp://a:1"), revision=2, request=1)
+    assert (cluster.run(), owner.definition.resources.check, cluster.record.request) == ([], "tcp://a:1", 1)
+
+
+def test_a_restart_happens_once_in_place_and_is_no_failure():
+    cluster, owner = running()
+    owner.is_slow = True
+    for request in (1, 2, 3):
+        cluster.change(request=request, restart=request, maintenance=True)
+        assert (cluster.run(), cluster.record.request) == ([], request - 1)
+        cluster.change(maintenance=False)
+        assert (cluster.run(), cluster.record.state) == ([], "stopping")
+        owner.condition = Condition.STOPPED
+        assert (cluster.run(), cluster.record.state, cluster.record.request) == ([1], "running", request)
+    assert cluster.placement.fitness[1].failures == 0
+    del cluster.nodes[1]
+    assert cluster.run(10) == [2]
+
+
+def test_maintenance_of_one_service_leaves_the_others_managed():
+    cluster, owner = running(2)
+    cluster.change(maintenance=True)
+    assert (cluster.run(), cluster.record.terms.mode) == ([], FROZEN)
+    assert [one.name for one in owner.runner.owned(cluster.now)] == ["s1"]
+    owner.term = ""
+    assert cluster.run(10) == [2]
+    assert [one.condition.value for one in owner.workloads.values()] == ["running", "stopped"]
+
+
+@pytest.mark.parametrize("terms", [Terms(0.5, 0.5), Terms(0.5, 0.5, 2), Terms(100.0)])
+@pytest.mark.parametrize(("count", "down_s"), [(1, 0.1), (SERVICES_MAX, 20), (1, RESTART_GRACE_S - 3)])
+def test_a_planned_restart_of_the_daemon_stops_nothing(terms, count, down_s):
+    cluster, owner = running(count, terms=terms)
+    owner.runner.expect_restart(cluster.now)
+    cluster.run(0.1, 1)
+    assert owner.runner.ready_for_restart == (terms.grace_s > RESTART_GRACE_S)
+    cluster.run(0.1, 1)
+    assert owner.runner.ready_for_restart
+    for owner.term, seconds in (("", down_s), ("second", 1), ("", 1), ("third", SETTLED_S + 1)):
+        assert cluster.run(seconds) == []
+    assert (cluster.record.terms, {event for event, _ in owner.notes}) == (terms, {"started"})
+
+
+@pytest.mark.parametrize(("term", "starts"), [("term", []), ("", [2])])
+def test_the_long_terms_end_if_the_daemon_does_not_stop_or_does_not_return(term, starts):
+    cluster, owner = running()
+    owner.runner.expect_restart(cluster.now)
+    cluster.run()
+    owner.term = term
+    assert (cluster.run(RESTART_GRACE_S + 1), owner.condition is Condition.RUNNING) == ([], bool(term))
+    assert (cluster.run(10), cluster.record.terms) == (starts, Terms())
+
+
+def test_a_leaving_runner_gives_its_reason():
+    cluster, owner = running()
+    owner.runner.leave("of an upgrade")
+    assert (cluster.run(), cluster.placement.obstacle(1)) == ([2], "of an upgrade")
+    assert cluster.record.reason == "node 1 released the service because of an upgrade"
+
+
+@pytest.mark.parametrize(
+    ("boot_id", "event"), [("first", "a restart"), ("second", "a reboot or power cut"), ("", "a reboot or a restart")]
+)
+def test_a_reboot_is_told_from_a_restart_of_the_runner(boot_id, event):
+    cluster, owner = running()
+    owner.restart(boot_id)
+    owner.condition = Condition.STOPPED
+    assert cluster.run() == [1]
+    assert f"across {event}" in cluster.record.reason
+
+
+def test_only_services_with_news_are_stepped(monkeypatch):
+    cluster, owner = running(SERVICES_MAX)
+    cluster.run(10)
+    stepped, step = set(), Service.step
+    monkeypatch.setattr(Service, "step", lambda self, *rest: (stepped.add(self.name), step(self, *rest)))
+    assert (cluster.run(10), stepped, owner.deadline) == ([], set(), pytest.approx(cluster.now + 5))
+    owner.condition = Condition.FAILED
+    assert (cluster.run(), stepped) == ([1], {"web"})

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.ha.core.documents import BLOCK_BYTES, InvalidDocument, decode, encode
-from totemd.ha.core.model import DEFINITIONS, Definition, Resources, Snapshot
+from totemd.ha.core.model import DEFINITIONS, Definition, Resources
+from totemd.ha.core.snapshot import Snapshot
 from totemd.limits import SERVICES_MAX
 
 WEB = Definition(Resources(("a.service",), ("192.0.2.1/24",), "eth0", "tcp://localhost:80"))

@@ -1,10 +1,12 @@
 """The ownership rules against a model of the store and the daemon in which any request or reply can be late."""
 
 from functools import partial
+from itertools import count
 from random import Random
 
 import pytest
 
+from mutations import rewritten
 from totemd.ha.core.ownership import FROZEN, MANUAL, Contender, LeaseState, OwnerRecord, Ownership, Terms
 
 TERMS = (*[Terms(0.5, 0.5)] * 4, Terms(), Terms(0.5, 0.5, mode=MANUAL), Terms(mode=FROZEN))
@@ -16,12 +18,15 @@ class Model:
         self.now = 0.0
         self.file = None, 0
         self.events = []
-        self.views = {me: Ownership(me, self.write) for me in (Contender(f"c{n}", n) for n in (1, 2, 3))}
+        self.views = {
+            me: Ownership(me, self.write, count(1).__next__) for me in (Contender(f"c{n}", n) for n in (1, 2, 3))
+        }
         self.lease_terms = dict.fromkeys(self.views, "first")
         self.wanted = dict.fromkeys(self.views, TERMS[0])
         for me in self.views:
             self.repeat(partial(self.poll, me))
             self.repeat(partial(self.read, me))
+            self.repeat(partial(self.hear_signals, me))
 
     def later(self, action):
         self.events.append((self.now + self.random.uniform(0, 4 if self.random.random() < 0.1 else 0.1), action))
@@ -41,6 +46,10 @@ class Model:
 
     def read(self, me):
         return partial(self.views[me].observe, *self.file, TERMS[0])
+
+    def hear_signals(self, me):
+        ended = {one.instance: view.ended_tenure for one, view in self.views.items()}
+        return lambda *_: setattr(self.views[me], "ended_elsewhere", ended)
 
     def write(self, record, done):
         is_answered = self.random.random() < 0.8
@@ -68,6 +77,8 @@ class Model:
                 self.wanted[me] = self.random.choice(TERMS)
             elif draw < 0.023 and view.token:
                 view.release("", self.now)
+            elif 0.023 <= draw < 0.028:
+                view.end_tenure(self.now)
             if view.token or view.may_claim(self.now):
                 view.hold(OwnerRecord(me, self.wanted[me]), self.now)
         return [view.token for view in self.views.values() if view.token and self.now < view.stopped_by]
@@ -82,6 +93,20 @@ def test_there_is_at_most_one_owner_and_tokens_rise(seed):
         tokens += running
     assert tokens == sorted(tokens)
     assert len(set(tokens)) > 5
+
+
+@pytest.mark.parametrize(
+    ("where", "function", "old", "new"),
+    [
+        (OwnerRecord, "has_ended", "self.tenure <= ", ""),
+        (Ownership, "end_tenure", "self.ended_tenure, 0", "self.ended_tenure, self._tenure"),
+        (Ownership, "end_tenure", "0, None", "0, self._submitted"),
+    ],
+    ids=["a signal ends later tenures", "a tenure is reused", "a late acknowledgement revives a tenure"],
+)
+def test_the_model_finds_a_planted_fault(monkeypatch, where, function, old, new):
+    monkeypatch.setattr(where, function, rewritten(getattr(where, function), old, new))
+    assert any(len(model.step()) > 1 for model in map(Model, range(10)) for _ in range(6000))
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,9 @@
 """JSON encoding and decoding for the state files of highly available services and leader elections."""
 
 import json
-from dataclasses import MISSING, asdict, fields, is_dataclass
+from collections.abc import Callable
+from dataclasses import MISSING, fields, is_dataclass
+from functools import cache
 from math import isfinite
 from typing import Any, Final, TypeVar, get_args, get_origin
 
@@ -24,11 +26,11 @@ class InvalidDocument(OperatorError):
 
 def encode(document: Any) -> bytes:
     """Encode a dataclass instance as JSON, padded with spaces to a multiple of BLOCK_BYTES."""
-    text = json.dumps(asdict(document))
+    text = json.dumps(document, default=_as_object)
     return f"{text}{' ' * (-(len(text) + 1) % BLOCK_BYTES)}\n".encode()
 
 
-def decode(kind: type[T], data: bytes) -> T:
+def decode(kind: Callable[..., T], data: bytes) -> T:
     """Parse the JSON in `data` into an instance of the dataclass `kind`, ignoring unknown keys.
 
     Raise InvalidDocument if the JSON is malformed or has an invalid value.
@@ -39,21 +41,52 @@ def decode(kind: type[T], data: bytes) -> T:
         raise InvalidDocument(f"invalid JSON: {error}") from None
     if not isinstance(value, dict):
         raise InvalidDocument("the file must contain a JSON object")
-    document: T = _convert(kind, value, "the file")
+    document: T = _converter(kind, "the file")(value)
     return document
 
 
-def _convert(kind: Any, value: Any, key: str) -> Any:
-    if isinstance(kind, type) and is_dataclass(kind) and isinstance(value, dict):
-        given = [field for field in fields(kind) if field.name in value or field.default is MISSING]
-        made = kind(**{field.name: _convert(field.type, value.get(field.name), field.name) for field in given})
+@cache
+def _field_names(kind: Any) -> tuple[str, ...]:
+    return tuple(field.name for field in fields(kind))
+
+
+def _as_object(document: Any) -> dict[str, Any]:
+    return {name: getattr(document, name) for name in _field_names(document.__class__)}
+
+
+def _invalid(key: str) -> InvalidDocument:
+    return InvalidDocument(f"the field {key!r} is missing, has the wrong type or is out of range")
+
+
+@cache
+def _converter(kind: Any, key: str) -> Callable[[Any], Any]:
+    """Return a function that checks the JSON value of the field `key`, and converts it to `kind`."""
+    if is_dataclass(kind):
+        return _record_converter(kind, key)
+    item = _converter(get_args(kind)[0], key) if get_origin(kind) is tuple else None
+
+    def convert(value: Any) -> Any:
+        if type(value) is kind and (kind is str or kind is bool or (kind is float and isfinite(value))):
+            return value
+        if type(value) is int and kind in (int, float) and 0 <= value <= INTEGER_MAX:
+            return kind(value)
+        if type(value) is list and item is not None:
+            return tuple(map(item, value))
+        raise _invalid(key)
+
+    return convert
+
+
+def _record_converter(kind: Any, key: str) -> Callable[[Any], Any]:
+    declared: Any = fields(kind)
+    parts = [(field.name, field.default is MISSING, _converter(field.type, field.name)) for field in declared]
+
+    def convert(value: Any) -> Any:
+        if not isinstance(value, dict):
+            raise _invalid(key)
+        made = kind(**{name: part(value.get(name)) for name, required, part in parts if required or name in value})
         if hasattr(made, "validate"):
             made.validate()
         return made
-    if get_origin(kind) is tuple and isinstance(value, list):
-        return tuple(_convert(get_args(kind)[0], item, key) for item in value)
-    if type(value) is int and kind in (int, float) and 0 <= value <= INTEGER_MAX:
-        return kind(value)
-    if type(value) is kind and (kind in (str, bool) or (kind is float and isfinite(value))):
-        return value
-    raise InvalidDocument(f"the field {key!r} is missing, has the wrong type or is out of range")
+
+    return convert

@@ -22,6 +22,9 @@ MANUAL: Final = "manual"
 FROZEN: Final = "frozen"
 """The mode during maintenance: an owner keeps running without quorum, and no node takes over."""
 
+RESERVED: Final = "reserved"
+"""The instance id in a record that keeps a service for whichever runner is on the record's node."""
+
 TIME_MIN_S: Final = 0.5
 TIME_MAX_S: Final = 3600.0
 DRIFT: Final = 1.02
@@ -104,6 +107,25 @@ class OwnerRecord:
     """The number of the last `service move` or `service start` command that has been carried out."""
     value: str = ""
     """The text that the leader of an election publishes, such as its address."""
+    tenure: int = 0
+    """Numbers the owner's periods of ownership, so that it can end one without a write."""
+    examined: int = 0
+    """The last revision of the definition for which the wait for the other nodes' reports was over."""
+    boot_id: str = ""
+    escapes: bool = False
+    """Whether the mode is manual because killing the service's units might not end its payload."""
+
+    def has_ended(self, ended: Mapping[str, int]) -> bool:
+        """Return whether the owner has given up this record. `ended` has the last ended tenure by instance (OWN-10)."""
+        return 0 < self.tenure <= ended.get(self.owner.instance, 0)
+
+
+def reservation(nodeid: NodeId, terms: Terms, previous: int = 0) -> OwnerRecord:
+    """Return the first owner record of a service whose units already run on a node (OWN-11)."""
+    # That copy has no deadline yet, so no wait would make a takeover safe.
+    return OwnerRecord(
+        Contender(RESERVED, nodeid), replace(terms, watchdog_s=0, mode=MANUAL), previous, state="starting"
+    )
 
 
 @record
@@ -133,17 +155,30 @@ The version is 0 if the write was not acknowledged.
 """
 
 
+class _Promise:
+    """A promise to stop within `terms`. It was made in the lease term `term`, and last confirmed at the time `at`."""
+
+    def __init__(self, terms: Terms, term: str, at: float) -> None:
+        self.terms = terms
+        self.term = term
+        self.at = at
+
+
 class Ownership:
     """Ensures that only one process in the cluster runs a given service, or acts as an application's leader.
 
     Each candidate process has an instance, which tells it when it may start and when it must stop.
     """
 
-    def __init__(self, me: Contender, write: Callable[[OwnerRecord, Done], None]) -> None:
+    def __init__(
+        self, me: Contender, write: Callable[[OwnerRecord, Done], None], next_tenure: Callable[[], int] = lambda: 0
+    ) -> None:
         """Track the ownership of one service or leader role on behalf of this process (`me`).
 
         The callback `write(record, done)` starts writing `record` to the shared file that names the owner. The write
         must be a compare-and-swap, which succeeds only if the file's version is still `record.previous`.
+
+        A process that signals its ended tenures needs a `next_tenure` that rises for as long as the process lives.
         """
         self._me = me
         self._write = write
@@ -152,22 +187,31 @@ class Ownership:
         self.version = 0
         self.token = 0
         """The fencing token while this process owns the service or leader role, otherwise 0."""
-        self._promises: dict[Terms, tuple[str, float]] = {}
-        """The timeouts within which this process has promised other nodes to stop after losing quorum.
-
-        Each maps to (period, time). `period` is the id of the uninterrupted period of quorum in which the promise was
-        made. `time` is when quorum was last confirmed for it, and the timeouts run from then.
-        """
-        self._submitted: tuple[Terms, str, float] | None = None
+        self.stop_at = inf
+        """When this process must begin to stop the service, or step down, unless quorum is confirmed again first."""
+        self.stopped_by = inf
+        """When it must have stopped, so that another node can safely take over."""
+        self.watchdog_s = 0
+        """The watchdog timeout that other nodes rely on when they time a takeover; 0 if none."""
+        self.unrecorded_since = inf
+        """Since when the record may say something outdated about this process; inf if it does not."""
+        self.ended_tenure = 0
+        """The last tenure that this process has ended."""
+        self.ended_elsewhere: Mapping[str, int] = {}
+        """The same for other processes, by instance, as far as they signal it. The caller sets this."""
+        self._next_tenure = next_tenure
+        self._tenure = 0
+        self._promises: dict[Terms, _Promise] = {}
+        self._submitted: _Promise | None = None
         self._lease = LeaseState()
-        self._polled_at = self._read_at = self._written_at = self._retry_at = -inf
+        self._polled_at = self._read_at = self._written_at = self._failed_at = self._retry_at = -inf
         self._seen_at = self._absent_at = inf
         self._distrust_until = -inf
         self._longest_wait_s = 0.0
 
     # Input
 
-    def observe(self, found: OwnerRecord | None, version: int, terms: Terms, read_at: float, now: float) -> None:
+    def observe(self, found: OwnerRecord | None, version: int, terms: Terms, read_at: float, now: float) -> bool:
         """Update the known owner, after reading the shared file that says which process owns the service.
 
         - `found` and `version`: the file's content and version. They must come from a writable replica.
@@ -176,12 +220,19 @@ class Ownership:
 
         Deleting or overwriting the file may erase the name of an owner that is still running. In that case, takeovers
         are delayed to give that owner time to stop.
+
+        Return whether the caller may have something new to do.
         """
         if read_at < self._written_at:
-            return
+            return False
+        awaited = self._read_at < self._written_at or self._read_at < self._failed_at
         first, self._read_at = self._read_at == -inf, read_at
+        if awaited or version != self.version:
+            is_final = self._retry_at < inf and read_at >= self._failed_at
+            if is_final and (found is None or found.owner != self._me):
+                self.unrecorded_since = inf
         if version == self.version and not first:
-            return
+            return awaited
         for known in (terms, self.record.terms) if self.record else (terms,):
             self._longest_wait_s = max(self._longest_wait_s, replace(known, mode=AUTOMATIC).takeover_s)
         # OWN-9. A missing file is normal before the first election, but not after this process has seen one.
@@ -192,30 +243,48 @@ class Ownership:
         self._adopt(found, version, now)
         if self.token and (overwritten or found is None or found.owner != self._me):
             self.token, self._submitted = 0, None
-            self._promises = {
-                replace(promised, mode=AUTOMATIC): ("", min(at, now - promised.grace_s))
-                # Of two promises that differ only in their mode, the one that ends first remains.
-                for promised, (_, at) in sorted(self._promises.items(), key=lambda item: -item[1][1])
-            }
+            promises, self._promises = self._promises, {}
+            # Of two promises that differ only in their mode, the one that ends first remains.
+            for promise in sorted(promises.values(), key=lambda one: -one.at):
+                binding = replace(promise.terms, mode=AUTOMATIC)
+                self._promises[binding] = _Promise(binding, "", min(promise.at, now - binding.grace_s))
+            self._set_deadlines()
+        return True
 
     def _adopt(self, found: OwnerRecord | None, version: int, now: float) -> None:
         self.record, self.version, self._seen_at, self._absent_at = found, version, now, inf
 
-    def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
+    def polled(self, lease: LeaseState, sent_at: float, now: float) -> bool:
         """Record totemd's reply to a quorum query that was sent at `sent_at`.
 
         `lease` is the reply. If the connection to totemd is lost, pass an empty `LeaseState`, which means no quorum.
+
+        Return False if `lease` is the same object as last time, and at most the deadlines have moved.
         """
-        self._lease, self._polled_at = lease, sent_at
-        for terms, (term, _) in self._promises.items():
-            if self._confirms(terms, term):
-                self._promises[terms] = term, sent_at
-        if self._submitted is not None and self._confirms(*self._submitted[:2]):
-            self._submitted = *self._submitted[:2], sent_at
+        changed, self._lease, self._polled_at = lease is not self._lease, lease, sent_at
+        if self._promises:
+            for promise in self._promises.values():
+                if self._confirms(promise.terms, promise.term):
+                    promise.at = sent_at
+            self._set_deadlines()
+        if self._submitted is not None and self._confirms(self._submitted.terms, self._submitted.term):
+            self._submitted.at = sent_at
+        is_absent = self.record and lease.present is not None and self.record.owner.instance not in lease.present
         # OWN-5: only a poll that was sent after this version was read says anything about its owner.
-        conclusive = lease.term and not lease.overlap and sent_at >= self._seen_at
-        if conclusive and self.record and lease.present is not None and self.record.owner.instance not in lease.present:
-            self._absent_at = min(self._absent_at, now)
+        if is_absent and lease.term and not lease.overlap and sent_at >= self._seen_at and now < self._absent_at:
+            self._absent_at = now
+            return True
+        return changed
+
+    def _set_deadlines(self) -> None:
+        """Derive the strictest deadlines from the promises (OWN-3)."""
+        self.stop_at, self.stopped_by, self.watchdog_s = inf, inf, 0
+        for terms, promise in self._promises.items():
+            if terms.mode != FROZEN:
+                self.stop_at = min(self.stop_at, promise.at + terms.grace_s)
+                self.stopped_by = min(self.stopped_by, promise.at + terms.grace_s + terms.stop_s)
+                if terms.watchdog_s:
+                    self.watchdog_s = min(self.watchdog_s or terms.watchdog_s, terms.watchdog_s)
 
     def _confirms(self, terms: Terms, term: str) -> bool:
         """Return whether totemd's latest quorum report allows this process to remain the service's owner.
@@ -230,33 +299,20 @@ class Ownership:
     # Queries
 
     @property
-    def stop_at(self) -> float:
-        """The time at which this node must begin to stop the service, unless quorum is confirmed again first.
-
-        For a leader election, it is the time at which the leader must step down.
-        """
-        # Implements rule OWN-3.
-        return min((at + terms.grace_s for terms, at in self._binding()), default=inf)
+    def grace_s(self) -> float:
+        """The shortest grace period that binds this process, or will once its write is acknowledged."""
+        promised = [*self._promises, self._submitted.terms] if self._submitted else self._promises
+        return min((terms.grace_s for terms in promised if terms.mode != FROZEN), default=inf)
 
     @property
-    def stopped_by(self) -> float:
-        """The time by which this process must have stopped the service, so that another node can safely take over.
+    def write_failed(self) -> bool:
+        """Whether a write has failed, and the record could not be read since."""
+        return self._read_at < self._failed_at
 
-        The deadline moves forward each time totemd confirms that this node still has quorum.
-        """
-        # Implements rule OWN-3.
-        return min((at + terms.grace_s + terms.stop_s for terms, at in self._binding()), default=inf)
-
-    @property
-    def watchdog_s(self) -> int:
-        """The timeout that this host's watchdog must have, or 0 if no watchdog is required.
-
-        Other nodes rely on this value when they decide how long to wait before taking over.
-        """
-        return min((terms.watchdog_s for terms, _ in self._binding() if terms.watchdog_s), default=0)
-
-    def _binding(self) -> list[tuple[Terms, float]]:
-        return [(terms, at) for terms, (_, at) in self._promises.items() if terms.mode != FROZEN]
+    def moments(self) -> tuple[float, ...]:
+        """Return the times at which a claim or a write becomes possible without further input."""
+        takeover_at = self._absent_at + self.record.terms.takeover_s if self.record else inf
+        return self._retry_at, self._distrust_until, takeover_at
 
     @property
     def reread(self) -> bool:
@@ -273,6 +329,8 @@ class Ownership:
             return False
         if self.record is None or not self.record.owner.instance or self.record.owner == self._me:
             return True
+        if self.record.has_ended(self.ended_elsewhere):
+            return True
         return not self._lease.overlap and now >= self._absent_at + self.record.terms.takeover_s
 
     def may_inherit(self, now: float) -> bool:
@@ -281,11 +339,15 @@ class Ownership:
         This is the case after a restart. The usual failover delay is unnecessary, because the new process can see for
         itself whether the service is still running.
         """
-        owner = self.record.owner if self.record else Contender()
-        same_host = (owner.nodeid, owner.machine) == (self._me.nodeid, self._me.machine)
+        if self.record is None or (owner := self.record.owner).nodeid != self._me.nodeid:
+            return False
+        same_host = owner.machine == self._me.machine or owner.instance == RESERVED
         return bool(owner.instance) and same_host and now >= self._distrust_until
 
     # Writes. The caller repeats them at every step; they do nothing while an earlier one is in progress.
+
+    def _may_write(self, now: float) -> bool:
+        return now >= self._retry_at and not self.write_failed
 
     def hold(self, wanted: OwnerRecord, now: float) -> None:
         """Claim or keep ownership of the service, by writing `wanted` to the shared file that names the owner.
@@ -296,49 +358,63 @@ class Ownership:
         assert wanted.owner == self._me
         assert self.token or self.may_claim(now) or self.may_inherit(now), "another owner may still be running"
         terms, term = wanted.terms, self._lease.term
-        if now < self._retry_at or not self._confirms(terms, term):
+        if not self._may_write(now) or not self._confirms(terms, term):
             return
         if self.token:
             assert self.record is not None
-            same = replace(self.record, previous=wanted.previous, token=wanted.token) == wanted
-            if same and list(self._promises) == [terms] and self._confirms(terms, self._promises[terms][0]):
+            same = replace(self.record, previous=wanted.previous, token=wanted.token, tenure=wanted.tenure) == wanted
+            if same and list(self._promises) == [terms] and self._confirms(terms, self._promises[terms].term):
+                self.unrecorded_since = inf
                 return
             # OWN-7: shorter deadlines apply at once, because the write may succeed without an acknowledgement.
-            self._promises.setdefault(terms, (term, self._polled_at))
-        self._submitted = terms, term, self._polled_at
-        self._submit(replace(wanted, token=self.token or wanted.token))
+            self._promises.setdefault(terms, _Promise(terms, term, self._polled_at))
+            self._set_deadlines()
+        self._submitted = _Promise(terms, term, self._polled_at)
+        self._tenure = self._tenure or self._next_tenure()
+        self._submit(replace(wanted, token=self.token or wanted.token, tenure=self._tenure), now)
 
     def release(self, reason: str, now: float) -> None:
         """Mark the service or leader role as free. Call this only when its last owner is known to have stopped."""
         # Implements rule OWN-6.
         assert self.token or self.may_claim(now)
         assert self.record is not None
-        if now >= self._retry_at:
-            self.token = 0
-            self.stopped()
-            owner = replace(self._me, instance="")
-            self._submit(OwnerRecord(owner, self.record.terms, reason=reason, request=self.record.request))
+        if self._may_write(now):
+            self.end_tenure(now)
+            owner, last = replace(self._me, instance=""), self.record
+            self._submit(
+                OwnerRecord(owner, last.terms, reason=reason, request=last.request, examined=last.examined), now
+            )
+
+    def end_tenure(self, now: float) -> None:
+        """Give up whatever this process's writes so far have won, or may yet win. It must have stopped (OWN-10)."""
+        self.ended_tenure, self._tenure = self._tenure or self.ended_tenure, 0
+        self.token, self._submitted = 0, None
+        self.unrecorded_since = min(self.unrecorded_since, now)
+        self.stopped()
 
     def stopped(self) -> None:
         """Record that this process has stopped the service or, in a leader election, has stopped leading."""
         # An owner may start the service again, so its deadlines for stopping stay in force.
         if not self.token:
             self._promises = {}
+            self._set_deadlines()
 
-    def _submit(self, wanted: OwnerRecord) -> None:
+    def _submit(self, wanted: OwnerRecord, now: float) -> None:
         written = replace(wanted, previous=self.version)
 
         def done(version: int, now: float) -> None:
             submitted, self._submitted = self._submitted, None
             self._retry_at = now if version else now + RETRY_S
             if not version:
+                self._failed_at = now
                 return
-            self._written_at = now
+            self._written_at, self.unrecorded_since = now, inf
             self._adopt(written, version, now)
             # OWN-1: only an acknowledged write makes an owner.
             if submitted is not None:
                 self.token = written.token or version
-                self._promises = {written.terms: submitted[1:]}
+                self._promises = {written.terms: submitted}
+                self._set_deadlines()
 
-        self._retry_at = inf
+        self._retry_at, self.unrecorded_since = inf, min(self.unrecorded_since, now)
         self._write(written, done)

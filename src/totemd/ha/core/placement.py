@@ -3,14 +3,17 @@
 There is no central manager: every node computes the same ranking from the same shared files.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
-from totemd.ha.core.model import Definition, Fitness, Snapshot
+from totemd.ha.core.model import Definition, Fitness
+from totemd.ha.core.signals import RELEASED, STATE, STRAY, signals_about
+from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
 
 NO_RUNNER: Final = "totemd-services is not running on that node"
 NOT_EXAMINED: Final = "the node has not yet checked whether it can run the service"
+SHUTTING_DOWN: Final = "the node is shutting down"
 
 
 class Placement:
@@ -19,21 +22,35 @@ class Placement:
     def __init__(self, snapshot: Snapshot, present: Mapping[str, NodeId], name: str, definition: Definition) -> None:
         """Rank the nodes that can run the service `name`, according to a `snapshot` of the shared files.
 
-        `present` maps the random id of each connected totemd-services process to its node id.
+        `present` maps the random id of each connected totemd-services process, and each signal, to its node id.
         """
         self._definition = definition
         self._drained = snapshot.policy.drained
         self._reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
-        self.fitness: dict[NodeId, Fitness] = {
-            nodeid: fitness
-            for nodeid, report in sorted(self._reports.items())
-            for fitness in report.services
-            if (fitness.name, fitness.revision) == (name, definition.revision)
+        signals = signals_about(name, present)
+        self.ended = {
+            instance: int(value)
+            for (instance, kind), value in signals.items()
+            if kind == RELEASED and value.isdecimal()
         }
+        """For each runner that cannot record its release of the service, the last tenure that it has ended."""
+        self.strays: list[NodeId] = []
+        """The nodes on which parts of the service are running although it is not assigned to them.
+
+        The service is not started anywhere until those parts have stopped.
+        """
+        self.fitness: dict[NodeId, Fitness] = {}
         """Each node's report on whether it can run the service.
 
         Reports from disconnected nodes, and reports on outdated settings of the service, are left out.
         """
+        for nodeid in sorted(self._reports):
+            fitness = snapshot.fitness[nodeid].get(name)
+            if fitness is not None and fitness.revision == definition.revision:
+                self.fitness[nodeid] = fitness
+            signalled = signals.get((self._reports[nodeid].instance, STRAY))
+            if signalled == "1" or (signalled is None and fitness is not None and fitness.stray):
+                self.strays.append(nodeid)
         able = [nodeid for nodeid in self.fitness if not self.obstacle(nodeid)]
         found = snapshot.owners.get(name)
         requested = (found.request if found else 0) != definition.request
@@ -41,11 +58,14 @@ class Placement:
         """The node to which an administrator is moving the service; 0 if none."""
         self.candidates = sorted(able, key=lambda nodeid: (nodeid != self.target, self.preference(nodeid)))
         """The nodes that can run the service, best first."""
-        self.strays = [nodeid for nodeid, fitness in self.fitness.items() if fitness.stray]
-        """The nodes on which parts of the service are running although it is not assigned to them.
+        self.released = found is not None and found.has_ended(self.ended)
+        """Whether the recorded owner has stopped the service and given it up, but cannot record that."""
+        self.signalled_state = signals.get((found.owner.instance, STATE), "") if found else ""
+        """The service's true state if its owner cannot record it; otherwise empty."""
 
-        The service is not started anywhere until those parts have stopped.
-        """
+    def unexamined(self, members: Iterable[NodeId]) -> list[NodeId]:
+        """Return those of `members` that have not reported on the current definition."""
+        return sorted(nodeid for nodeid in members if nodeid not in self.fitness)
 
     def preference(self, nodeid: NodeId) -> int:
         """Return the node's position in the list of preferred nodes. Unlisted nodes share the last position."""
@@ -64,6 +84,10 @@ class Placement:
             return ban
         if nodeid not in self._reports:
             return NO_RUNNER
-        if self._reports[nodeid].leaving:
-            return "the node is shutting down"
-        return self.fitness[nodeid].problem if nodeid in self.fitness else NOT_EXAMINED
+        report, fitness = self._reports[nodeid], self.fitness.get(nodeid)
+        if report.leaving:
+            # Since level 1, a runner gives its reason for leaving as the problem.
+            return fitness.problem if report.level and fitness and fitness.problem else SHUTTING_DOWN
+        if report.instance in self.ended:
+            return "the node cannot write to the shared files"
+        return fitness.problem if fitness else NOT_EXAMINED

@@ -7,7 +7,7 @@ returns.
 from enum import Enum
 from typing import Protocol
 
-from totemd.ha.core.model import Resources
+from totemd.ha.core.model import Caveat, Definition, ManagedUnit, Resources
 from totemd.ha.core.ownership import Done
 
 
@@ -22,6 +22,8 @@ class Condition(Enum):
     """A unit or IP address of the service is active, although this totemd-services process did not start it."""
     STARTING = "starting"
     RUNNING = "running"
+    PAUSED = "paused"
+    """Someone has stopped a unit, or is restarting it. The workload times the wait, and becomes RUNNING or FAILED."""
     FAILED = "failed"
     """One of the service's units did not start or has exited, or the service's health check fails.
 
@@ -33,22 +35,51 @@ class Condition(Enum):
 
 
 class Workload(Protocol):
-    """Starts, stops and monitors one service's units and addresses on this host."""
+    """Starts, stops and monitors one service's units and addresses on this host.
 
-    resources: Resources
-    condition: Condition
-    detail: str
-    """The error message that explains why the service is FAILED or BLOCKED."""
-    warning: str
+    All attributes are cheap to read. When one changes by itself, the host calls `Runner.workload_changed`.
+    """
+
+    @property
+    def resources(self) -> Resources:
+        """What this workload manages. It is replaced if the definition differs in more than the check."""
+
+    @property
+    def condition(self) -> Condition:
+        """The last known state."""
+
+    @property
+    def detail(self) -> str:
+        """Why the service is PAUSED, FAILED or BLOCKED, or what was found if it is STRAY."""
+
+    @property
+    def abandoned(self) -> bool:
+        """Whether the service is FAILED because a unit that someone had stopped was not started again in time."""
+
+    @property
+    def unconfirmed(self) -> str:
+        """Why the host cannot confirm `condition` now; empty if it can."""
 
     @property
     def problem(self) -> str:
         """Why this host cannot run the service, for example a missing unit; empty if it can."""
 
+    @property
+    def warnings(self) -> tuple[Caveat, ...]:
+        """All warnings about the service on this host, acknowledged or not."""
+
+    @property
+    def units(self) -> tuple[ManagedUnit, ...]:
+        """The units that belong to the service on this host."""
+
+    def configure(self, definition: Definition) -> None:
+        """Apply the settings of a changed definition that need no restart, such as the check."""
+
     def start(self, token: int) -> None:
         """Begin starting those of the service's systemd units and IP addresses that are not active yet.
 
-        The service is given the fencing token `token`, a number that increases with each new owner.
+        The service is given the fencing token `token`, a number that increases with each new owner. A STRAY service
+        is adopted: what is active is not restarted.
         """
         # Implementations set `condition` to STARTING.
 
@@ -67,7 +98,7 @@ class Workload(Protocol):
     def expire_at(self, deadline: float) -> None:
         """Have the host stop the service at `deadline`, even if totemd-services hangs or dies.
 
-        A deadline of `inf` cancels the stop.
+        A deadline of `inf` cancels the stop. This is called after every poll, so it must be cheap.
         """
 
     def close(self) -> None:
@@ -77,8 +108,8 @@ class Workload(Protocol):
 class Host(Protocol):
     """The interface from totemd-services to systemd, the shared files, the watchdog and the cluster event log."""
 
-    def workload(self, name: str, resources: Resources) -> Workload:
-        """Return a `Workload` that manages the systemd units and IP addresses (`resources`) of service `name`.
+    def workload(self, name: str, definition: Definition) -> Workload:
+        """Return a `Workload` that manages the systemd units and IP addresses of service `name`.
 
         If resources from an older definition of the service may still be active, it manages the old resources instead.
         """
@@ -93,9 +124,6 @@ class Host(Protocol):
 
         Return an error message, or "" on success.
         """
-
-    def withdraw(self) -> None:
-        """Disconnect from totemd for a second, so that other nodes begin to take over this node's services."""
 
     def note(self, name: str, event: str, text: str) -> None:
         """Record an event of service `name` in the log and in the cluster history.

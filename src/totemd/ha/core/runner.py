@@ -1,28 +1,19 @@
 """The logic of totemd-services: runs a node's highly available services, reports on them and feeds the watchdog."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from itertools import count
 from math import inf
-from typing import Final
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, NodeReport, Snapshot
-from totemd.ha.core.ownership import POLL_MAX_S, RETRY_S, Contender, LeaseState
-from totemd.ha.core.placement import Placement
+from totemd.ha.core.daemon_restart import RESTART_GRACE_S, DaemonRestart
+from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY
+from totemd.ha.core.ownership import POLL_MAX_S, Contender, LeaseState
+from totemd.ha.core.placement import SHUTTING_DOWN, Placement
 from totemd.ha.core.ports import Host
-from totemd.ha.core.service import KILL_LEAD_S, Service, Situation
+from totemd.ha.core.reporter import Reporter
+from totemd.ha.core.service import Process, Service, Situation
+from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
 from totemd.record import replace
-
-WITHDRAW_AFTER_S: Final = 5.0
-"""How long totemd-services keeps trying to tell the cluster that it has stopped its services.
-
-After that it disconnects from the daemon, so that other nodes take the services over.
-"""
-INVALID_REPORT_S: Final = 10.0
-"""The delay before this node rewrites its service status file, if the file was found to be invalid.
-
-That happens, for example, if the file's directory has unsafe permissions.
-"""
 
 
 class Runner:
@@ -30,21 +21,26 @@ class Runner:
 
     The caller must call `step`:
 
-    - after calling `observe`, `polled` or `leave`;
-    - when a write of a shared file finishes, or a service's state changes;
+    - after calling `observe`, `polled`, `workload_changed`, `expect_restart` or `leave`;
+    - when a write of a shared file finishes;
     - at the time that the previous `step` returned.
+
+    A step visits only the services for which something has changed, so idle ones cost almost nothing.
     """
 
-    def __init__(self, me: Contender, host: Host) -> None:
-        self._me = me
+    def __init__(self, me: Contender, host: Host, boot_id: str = "") -> None:
+        self._process = Process(me, boot_id, host, count(1).__next__)
         self._host = host
+        self._reporter = Reporter(me, host)
         self.services: dict[str, Service] = {}
+        self.poll_s = POLL_MAX_S
+        """The interval at which to ask the daemon whether this node still has quorum."""
         self._snapshot: Snapshot | None = None
         self._lease = LeaseState()
+        self._situation = Situation(self._lease)
         self._present: Mapping[str, NodeId] = {}
-        self._leaving = False
-        self._report_at = -inf
-        self._unreleased_since = inf
+        self._leaving = ""
+        self._restart = DaemonRestart(self._lease, -inf)
         self._owns_watchdog = False
         self._watchdog_s = 0
 
@@ -56,18 +52,35 @@ class Runner:
         """
         if POLICY in snapshot.invalid and self._snapshot is not None:
             snapshot.policy = self._snapshot.policy
-        self._snapshot = snapshot
+        before, self._snapshot = self._snapshot or snapshot, snapshot
+        self._reporter.observe(snapshot, read_at)
         for name, definition in snapshot.definitions.items():
             if name not in self.services:
                 placement = Placement(snapshot, self._present, name, definition)
-                self.services[name] = Service(self._me, self._host, name, definition, placement)
+                self.services[name] = Service(self._process, name, definition, placement)
+        affected = self._affected(before, snapshot)
         for name, service in self.services.items():
-            # After a faulty edit, a service keeps its last valid definition.
-            service.definition = snapshot.definitions.get(name, service.definition)
-            service.removed = f"{DEFINITIONS}/{name}" not in snapshot.versions
+            removed = f"{DEFINITIONS}/{name}" not in snapshot.versions
+            if name in affected or removed != service.removed:
+                # After a faulty edit, a service keeps its last valid definition.
+                service.define(snapshot.definitions.get(name, service.definition), now, removed=removed)
+                service.place(Placement(snapshot, self._present, name, service.definition))
             version = snapshot.versions.get(f"{OWNERS}/{name}", 0)
-            service.ownership.observe(snapshot.owners.get(name), version, service.definition.terms, read_at, now)
-        self._place()
+            if service.ownership.observe(snapshot.owners.get(name), version, service.definition.terms, read_at, now):
+                service.wake()
+        self.poll_s = min((one.definition.terms.poll_s for one in self.services.values()), default=POLL_MAX_S)
+
+    def _affected(self, old: Snapshot, new: Snapshot) -> Collection[str]:
+        """Return the names of the services whose definition or placement may differ between two snapshots."""
+        if old.policy != new.policy or old.reports.keys() != new.reports.keys():
+            return self.services
+        names = _differing(old.definitions, new.definitions) | _differing(old.owners, new.owners)
+        for nodeid, report in new.reports.items():
+            if report is not old.reports[nodeid]:
+                if replace(report, services=()) != replace(old.reports[nodeid], services=()):
+                    return self.services
+                names |= _differing(old.fitness[nodeid], new.fitness[nodeid])
+        return names
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
         """Pass totemd's reply to a quorum query on to each highly available service.
@@ -75,65 +88,80 @@ class Runner:
         `lease` is the reply, and `sent_at` is when the query was sent. If the connection to totemd is lost, pass an
         empty `LeaseState()`, which means no quorum.
         """
-        self._lease = lease
+        if lease != self._lease:
+            self._lease = lease
+        self._restart.polled(lease, now)
         for service in self.services.values():
-            service.ownership.polled(lease, sent_at, now)
+            service.polled(self._lease, sent_at, now)
         if lease.present is not None and lease.present != self._present:
             self._present = lease.present
-            self._place()
+            for name, service in self.services.items():
+                assert self._snapshot is not None
+                service.place(Placement(self._snapshot, self._present, name, service.definition))
 
-    def _place(self) -> None:
-        for name, service in self.services.items():
-            assert self._snapshot is not None
-            service.placement = Placement(self._snapshot, self._present, name, service.definition)
+    def workload_changed(self, name: str) -> None:
+        """Take note that an attribute of the workload of service `name` has changed."""
+        if name in self.services:
+            self.services[name].wake()
 
-    def leave(self) -> None:
+    def leave(self, reason: str = SHUTTING_DOWN) -> None:
         """Begin a clean shutdown: hand all services over to other nodes, except during maintenance."""
-        self._leaving = True
+        assert reason
+        self._leaving = reason
+
+    def expect_restart(self, now: float) -> None:
+        """Ask for terms under which this node's services outlast a restart of its daemon."""
+        self._restart = DaemonRestart(self._lease, now)
 
     @property
-    def poll_s(self) -> float:
-        """The interval at which to ask the daemon whether this node still has quorum."""
-        return min((service.definition.terms.poll_s for service in self.services.values()), default=POLL_MAX_S)
+    def ready_for_restart(self) -> bool:
+        """Whether the terms that `expect_restart` has asked for are in force."""
+        return all(service.ownership.grace_s >= RESTART_GRACE_S for service in self.services.values())
+
+    def signals(self) -> list[str]:
+        """Return the further process groups that this runner should be in now, without their common prefix."""
+        return [service.signal for service in self.services.values() if service.signal] + self._reporter.signals
 
     def owned(self, now: float) -> list[Service]:
         """Return the services that this node owns and manages. Those frozen by maintenance mode are unmanaged."""
-        frozen = self._snapshot is not None and self._snapshot.policy.maintenance
-        mine = [service for service in self.services.values() if service.ownership.may_inherit(now)]
-        return [one for one in mine if not (frozen and one.left_running(now) and one.ownership.stop_at == inf)]
+        return [service for service in self.services.values() if service.is_managed(self._situation, now)]
 
     def step(self, now: float) -> float:
         """Start or stop services, publish this node's state and feed the watchdog.
 
-        Return the time at which `step` must be called again.
+        Return the time at which `step` must be called again, which may be `now`.
         """
         if self._snapshot is None:
             return now + self.poll_s
-        situation = self._feed_watchdog(Situation(now, self._lease, self._snapshot.policy.maintenance, self._leaving))
+        situation = Situation(self._lease, self._snapshot.policy.maintenance, self._leaving, self._restart.grace_s(now))
+        situation = self._feed_watchdog(situation, now)
+        changed, self._situation = situation != self._situation, situation
+        due = [service for service in self.services.values() if changed or now >= service.due_at]
         # The report goes first, so that other nodes do not wait for this one to claim a service that it gives up.
-        self._report(self._snapshot, now)
-        deadlines = [now + self.poll_s]
-        for name, service in list(self.services.items()):
-            service.step(situation)
-            ownership = service.ownership
-            deadlines += ownership.stop_at, ownership.stopped_by - KILL_LEAD_S
-            if service.removed and service.stopped and not ownership.may_inherit(now):
+        for service in due:
+            service.review(situation, now)
+            self._reporter.update(service.name, service.fitness(situation, now))
+        if self._lease.quorate and self.services:
+            self._reporter.step(now, self._lease.overlap, leaving=bool(self._leaving))
+        for service in due:
+            service.step(situation, now)
+            if service.removed and service.stopped and not service.ownership.may_inherit(now):
                 service.workload.close()
-                del self.services[name]
-        self._withdraw_if_release_stuck(now)
-        return min(deadline for deadline in deadlines if deadline > now)
+                self._reporter.update(service.name, None)
+                del self.services[service.name]
+        return max(now, min([now + self.poll_s, *[service.due_at for service in self.services.values()]]))
 
-    def _feed_watchdog(self, situation: Situation) -> Situation:
-        services, now = self.services.values(), situation.now
+    def _feed_watchdog(self, situation: Situation, now: float) -> Situation:
         # OWN-4: an earlier runner may have left the watchdog running, and opening the device would feed it.
         self._owns_watchdog = self._owns_watchdog or all(
-            service.stopped or (service.ownership.token and service.left_running(now))
-            for service in services
+            service.stopped or (service.ownership.token and service.may_adopt(now))
+            for service in self.services.values()
             if service.definition.terms.watchdog_s or ((found := service.ownership.record) and found.terms.watchdog_s)
         )
-        if not self._owns_watchdog or any(service.needs_reset(now) for service in services):
+        fenced = [one for one in self.services.values() if one.ownership.watchdog_s or one.definition.terms.watchdog_s]
+        if not self._owns_watchdog or any(service.needs_reset(now) for service in fenced):
             return situation
-        timeout_s = min(filter(None, (service.watchdog_s(situation) for service in services)), default=0)
+        timeout_s = min(filter(None, (service.watchdog_s(situation) for service in fenced)), default=0)
         error = self._host.feed_watchdog(timeout_s)
         if not error:
             self._watchdog_s = timeout_s
@@ -141,32 +169,7 @@ class Runner:
         is_fed = not error or (self._watchdog_s and not self._host.feed_watchdog(self._watchdog_s))
         return replace(situation, watchdog_s=self._watchdog_s if is_fed else 0, watchdog_error=error)
 
-    def _report(self, snapshot: Snapshot, now: float) -> None:
-        if now < self._report_at or not (self._lease.quorate and self.services):
-            return
-        services = tuple(filter(None, (service.fitness(now) for service in self.services.values())))
-        report = NodeReport(self._me.instance, self._leaving, self._lease.overlap, services)
-        path = f"{NODES}/{self._me.nodeid}"
-        pause_s = INVALID_REPORT_S if path in snapshot.invalid else 0.0
 
-        def done(version: int, now: float) -> None:
-            self._report_at = now + (pause_s if version else RETRY_S)
-            if version and self._snapshot is not None:
-                self._snapshot.reports[self._me.nodeid] = report
-
-        if report != snapshot.reports.get(self._me.nodeid):
-            self._report_at = inf
-            self._host.write(path, encode(report), None, done)
-
-    def _withdraw_if_release_stuck(self, now: float) -> None:
-        """Disconnect briefly from totemd if this node has stopped all its services but remains their owner.
-
-        Giving up ownership needs a write to the shared files, which can fail, for example if totemd-files is down.
-        Disconnecting lets other nodes take the services over without that write.
-        """
-        owned = self.owned(now)
-        useless = owned and all(service.stopped for service in owned) and self._lease.quorate
-        self._unreleased_since = min(self._unreleased_since, now) if useless else inf
-        if now >= self._unreleased_since + WITHDRAW_AFTER_S:
-            self._unreleased_since = inf
-            self._host.withdraw()
+def _differing(old: Mapping[str, object], new: Mapping[str, object]) -> set[str]:
+    changed = {name for name, one in new.items() if one is not old.get(name) and one != old.get(name)}
+    return changed | (old.keys() - new.keys())

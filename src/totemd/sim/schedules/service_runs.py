@@ -8,6 +8,7 @@ from random import Random
 from typing import Final
 
 from totemd.ha.core.ownership import Terms
+from totemd.ha.core.signals import SIGNAL_AFTER_S
 from totemd.ids import NodeId
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
@@ -70,16 +71,35 @@ class ServiceRun:
         node, and another node must take over before a deadline.
         """
         random = self._random
-        terms = self._define(0, self._owner)
+        terms, without_store = self._define(0, self._owner), random.random() < 0.2 and not self._base.has_witness
+        if without_store:
+            self._define(1, self._owner)
         self._now = BEGIN_S
+        if random.random() < 0.3:
+            self._restart_daemon(random.uniform(0.5, 20.0))
         for _ in range(random.randint(1, 2)):
             verb = random.choice(("off", "leave", "down", "pause", "announce", "runner_kill", "respawn", "freeze"))
             seconds = random.uniform(0.5, 5.0)
             self._add("service_steady", 0, seconds + 5.9)
             self._fault(verb, random.choice(self._nodes if verb in ("respawn", "freeze") else self._others), seconds)
             self._now += seconds + 6.0
-        within_s = self._replace_owner(terms)
+        within_s = self._fail_without_store() if without_store else self._replace_owner(terms)
         return replace(self._schedule(self._now + within_s + 0.2), locks=1)
+
+    def _restart_daemon(self, seconds: float) -> None:
+        self._add("service_steady", 0, seconds + 11.9)
+        self._add("runner_expect", self._owner)
+        self._now += 1.0
+        self._fault("leave", self._owner, seconds)
+        self._now += seconds + 11.0
+
+    def _fail_without_store(self) -> float:
+        within_s = SIGNAL_AFTER_S + 3 * HANDOVER_S
+        self._fault("respawn", self._owner, within_s + 0.1)
+        for after_s in (0.1, 1.0):
+            self._add("unit_crash", self._owner, 0, after_s=after_s)
+        self._add("service_moves", self._owner, 0, within_s)
+        return within_s
 
     def _replace_owner(self, terms: Terms) -> float:
         random, owner = self._random, self._owner
@@ -109,9 +129,13 @@ class ServiceRun:
         """
         random, calm_s = self._random, self._base.calm_s
         count = random.randint(1, 2)
+        if random.random() < 0.1:
+            self._add("unit_escapes", self._owner)
         for number in range(count):
+            if random.random() < 0.3:
+                self._add("unit_runs", self._owner, number, 1)
             self._define(number, self._owner)
-        verbs = ["runner_kill", "runner_hang", "runner_leave", "unit_fail", "unit_jam", "unit_slow"]
+        verbs = ["runner_kill", "runner_hang", "runner_leave", "unit_fail", "unit_jam", "unit_slow", "unit_pause"]
         verbs += ["split", "split", "split", "off", "crash", "leave", "pause", "respawn", "freeze"] * node_faults
         self._now = random.uniform(2.0, BEGIN_S)
         while self._now < calm_s - BEGIN_S:
@@ -127,7 +151,15 @@ class ServiceRun:
         return self._schedule(calm_s)
 
     def _command(self, number: int, nodeid: NodeId, seconds: float) -> None:
-        match self._random.choice(("move", "move", "replace", "stop", "remove", "drain", "maintenance", "takeover")):
+        commands = ("move", "move", "replace", "stop", "remove", "drain", "maintenance", "takeover")
+        match self._random.choice((*commands, "restart", "freeze", "expect")):
+            case "restart":
+                self._add("service_restart", 0, number)
+            case "freeze":
+                self._add("service_freeze", 0, number)
+                self._add("service_start", 0, number, 0, after_s=seconds)
+            case "expect":
+                self._add("runner_expect", nodeid)
             case "move":
                 self._owner = self._random.choice(self._nodes)
                 self._add("service_start", 0, number, self._owner)

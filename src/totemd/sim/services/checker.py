@@ -13,6 +13,7 @@ from totemd.ids import NodeId
 from totemd.sim.health import CLOCK_RATES
 from totemd.sim.host import CLOCK_GRAIN_S
 from totemd.sim.schedules.timeouts import timeouts_of
+from totemd.sim.services.systemd import UNMANAGED
 from totemd.sim.simulation import Simulation
 from totemd.sim.trace import NETWORK
 
@@ -90,6 +91,9 @@ class OwnerChecker:
         to keep running.
         """
         sim = self._sim
+        if token == UNMANAGED:
+            self._active.add((name, nodeid))
+            return
         text = f"service {name} {f'started with fencing token {token}' if token else 'stopped'} on node {nodeid}"
         if sim.trace is not None:
             sim.trace.line(sim.now, NETWORK, text)

@@ -7,16 +7,24 @@ A simulation's schedule can contain the actions below. S is a service's number. 
                                    seconds; NODE is the preferred node, and FAILBACK is 1 (on) or 0 (off)
     service_start S NODE           start S, and move it to NODE unless that is 0
     service_stop S                 stop S
+    service_restart S              restart S on its node
+    service_freeze S               turn maintenance on for S, until the next service_start
     service_remove S               delete S if it is stopped
     service_takeover S             if the node that ran S is powered off, let another node take over
     service_erase S                delete the shared file that records which node runs S
     service_policy ON NODE         turn maintenance on (1) or off (0), and drain NODE or none (0)
     service_steady SECONDS         all services must be running, and none may stop for SECONDS
     service_leaves N SECONDS       after SECONDS, all services must be running on other nodes than N
+    service_moves N S SECONDS      after SECONDS, S must be running on another node, and all other services still on N
+    runner_expect N                the runner is told that its daemon is about to restart
     runner_kill N SECONDS          the runner is killed, and restarts after SECONDS
     runner_leave N SECONDS         the runner shuts down cleanly, and restarts after SECONDS
     runner_hang N SECONDS          the runner is not scheduled
     unit_fail N SECONDS            the running services fail, and so do all starts for SECONDS
+    unit_crash N S                 S fails once
+    unit_pause N SECONDS           someone stops a unit of each running service, and starts it after SECONDS
+    unit_runs N S ADOPT            S is active before it is added; if ADOPT is 1, N is to adopt it
+    unit_escapes N                 only an orderly stop ends a service, and the runner knows that; precedes service_add
     unit_jam N SECONDS             no process can be stopped or killed for SECONDS
     unit_slow N SECONDS            from now on a stop takes SECONDS unless the processes are killed
 """
@@ -33,7 +41,7 @@ from totemd.sim.schedules.schedule import SERVICE_VERBS, Action
 from totemd.sim.services.checker import OwnerChecker
 from totemd.sim.services.files import Administrator
 from totemd.sim.services.process import SimulatedRunner
-from totemd.sim.services.systemd import JOB_S, Systemd
+from totemd.sim.services.systemd import JOB_S, UNMANAGED, Systemd
 from totemd.sim.simulation import Daemon, Simulation
 from totemd.sim.stores import FileChecker
 
@@ -49,6 +57,8 @@ _COMMANDS: Final[dict[str, Callable[..., None]]] = {
     "service_add": Administrator.add,
     "service_start": Administrator.start,
     "service_stop": Administrator.stop,
+    "service_restart": Administrator.restart,
+    "service_freeze": Administrator.freeze,
     "service_remove": Administrator.remove,
     "service_takeover": Administrator.take_over,
     "service_erase": Administrator.erase,
@@ -117,7 +127,7 @@ class ServiceCluster:
         self._update_runners()
         if action.verb not in SERVICE_VERBS:
             return
-        first, *rest = map(float, action.arguments)
+        first, *rest = map(float, action.arguments or (0,))
         if action.verb in _COMMANDS:
             _COMMANDS[action.verb](self._admin, f"s{first:.0f}", *rest)
         elif action.verb == "service_policy":
@@ -128,8 +138,21 @@ class ServiceCluster:
         elif action.verb == "service_leaves":
             problem = f"some services did not fail over within {first:g} s after node {action.node} failed"
             sim.at(sim.now + first, self._expect_running, problem, action.node)
+        elif action.verb == "service_moves":
+            sim.at(sim.now + rest[0], self._expect_moved, f"s{first:.0f}", action.node)
+        elif action.verb in ("unit_runs", "unit_crash") and action.node in self._runners:
+            self._change_unit(action.verb, action.node, f"s{first:.0f}", *rest)
         elif action.node in self._runners and not sim.is_calm:
             self._inject(action.verb, action.node, min(first, sim.schedule.calm_s - sim.now))
+
+    def _change_unit(self, verb: str, nodeid: NodeId, name: str, adopt: float = 0) -> None:
+        workload = self._runners[nodeid].workloads.get(name)
+        if verb == "unit_crash" and workload is not None:
+            workload.fail()
+        elif verb == "unit_runs" and workload is None:
+            self._hosts[nodeid].set_token(name, UNMANAGED)
+            if adopt:
+                self._admin.adopters[name] = nodeid
 
     def _inject(self, verb: str, nodeid: NodeId, seconds: float) -> None:
         systemd, runner, until = self._hosts[nodeid], self._runners[nodeid], self._sim.now + seconds
@@ -140,6 +163,13 @@ class ServiceCluster:
                 runner.leave(seconds)
             case "runner_hang":
                 runner.hangs_until = until
+            case "runner_expect":
+                runner.expect_restart()
+            case "unit_escapes":
+                systemd.escapes = True
+            case "unit_pause":
+                for workload in runner.workloads.values():
+                    workload.pause(seconds)
             case "unit_slow":
                 systemd.stop_s = seconds
             case "unit_jam":
@@ -167,6 +197,13 @@ class ServiceCluster:
     def _expect_running(self, problem: str, without: NodeId = 0) -> None:
         if missing := self._not_running(without):
             self._sim.violated("a service fails over", "OWN-5", f"{problem}: {', '.join(missing)}")
+
+    def _expect_moved(self, name: str, nodeid: NodeId) -> None:
+        if name in self._not_running(nodeid):
+            self._sim.violated("a service fails over", "OWN-10", f"service {name} did not leave node {nodeid} in time")
+        for other, units in self._hosts[nodeid].units.items():
+            if other != name and not units.token:
+                self._sim.violated("bystanders stop no service", "OWN-10", f"service {other} stopped along with {name}")
 
     def finish(self) -> None:
         """At the end of a simulation, check that all services can be started. Then stop totemd-services everywhere."""

@@ -9,8 +9,9 @@ from typing import Final
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Step
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, ROOT, Definition, Resources, Snapshot
-from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
+from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, ROOT, Definition, Resources
+from totemd.ha.core.ownership import Contender, OwnerRecord, Terms, reservation
+from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
 from totemd.record import replace
 from totemd.sim.simulation import Simulation
@@ -24,13 +25,13 @@ def is_writable(store: SimulatedStore) -> bool:
     return store.alive and not store.replica.reason and not store.replica.behind
 
 
-def read(store: SimulatedStore) -> Snapshot:
+def read(store: SimulatedStore, previous: Snapshot | None = None) -> Snapshot:
     """Read the definitions and state of all highly available services from one node's replica of the shared files."""
     # The tree includes writes that have been applied, but not yet acknowledged to their clients.
     tree = store.replica.state.tree
     root = tree.find(ROOT)
     entries = () if root is None else tree.below(root)
-    return Snapshot({tree.path_of(entry): (entry.version, entry.data) for entry in entries if entry.data})
+    return Snapshot({tree.path_of(entry): (entry.version, entry.data) for entry in entries if entry.data}, previous)
 
 
 def _put(snapshot: Snapshot, path: str, document: object) -> list[Step]:
@@ -46,6 +47,8 @@ class Administrator:
     def __init__(self, sim: Simulation, files: FileChecker) -> None:
         self._sim = sim
         self._files = files
+        self.adopters: dict[str, NodeId] = {}
+        """The node that is to adopt a service when it is first added, by name."""
         self.pending = 0
         """The number of unfinished commands."""
 
@@ -73,11 +76,13 @@ class Administrator:
         """Define a highly available service, or replace its settings. `prefer` is the id of its preferred node."""
         # The unit name includes `prefer`, so a new preferred node also changes the service's resources.
         resources, terms = Resources((f"{name}-{prefer:g}.service",)), Terms(grace_s, stop_s, int(watchdog_s))
-        new = Definition(resources, terms, (int(prefer),), failback=bool(failback))
+        new = Definition(resources, terms, (int(prefer),), failback=bool(failback), adopt=self.adopters.pop(name, 0))
 
         def plan(snapshot: Snapshot) -> list[Step]:
             old = snapshot.definitions.get(name, new)
             put = _put(snapshot, f"{DEFINITIONS}/{name}", replace(new, revision=old.revision + 1, request=old.request))
+            if new.adopt and name not in snapshot.owners:
+                put += _put(snapshot, f"{OWNERS}/{name}", reservation(new.adopt, terms))
             return [*(MakeDirectory(path, may_exist=True) for path in (ROOT, DEFINITIONS, OWNERS, NODES)), *put]
 
         self._change(plan)
@@ -91,7 +96,17 @@ class Administrator:
 
     def start(self, name: str, target: float = 0) -> None:
         """Request a start of the simulated highly available service `name`, on node `target` unless that is 0."""
-        self._edit(name, lambda old: replace(old, started=True, request=old.request + 1, target=int(target)))
+        self._edit(
+            name, lambda old: replace(old, started=True, maintenance=False, request=old.request + 1, target=int(target))
+        )
+
+    def restart(self, name: str) -> None:
+        """Request a restart of service `name` on its node."""
+        self._edit(name, lambda old: replace(old, request=old.request + 1, restart=old.request + 1, target=0))
+
+    def freeze(self, name: str) -> None:
+        """Turn maintenance on for service `name`, until it is next started."""
+        self._edit(name, lambda old: replace(old, maintenance=True))
 
     def stop(self, name: str) -> None:
         """Request a stop of the simulated highly available service `name`."""

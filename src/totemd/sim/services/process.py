@@ -14,9 +14,10 @@ from totemd.errors import ServiceError
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import Put
 from totemd.ha.core.documents import decode
-from totemd.ha.core.model import OWNERS, RUNNERS, Resources
+from totemd.ha.core.model import OWNERS, RUNNERS, Definition
 from totemd.ha.core.ownership import Contender, Done, LeaseState, OwnerRecord
 from totemd.ha.core.runner import Runner
+from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
 from totemd.services.cpg import EndpointState
 from totemd.sim.process import Guest
@@ -28,7 +29,6 @@ from totemd.sim.stores import IPC_LATENCY_S, TIMEOUT_S, FileChecker
 
 PID: Final = 3_000_000
 POLL_TIMEOUT_S: Final = 2.0
-WITHDRAW_S: Final = 1.0
 RESTART_S: Final = 0.2
 WATCH_S: Final = 0.01, 0.2
 """The minimum and maximum seconds between two polls of the shared files by a simulated totemd-services."""
@@ -55,12 +55,14 @@ class SimulatedRunner:
         self._checker = checker
         self._random = Random(f"{self._sim.schedule.seed} runner {number}")
         self._me = Contender(f"r{number}", systemd.host.nodeid, f"m{systemd.host.nodeid}")
-        self._core = Runner(self._me, self)
+        self._core = Runner(self._me, self, f"b{systemd.boots}")
         self.workloads: dict[str, SimulatedWorkload] = {}
         self.alive = True
-        self.hangs_until = self.restart_at = self._withdrawn_until = 0.0
+        self.hangs_until = self.restart_at = 0.0
         self._is_leaving = self._has_watchdog = False
         self._endpoint = Guest()
+        self._signals: dict[str, Guest] = {}
+        self._snapshot: Snapshot | None = None
         self._read_version = -1
         self._step_at = inf
         self._poll()
@@ -110,6 +112,10 @@ class SimulatedRunner:
         self._is_leaving, self.restart_at = True, self._sim.now + restart_s
         self._soon(self._core.leave)
 
+    def expect_restart(self) -> None:
+        """Announce a restart of this node's daemon."""
+        self._soon(lambda: self._core.expect_restart(self._systemd.now))
+
     # The daemon
 
     def _in_daemon(self, action: Callable[[Daemon], None], done: Callable[[], None] = lambda: None) -> None:
@@ -122,8 +128,21 @@ class SimulatedRunner:
         done()
 
     def _disconnect(self) -> None:
-        endpoint, self._endpoint = self._endpoint, Guest()
-        self._sim.at(self._sim.now, self._in_daemon, lambda life: life.node.cpg.disconnect(endpoint))
+        endpoints, self._endpoint, self._signals = (self._endpoint, *self._signals.values()), Guest(), {}
+
+        def disconnect(life: Daemon) -> None:
+            for endpoint in endpoints:
+                life.node.cpg.disconnect(endpoint)
+
+        self._sim.at(self._sim.now, self._in_daemon, disconnect)
+
+    def _send_signals(self, life: Daemon) -> None:
+        cpg, wanted = life.node.cpg, self._core.signals()
+        for signal in wanted:
+            if cpg.state(self._signals.setdefault(signal, Guest())) is EndpointState.UNJOINED:
+                cpg.join(self._signals[signal], RUNNERS + signal.encode(), PID)
+        for signal in sorted(self._signals.keys() - wanted):
+            cpg.disconnect(self._signals.pop(signal))
 
     def _poll(self) -> None:
         sent_at = self._systemd.now
@@ -132,21 +151,18 @@ class SimulatedRunner:
         def handle(life: Daemon) -> None:
             node = life.node
             assert node.api.contenders is not None
-            if self.alive and sent_at >= self._withdrawn_until:
+            if self.alive:
                 node.set_time(node.now)
                 if node.cpg.state(self._endpoint) is EndpointState.UNJOINED:
                     node.cpg.join(self._endpoint, RUNNERS + self._me.instance.encode(), PID)
                 reply.update(node.api.contenders.poll(self._endpoint, RUNNERS, POLL_TIMEOUT_S, self._disconnect))
+                self._send_signals(life)
 
         def replied() -> None:
             self._core.polled(LeaseState(**reply), sent_at, self._systemd.now)
             self._later(self._core.poll_s, self._poll, steps=False)
 
         self._in_daemon(handle, partial(self._soon, replied))
-
-    def withdraw(self) -> None:
-        self._withdrawn_until = self._systemd.now + WITHDRAW_S
-        self._disconnect()
 
     # The store
 
@@ -156,7 +172,8 @@ class SimulatedRunner:
         if store.is_frozen or not is_writable(store) or store.replica.state.version == self._read_version:
             again()
             return
-        self._read_version, snapshot = store.replica.state.version, read(store)
+        self._read_version = store.replica.state.version
+        self._snapshot = snapshot = read(store, self._snapshot)
 
         def received() -> None:
             self._core.observe(snapshot, read_at, self._systemd.now)
@@ -186,8 +203,15 @@ class SimulatedRunner:
 
     # systemd
 
-    def workload(self, name: str, resources: Resources) -> SimulatedWorkload:
-        self.workloads[name] = SimulatedWorkload(self._systemd, name, resources, self._later, self.kill)
+    def workload(self, name: str, definition: Definition) -> SimulatedWorkload:
+        def later(seconds: float, action: Callable[[], None]) -> None:
+            def run() -> None:
+                action()
+                self._core.workload_changed(name)
+
+            self._later(seconds, run)
+
+        self.workloads[name] = SimulatedWorkload(self._systemd, name, definition, later, self.kill)
         return self.workloads[name]
 
     def feed_watchdog(self, timeout_s: int) -> str:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from totemd.ha.core.model import Resources
+from totemd.ha.core.model import ESCAPES, Caveat, Definition
 from totemd.ha.core.ports import Condition
 from totemd.sim.host import CLOCK_GRAIN_S, Host
 from totemd.sim.simulation import Simulation
@@ -13,6 +13,9 @@ JOB_S: Final = 0.05
 """The time that systemd needs to examine, start or kill a unit."""
 STOP_TIMEOUT_S: Final = 1.0
 """A simulated stop or kill is reported as failed when it is overdue by this many seconds."""
+RESTART_WAIT_S: Final = 2.0
+UNMANAGED: Final = -1
+"""Stands for the fencing token of processes that no runner has started."""
 
 
 class Units:
@@ -44,10 +47,12 @@ class Systemd:
         self._reset = reset
         self.units: dict[str, Units] = {}
         self.stop_s = JOB_S
+        self.escapes = False
+        """Whether the services' processes are outside their units, so that only an orderly stop ends them."""
         self.fails_until = self.jammed_until = 0.0
         self._watchdog_s = 0
         self._reset_at = inf
-        self._boots = 0
+        self.boots = 0
 
     @property
     def now(self) -> float:
@@ -56,20 +61,20 @@ class Systemd:
 
     def after(self, seconds: float, action: Callable[[], None]) -> None:
         """Run `action` when the host's clock has advanced by `seconds`, unless the host loses power first."""
-        deadline, boots, sim = self.now + max(seconds, CLOCK_GRAIN_S), self._boots, self.sim
+        deadline, boots, sim = self.now + max(seconds, CLOCK_GRAIN_S), self.boots, self.sim
 
         def wait() -> None:
             if self.now < deadline:
                 # A stalled host may resume sooner than planned.
                 sim.at(min(self.host.moment(deadline), sim.now + 1.0) + CLOCK_GRAIN_S, wait)
-            elif boots == self._boots:
+            elif boots == self.boots:
                 action()
 
         wait()
 
     def set_token(self, name: str, token: int) -> None:
         """Start a service's processes with the fencing token `token`, or stop them if `token` is 0."""
-        units = self.units[name]
+        units = self.units.setdefault(name, Units())
         if units.token != token:
             units.token, units.killed = token, False
             self._changed(name, token)
@@ -107,14 +112,14 @@ class Systemd:
         """
         # The supervisor sets a deadline on each service that must not run unsupervised.
         for name, units in self.units.items():
-            if units.deadline != inf:
+            if units.deadline != inf and units.token != UNMANAGED and not self.escapes:
                 self.kill(name)
         if had_watchdog:
             self.feed_watchdog(self._watchdog_s)
 
     def power_off(self) -> None:
         """Simulate a power failure, which ends all of the host's services and timers."""
-        self._boots += 1
+        self.boots += 1
         self.feed_watchdog(0)
         for name in self.units:
             self.set_token(name, 0)
@@ -124,22 +129,24 @@ class SimulatedWorkload:
     """Starts, stops and monitors one service on a simulated host. Implements `totemd.ha.core.ports.Workload`."""
 
     detail = "a simulated fault"
-    problem = warning = ""
+    problem = unconfirmed = ""
+    abandoned = False
+    units = ()
 
     def __init__(
         self,
         systemd: Systemd,
         name: str,
-        resources: Resources,
+        definition: Definition,
         later: Callable[[float, Callable[[], None]], None],
         expired: Callable[[], None],
     ) -> None:
         """Begin managing the service `name` on behalf of a simulated totemd-services process.
 
-        `later(seconds, action)` sets a timer in totemd-services. If the service has not stopped by its deadline,
-        `expired()` is called to kill totemd-services.
+        `later(seconds, action)` sets a timer in totemd-services, which then looks at this workload. If the service has
+        not stopped by its deadline, `expired()` is called to kill totemd-services.
         """
-        self.resources = resources
+        self.resources = definition.resources
         self.condition = Condition.UNKNOWN
         self._systemd = systemd
         self._name = name
@@ -149,6 +156,13 @@ class SimulatedWorkload:
         self._blocked_at = inf
         self._starts = 0
         later(JOB_S, self._examine)
+
+    @property
+    def warnings(self) -> tuple[Caveat, ...]:
+        return (Caveat(f"{ESCAPES}:{self._name}", self.detail),) if self._systemd.escapes else ()
+
+    def configure(self, definition: Definition) -> None:
+        """Do nothing, because simulated units have no settings."""
 
     def _examine(self) -> None:
         systemd, condition = self._systemd, self.condition
@@ -168,10 +182,27 @@ class SimulatedWorkload:
         """Simulate a failed health check. The service's processes keep running."""
         if self.condition is Condition.RUNNING:
             self.condition = Condition.FAILED
+            self._later(0.0, lambda: None)
+
+    def pause(self, seconds: float) -> None:
+        """Simulate that someone stops one of the units, and starts it again after `seconds`."""
+        starts = self._starts
+
+        def resume() -> None:
+            if self.condition is Condition.PAUSED and starts == self._starts:
+                self.abandoned = seconds > RESTART_WAIT_S
+                self.condition = Condition.FAILED if self.abandoned else Condition.RUNNING
+
+        if self.condition is Condition.RUNNING:
+            self.condition = Condition.PAUSED
+            self._later(0.0, lambda: None)
+            self._later(min(seconds, RESTART_WAIT_S), resume)
 
     def start(self, token: int) -> None:
-        assert self.condition is Condition.STOPPED or self._units.token in (0, token), "the stop was not verified"
-        self.condition = Condition.STARTING
+        assert self.condition is Condition.STOPPED or self._units.token in (0, UNMANAGED, token), (
+            "the stop was not verified"
+        )
+        self.condition, self.abandoned = Condition.STARTING, False
         self._starts += 1
         self._systemd.set_token(self._name, token)
         self._later(JOB_S, self._examine)
@@ -189,7 +220,8 @@ class SimulatedWorkload:
 
     def kill(self) -> None:
         self._blocked_at = min(self._blocked_at, self._systemd.now + STOP_TIMEOUT_S)
-        self._systemd.kill(self._name)
+        if not self._systemd.escapes:
+            self._systemd.kill(self._name)
 
     def expire_at(self, deadline: float) -> None:
         units, systemd = self._units, self._systemd

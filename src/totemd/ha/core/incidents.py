@@ -1,0 +1,57 @@
+"""Remembers for a while what went wrong with one service on this node."""
+
+from math import inf
+from typing import Final
+
+from totemd.ha.core.model import Caveat
+from totemd.ha.core.timer import Timer
+
+FAILURES_MAX: Final = 2
+"""A service leaves a node after this many recent failures there. So it is restarted once, and then moved."""
+FAILURE_EXPIRY_S: Final = 600.0
+LAST_RESORT_S: Final = 30.0
+"""If no other node takes a service, a node that has given it up tries again after this long."""
+STRAY_WARNING_S: Final = 3600.0
+
+
+class Incidents:
+    """Recent failures, an abandoned unit, and a copy that was found here. An administrator's request resets them."""
+
+    def __init__(self, timer: Timer) -> None:
+        self._timer = timer
+        self.failures: list[tuple[float, str]] = []
+        self.warnings: tuple[Caveat, ...] = ()
+        self._abandoned = ""
+        self._warned_at = self._stopped_at = inf
+
+    @property
+    def problem(self) -> str:
+        """Why the service should run on another node; empty if it may run here."""
+        if len(self.failures) >= FAILURES_MAX:
+            return f"the service failed repeatedly: {self.failures[-1][1]}"
+        return self._abandoned
+
+    def fail(self, cause: str) -> None:
+        """Count a failure."""
+        self.failures.append((self._timer.now, cause))
+
+    def abandon(self, cause: str) -> None:
+        """Keep the service off this node until another one has taken it."""
+        self._abandoned, self._stopped_at = cause, inf
+
+    def warn(self, warning: Caveat) -> None:
+        """Show `warning` for STRAY_WARNING_S."""
+        self.warnings, self._warned_at = (warning,), self._timer.now
+
+    def expire(self, *, stopped: bool, moved: bool, can_move: bool) -> None:
+        """Forget what is over. `moved` and `can_move` say whether another node owns the service, or could."""
+        timer = self._timer
+        if timer.reached(self._warned_at + STRAY_WARNING_S):
+            self.warnings = ()
+        if stopped:
+            self._stopped_at = min(self._stopped_at, timer.now)
+        if self._abandoned and (moved or not can_move or timer.reached(self._stopped_at + LAST_RESORT_S)):
+            self._abandoned = ""
+        self.failures = [one for one in self.failures if not timer.reached(one[0] + FAILURE_EXPIRY_S)]
+        if len(self.failures) >= FAILURES_MAX and not can_move and timer.reached(self.failures[-1][0] + LAST_RESORT_S):
+            del self.failures[0]

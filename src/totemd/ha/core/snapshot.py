@@ -1,0 +1,108 @@
+"""Parses all files of the highly available services into one view."""
+
+from collections.abc import Mapping
+from typing import TypeAlias
+
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    NODES,
+    OWNERS,
+    POLICY,
+    Definition,
+    Fitness,
+    NodeReport,
+    Policy,
+    Resources,
+    validate_name,
+)
+from totemd.ha.core.ownership import OwnerRecord
+from totemd.ids import NodeId
+from totemd.limits import SERVICES_MAX
+
+Document: TypeAlias = Definition | OwnerRecord | NodeReport | Policy
+
+
+class _File:
+    """One parsed file. It has neither a document nor an error if it is to be ignored, like an editor's backup."""
+
+    def __init__(self, path: str, data: bytes) -> None:
+        directory, _, self.name = path.rpartition("/")
+        self.data = data
+        self.document: Document | None = None
+        self.error = ""
+        self.exclusive: list[str] = []
+        self.fitness: dict[str, Fitness] = {}
+        try:
+            validate_name(self.name)
+        except InvalidDocument:
+            return
+        try:
+            if path == POLICY:
+                self.document = decode(Policy, data)
+            elif directory == OWNERS:
+                self.document = decode(OwnerRecord, data)
+            elif directory == NODES and self.name.isdigit():
+                self.document = report = decode(NodeReport, data)
+                self.fitness = {one.name: one for one in report.services}
+            elif directory == DEFINITIONS:
+                self.document = definition = decode(Definition, data)
+                self.exclusive = sorted(definition.resources.exclusive)
+        except InvalidDocument as error:
+            self.error = str(error)
+
+
+class Snapshot:
+    """The settings and state of all highly available services, parsed from the replicated file system."""
+
+    def __init__(self, files: Mapping[str, tuple[int, bytes]], previous: "Snapshot | None" = None) -> None:
+        """Parse `files`, which maps absolute paths to (version, content). Unchanged ones are taken from `previous`."""
+        self.versions = {path: version for path, (version, _) in files.items()}
+        self.definitions: dict[str, Definition] = {}
+        self.owners: dict[str, OwnerRecord] = {}
+        self.reports: dict[NodeId, NodeReport] = {}
+        self.fitness: dict[NodeId, Mapping[str, Fitness]] = {}
+        """The entries of each report, by service name."""
+        self.policy = Policy()
+        self.invalid: dict[str, str] = {}
+        """An error message for each file that failed to parse or validate, by path."""
+        self._users: dict[str, str] = {}
+        self._files: dict[str, _File] = {}
+        known = previous._files if previous else {}
+        # If two definitions conflict, the older one stays valid.
+        for path in sorted(sorted(files), key=self.versions.__getitem__):
+            file, data = known.get(path), files[path][1]
+            if file is None or file.data != data:
+                file = _File(path, data)
+            self._files[path] = file
+            if error := file.error or self._add(file):
+                self.invalid[path] = error
+
+    def _add(self, file: _File) -> str:
+        name, document = file.name, file.document
+        if isinstance(document, OwnerRecord):
+            self.owners[name] = document
+        elif isinstance(document, Definition):
+            if conflict := self._conflict(name, file.exclusive):
+                return conflict
+            for part in file.exclusive:
+                self._users[part] = name
+            self.definitions[name] = document
+        elif isinstance(document, NodeReport):
+            self.reports[int(name)], self.fitness[int(name)] = document, file.fitness
+        elif isinstance(document, Policy):
+            self.policy = document
+        return ""
+
+    def _conflict(self, name: str, parts: list[str]) -> str:
+        if name not in self.definitions and len(self.definitions) >= SERVICES_MAX:
+            return f"a cluster can have at most {SERVICES_MAX} services"
+        for part in parts:
+            if self._users.get(part, name) != name:
+                return f"{part} already belongs to service {self._users[part]}"
+        return ""
+
+    def check_room(self, name: str, resources: Resources) -> None:
+        """Raise InvalidDocument if there would be too many services, or if another one has a part of `resources`."""
+        if conflict := self._conflict(name, sorted(resources.exclusive)):
+            raise InvalidDocument(conflict)
