@@ -70,6 +70,8 @@ nav:
       - service.md
       - clusters.md
       - ha-services.md
+      - ha-units.md
+      - ha-addresses.md
       - witness.md
       - nodes.md
       - unattended.md

@@ -208,5 +208,15 @@ SERVICES_MAX: Final = 100
 ELECTION_VALUE_MAX: Final = 4096
 """The maximum number of characters in the value that the leader of an election publishes."""
 
+SERVICE_COMMAND_MAX: Final = 1000
+"""The maximum number of characters in a service's check command."""
+
+SERVICE_ACKNOWLEDGED_MAX: Final = 256
+"""The maximum number of acknowledged warnings of one service."""
+
+SERVICE_LOG_LINES_MAX: Final = 10
+SERVICE_LOG_LINE_MAX: Final = 300
+"""The maximum number of characters in each of the log lines that are kept of a service's failure."""
+
 SERVICE_PARTS_MAX: Final = 64
 """The maximum number of systemd units and floating addresses in one highly available service."""

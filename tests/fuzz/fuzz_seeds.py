@@ -28,7 +28,7 @@ from totemd.cli.developer.pcap import parse_datagrams
 from totemd.diagnosis.doctor.exchange import Exchange
 from totemd.files.core.survey import Report, encode_report
 from totemd.ha.core import documents
-from totemd.ha.core.model import Definition, Fitness, NodeReport, Resources
+from totemd.ha.core.model import Assessment, Caveat, Definition, Fitness, Inquiry, ManagedUnit, NodeReport, Resources
 from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
 from totemd.ids import NodeId
 from totemd.ipc.native.frames import encode_frame
@@ -80,6 +80,8 @@ def seeds_of(target: str) -> dict[str, bytes]:
         resources = Resources(("a.service",), ("192.0.2.1/24", "fd00::1/64"), "eth0", "http://[::1]:80/")
         files = (
             Definition(resources),
+            Inquiry("web", Definition(Resources(("a.service",), shared=("b.mount",)))),
+            Assessment(objections=("a",), warnings=(Caveat("a:b", "c"),), units=(ManagedUnit("a.service"),)),
             OwnerRecord(Contender("a", 1), Terms()),
             NodeReport("a", services=(Fitness("web"),)),
         )

@@ -40,6 +40,7 @@ from totemd.files.core.survey import decode_report, encode_report
 from totemd.groups.reassembly import Reassembly
 from totemd.ha.core import documents, model
 from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.logs import decode_log, encode_log
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.session import Session
@@ -456,6 +457,15 @@ def service_files(data: bytes) -> None:
         *snapshot.reports.values(),
     ):
         assert documents.decode(type(found), documents.encode(found)) == found
+    for kind in (model.Inquiry, model.Assessment):
+        try:
+            document = documents.decode(kind, data)
+        except documents.InvalidDocument:
+            continue
+        assert documents.decode(kind, documents.encode(document)) == document
+    lines = decode_log(data)
+    assert all(map(str.isprintable, lines))
+    assert decode_log(encode_log(lines)) == lines
 
 
 TARGETS: Final[dict[str, Target]] = {

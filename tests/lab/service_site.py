@@ -3,7 +3,10 @@
 import io
 import json
 import os
+import shlex
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -15,41 +18,70 @@ from store_process import stores
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
 from totemd.client._plans import clock
-from totemd.ha.core.model import ROOT, RUNNERS, Snapshot
+from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, ManagedUnit
 from totemd.ha.core.ownership import Contender
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.runner import Runner
+from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.trust import root_only
+
+WARNINGS = {
+    "lingers": Caveat("kill-mode:nginx.service", "the unit leaves processes behind"),
+    "escapes": Caveat("escapes:nginx.service", "the payload escapes"),
+}
+
+
+def assessment(faults, resources):
+    """Return what a host finds, given its faults: missing, harms, active, and those in WARNINGS."""
+    members = (ManagedUnit(f"member-{unit}", f"part of {unit}") for unit in resources.units)
+    return Assessment(
+        problem="the unit is not installed" if "missing" in faults else "",
+        objections=("ssh would stop\x1b",) if "harms" in faults else (),
+        hazards=("the payload escapes",) if "escapes" in faults else (),
+        warnings=tuple(caveat for fault, caveat in WARNINGS.items() if fault in faults),
+        units=(*map(ManagedUnit, resources.units), *members),
+        active=resources.units if "active" in faults else (),
+        running="active" in faults,
+    )
 
 
 class FakeWorkload:
-    """Starts and stops at once, unless its host has one of the faults: missing, enabled, crashes, hangs, slow."""
+    """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused."""
 
     detail = "exit status 1 \x1b[2J"
+    abandoned, unconfirmed = False, ""
 
-    def __init__(self, faults, resources):
-        self.faults, self.resources, self.wanted, self.token = faults, resources, False, 0
-        self.condition = Condition.STOPPED
+    def __init__(self, faults, resources, publish_log):
+        self.faults, self.resources, self.publish_log = faults, resources, publish_log
+        self.wanted, self.token, self.stops = False, 0, 0
+        self.condition = Condition.STRAY if "active" in faults else Condition.STOPPED
         self.update()
 
     def update(self):
-        self.problem = "the unit is not installed" if "missing" in self.faults else ""
-        self.warning = "the unit is enabled" if "enabled" in self.faults else ""
-        if self.wanted and "slow" not in self.faults:
-            self.condition = Condition.FAILED if "crashes" in self.faults else Condition.RUNNING
-        elif not self.wanted and self.condition is not Condition.STOPPED:
+        found = assessment(self.faults, self.resources)
+        self.problem, self.warnings, self.units = found.problem, found.warnings, found.units
+        if self.wanted and "crashes" in self.faults:
+            if self.condition is not Condition.FAILED:
+                self.publish_log([f"journal line {number} \x1b[2J" for number in range(50)])
+            self.condition = Condition.FAILED
+        elif self.wanted and "slow" not in self.faults:
+            self.condition = Condition.PAUSED if "paused" in self.faults else Condition.RUNNING
+        elif not self.wanted and self.condition not in (Condition.STOPPED, Condition.STRAY):
             self.condition = Condition.BLOCKED if "hangs" in self.faults else Condition.STOPPED
 
     def start(self, token):
         self.condition, self.wanted, self.token = Condition.STARTING, True, token
 
     def stop(self):
-        self.condition, self.wanted = Condition.STOPPING, False
+        self.condition, self.wanted, self.stops = Condition.STOPPING, False, self.stops + 1
 
-    kill = expire_at = close = lambda *_: None
+    kill = expire_at = close = configure = lambda *_: None
 
 
 class FakeHost:
+    """A runner. Its own faults: mute (answers no inquiry), buggy (fails to), old (reports as release 0.2.0)."""
+
     def __init__(self, portal, node, store):
         self.portal, self.node, self.store = portal, node, store
         self.faults, self.workloads, self.task = set(), {}, None
@@ -67,24 +99,50 @@ class FakeHost:
     async def _run(self):
         me = Contender(os.urandom(8).hex(), self.node.nodeid, self.node.name)
         runner = Runner(me, self)
-        files = Follower(
-            self.store.socket, ROOT, lambda found, *times: runner.observe(Snapshot(found), *times), trusted=root_only
-        )
-        self.write = files.write
+        snapshot = None
+
+        def observe(found, *times):
+            nonlocal snapshot
+            snapshot = Snapshot(found, snapshot)
+            if report := snapshot.reports.get(me.nodeid):
+                snapshot.reports[me.nodeid] = replace(report, level=RUNNER_LEVEL)
+            runner.observe(snapshot, *times)
+
+        self.files = Follower(self.store.socket, ROOT, observe, trusted=root_only)
+        self.inquiries = Inquiries(self.store.socket, me.nodeid, self._assess, lambda: None, lambda _: None)
+        poll = partial(poll_lease, signals=runner.signals)
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(files.run)
-            tasks.start_soon(poll_lease, self.node.socket, RUNNERS, me.instance, lambda: 0.2, 60, runner.polled)
+            tasks.start_soon(self.files.run)
+            tasks.start_soon(self.inquiries.run)
+            tasks.start_soon(poll, self.node.socket, RUNNERS, me.instance, lambda: 0.2, 60, runner.polled)
             while True:
-                for workload in self.workloads.values():
+                for name, workload in self.workloads.items():
+                    before = dict(vars(workload))
                     workload.update()
+                    if vars(workload) != before:
+                        runner.workload_changed(name)
                 runner.step(clock())
                 await anyio.sleep(0.02)
 
-    def workload(self, name, resources):
-        self.workloads[name] = FakeWorkload(self.faults, resources)
+    async def _assess(self, name, definition):
+        if self.faults & {"mute", "old"}:
+            await anyio.sleep_forever()
+        if "buggy" in self.faults:
+            raise RuntimeError("a bug")
+        return assessment(self.faults, definition.resources)
+
+    def write(self, path, data, *rest):
+        if "old" in self.faults:
+            data = data.replace(b'"level"', b'"other"')
+        self.files.write(path, data, *rest)
+
+    def workload(self, name, definition):
+        self.workloads[name] = FakeWorkload(
+            self.faults, definition.resources, partial(self.inquiries.publish_log, name)
+        )
         return self.workloads[name]
 
-    feed_watchdog = withdraw = note = lambda *_: ""
+    feed_watchdog = note = lambda *_: ""
 
 
 class Site:
@@ -101,9 +159,9 @@ class Site:
             redirect_stdout(io.StringIO()) as out,
             redirect_stderr(io.StringIO()) as err,
         ):
-            found = ctl.main(line.split())
+            found = ctl.main(shlex.split(line))
         done = SimpleNamespace(out=out.getvalue(), err=err.getvalue())
-        assert found == status, done
+        assert status in (found, None), done
         assert "\x1b" not in done.out + done.err
         return done
 

@@ -19,6 +19,8 @@ from web_cluster import service_runners, web_cluster
 from totemd.cli import ctl
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
+from totemd.ha.admin import Admin, Proposal
+from totemd.ha.core.model import DEFINITIONS, LOGS, ROOT
 from totemd.limits import API_ROLES
 from totemd.web.api import limits
 from totemd.web.api.server import OPERATIONS
@@ -263,8 +265,23 @@ def test_services_are_managed_and_monitored(cluster, api):
     api("POST", "/services/web/start", status=404)
     api("POST", "/nodes/9/drain", status=404)
     with service_runners(cluster) as (hake, ling):
+        hake.faults.add("harms")
+        assert "ssh would stop" in api("PUT", "/services/web", settings, status=409).body["error"]
+        tried = api("PUT", "/services/web?force=true&dry_run=true", settings).body
+        assert (len(tried["preview"]["refusals"]), tried["overview"]["services"]) == (1, [])
+        hake.faults.clear()
+        hake.faults.add("lingers")
         assert change("PUT", "/services/web", settings) == (True, ("running", "ling"))
         assert change("PUT", "/services/web", settings) == (False, ("running", "ling"))
+        for method, path, body in (
+            ("PATCH", "", {"check_failures": 5}),
+            ("POST", "/restart", None),
+            ("POST", "/acknowledge", None),
+            ("POST", "/acknowledge", {"undo": True}),
+            ("PUT", "/maintenance", None),
+            ("DELETE", "/maintenance", None),
+        ):
+            assert change(method, f"/services/web{path}", body) == (True, ("running", "ling"))
         assert change("POST", "/services/web/move", {"nodeid": 1}) == (True, ("running", "hake"))
         assert change("POST", "/nodes/1/drain") == change("POST", "/nodes/1/undrain") == (True, ("running", "ling"))
         assert api("PUT", "/maintenance").body["overview"]["maintenance"]
@@ -284,8 +301,51 @@ def test_services_are_managed_and_monitored(cluster, api):
         hake.faults.add("crashes")
         ling.faults.add("crashes")
         assert api("POST", "/services/web/start", status=409).body["code"] == "failed"
+        for role in API_ROLES:
+            assert ("journal line" in str(api("GET", "/services/web", role=role).body)) == (role == "admin")
+            api("GET", f"/files{LOGS}/web.1", role=role, status=200 if role == "admin" else 403)
+        assert "journal line" not in str(api("GET", "/health", role="viewer").body)
         assert change("DELETE", "/services/web") == (True,)
     assert "the-admin" in api("GET", "/history?kind=token_write&limit=1").body[0]["text"]
+
+
+def test_a_token_cannot_change_a_check_command(cluster, api, monkeypatch):
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
+    path = f"{DEFINITIONS}/db"
+    with (
+        service_runners(cluster),
+        blocking.connect(cluster.nodes[0].socket) as daemon,
+        open_files() as files,
+        closing(blocking_store_as(Caller("the-admin", "admin", cluster.tokens["admin"]))) as as_token,
+    ):
+        admin = Admin(daemon, files)
+        admin.define(Proposal("db", {"units": ("db.service",), "check_command": "false", "check_failures": 9}))
+        old = files.get(path)
+        admin.define(Proposal("db", {"check_command": "true"}, replaces=True))
+        current = files.get(path).data
+        for method in ("PUT", "PATCH"):
+            api(method, "/services/db", {"units": ["db.service"], "check_command": "false"}, status=400)
+        for target, data in ((path, old.data), (path, b"{}"), (f"{path}2", current), (f"/{path}/", old.data)):
+            api("PUT", f"/files{target}", data, status=403)
+        api("POST", f"/file-versions{path}?version={old.version}", status=403)
+        api("PUT", f"/directories{DEFINITIONS}?owner=totemd-operator", status=403)
+        as_token.put("/d/staged", old.data)
+        for step in (
+            *({"do": "rename", "path": "/d/staged", "to": to} for to in (path, DEFINITIONS, ROOT)),
+            {"do": "link", "path": f"{path}2", "to": "../../d/staged"},
+            {"do": "put", "path": old.ident, "data": old.data},
+            {"do": "put", "path": f"{path}2", "data": b"{}", "mode": 0o666},
+            {"do": "rights", "path": path, "mode": 0o666},
+        ):
+            with pytest.raises(Refused) as refusal:
+                as_token.change([step])
+            assert refusal.value.code == "access", step
+        as_token.remove("/d/staged")
+        assert api("PUT", "/services/db", {"units": ["db.service"], "grace_s": 60}).body["changed"]
+        kept = api("GET", "/services/db").body["definition"]["supervision"]
+        assert (kept["check_command"], kept["check_failures"]) == ("true", 9)
+        api("POST", "/services/db/stop")
+        api("DELETE", "/services/db")
 
 
 def test_a_reconnected_store_client_keeps_the_tokens_rights(cluster, monkeypatch):

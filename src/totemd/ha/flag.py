@@ -1,13 +1,13 @@
 """Maintains the flag file that makes systemd start totemd-services.
 
-The file exists while at least one highly available service is defined.
+The file exists while at least one highly available service is defined, or the nodes are asked about a new one.
 """
 
 from pathlib import Path
 from typing import Final
 
 from totemd.files.core.state import State
-from totemd.ha.core.model import DEFINITIONS
+from totemd.ha.core.model import DEFINITIONS, INQUIRIES
 
 FLAG: Final = "services-defined"
 
@@ -15,7 +15,7 @@ FLAG: Final = "services-defined"
 class ServicesFlag:
     """Maintains a flag file that tells systemd to start totemd-services.
 
-    The file is in the runtime directory of totemd-files. It exists while any highly available service is defined.
+    The file is in the runtime directory of totemd-files.
     """
 
     def __init__(self, state: State, directory: Path) -> None:
@@ -25,15 +25,11 @@ class ServicesFlag:
         self.update()
 
     def update(self, _changes: object = None) -> None:
-        """Create or remove the flag file that makes systemd start totemd-services.
-
-        The file must exist exactly while at least one highly available service is defined.
-        """
+        """Create or remove the flag file."""
         tree = self._state.tree
-        directory = tree.find(DEFINITIONS)
-        defined = directory is not None and tree.has_children(directory)
-        if defined and not self._exists:
+        wanted = any(one is not None and tree.has_children(one) for one in map(tree.find, (DEFINITIONS, INQUIRIES)))
+        if wanted and not self._exists:
             self._path.touch()
-        elif self._exists and not defined:
+        elif self._exists and not wanted:
             self._path.unlink(missing_ok=True)
-        self._exists = defined
+        self._exists = wanted

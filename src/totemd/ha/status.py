@@ -1,29 +1,31 @@
 """The state of the highly available services as one node sees it, with the reason for each state."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from math import inf
 from typing import Final
 
 from totemd.client.records import Node, Status
 from totemd.errors import printable
-from totemd.ha.core.model import DEFINITIONS, OWNERS, ROOT, Definition, Fitness, Snapshot
-from totemd.ha.core.ownership import FROZEN, OwnerRecord
+from totemd.ha.core.model import DEFINITIONS, OWNERS, ROOT, Caveat, Definition, Fitness, ManagedUnit
+from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
 from totemd.ha.core.placement import NO_RUNNER, NOT_EXAMINED, Placement
+from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.logs import decode_log, log_path
 from totemd.ids import NodeId
-from totemd.record import record
+from totemd.record import record, replace
 
 STATES: Final = {
     "running": "the service's units and addresses are active on the node that owns it",
     "starting": "the node that owns the service is starting or restarting it",
     "stopping": "the node that owns the service is stopping it",
     "stopped": "an administrator stopped it",
-    "waiting": "the service cannot start yet, for example during a failover; its status gives the reason",
+    "waiting": "the service cannot start yet, as during a failover, or someone has stopped one of its units",
     "failed": "no node can run the service, or it failed while maintenance mode was on",
     "blocked": "the service failed to stop, so no other node may start it",
     "lost": "the node that owns the service is gone, and only an administrator can allow a takeover",
     "invalid": "the service's definition in the shared files is malformed or has unsafe permissions",
-    "unknown": "this node cannot tell the service's state until it has both quorum and writable shared files",
+    "unknown": "this node lacks quorum or writable shared files, or the owner cannot confirm the service's state",
 }
 """The meaning of each state of a service."""
 
@@ -31,6 +33,18 @@ _ACTIVE_ELSEWHERE: Final = "the service cannot start while some of its units or 
 
 EXPOSED: Final = f"users other than root can write the file: run `chown -R root` and `chmod -R go-w` on {ROOT}"
 """The error message for a file that totemd-services does not trust, because non-root users can write it."""
+
+
+ESCAPING: Final = "the service's payload runs outside its units, where totemd cannot be sure to stop it"
+
+
+@record
+class ServiceWarning:
+    """A warning about a service on one node. Once it is acknowledged, it no longer affects the cluster's health."""
+
+    id: str
+    text: str
+    acknowledged: bool
 
 
 @record
@@ -41,8 +55,13 @@ class NodeFitness:
     name: str
     problem: str
     warning: str = ""
+    """The unacknowledged warnings in one line."""
     failures: int = 0
     last_failure: str = ""
+    warnings: tuple[ServiceWarning, ...] = ()
+    units: tuple[ManagedUnit, ...] = ()
+    log: tuple[str, ...] = ()
+    """The last log lines of a recent failure. Only root and admin tokens get them."""
 
 
 @record
@@ -84,12 +103,20 @@ class View:
     """Derives the status of each highly available service from the shared files, ring membership and quorum."""
 
     def __init__(
-        self, snapshot: Snapshot, ring: Status, nodes: Sequence[Node], present: Mapping[str, NodeId], read_only: str
+        self,
+        snapshot: Snapshot,
+        ring: Status,
+        nodes: Sequence[Node],
+        present: Mapping[str, NodeId],
+        read_only: str,
+        absent_stores: Collection[NodeId] = (),
+        logs: Mapping[str, bytes] | None = None,
     ) -> None:
         """Combine the data from which the status of the highly available services is derived.
 
         `present` maps the id of each connected totemd-services process to its node. `read_only` says why the shared
-        files cannot be written, and is empty if they can.
+        files cannot be written, and is empty if they can. `absent_stores` are the nodes whose replica is offline.
+        `logs` holds the failure logs by path.
         """
         self.snapshot = snapshot
         self.ring = ring
@@ -97,6 +124,8 @@ class View:
         self.present = present
         self.members = {member.nodeid for member in ring.members}
         self._read_only = read_only
+        self._absent_stores = absent_stores
+        self._logs = logs or {}
         paths = (path.rpartition("/") for path in snapshot.invalid)
         self.names = sorted({*snapshot.definitions, *(name for above, _, name in paths if above == DEFINITIONS)})
         """The names of all services, including those with an invalid definition."""
@@ -115,6 +144,16 @@ class View:
         """Return the names of the services that a node owns."""
         return [name for name in self.names if (found := self.held(name)) and found.owner.nodeid == nodeid]
 
+    def in_maintenance(self, name: str) -> bool:
+        """Return whether maintenance is on for the service `name`, or for all services."""
+        definition = self.snapshot.definitions.get(name)
+        return self.snapshot.policy.maintenance or (definition is not None and definition.maintenance)
+
+    def old_runners(self) -> list[NodeId]:
+        """Return the nodes whose connected runner is of release 0.2.0."""
+        reports = sorted(self.snapshot.reports.items())
+        return [nodeid for nodeid, one in reports if one.instance in self.present and not one.level]
+
     def placement(self, name: str) -> Placement:
         """Work out which nodes can run service `name`. The service must have a valid definition."""
         return Placement(self.snapshot, self.present, name, self.snapshot.definitions[name])
@@ -129,7 +168,7 @@ class View:
     def service(self, name: str) -> ServiceStatus:
         """Return the status of the highly available service `name`, which must exist."""
         definition, found = self.snapshot.definitions.get(name), self.held(name)
-        nodes = self._fitness(self.placement(name)) if definition else ()
+        nodes = self._fitness(name, definition) if definition else ()
         if definition is None:
             error = self.snapshot.invalid[f"{DEFINITIONS}/{name}"]
             state, reason = "invalid", error
@@ -139,20 +178,25 @@ class View:
             state, reason, nodes = "unknown", self._why_unknown(found), ()
         elif found is None:
             state, reason = self._without_owner(name, nodes)
+        elif found.owner.instance == RESERVED and found.owner.nodeid in self.members:
+            owner = self.label(found.owner.nodeid)
+            state, reason = "waiting", f"totemd-services on {owner} has yet to adopt the units that run there"
         elif found.owner.instance in self.present:
             state, reason = self._with_owner(name, found)
         else:
             state, reason = self._with_absent_owner(name, found, nodes)
         nodeid = found.owner.nodeid if found else None
-        no_takeover = "maintenance is on" if self.snapshot.policy.maintenance else self.ring.quorum_overlap
+        no_takeover = "maintenance is on" if self.in_maintenance(name) else self.ring.quorum_overlap
+        if found and found.escapes:
+            no_takeover = no_takeover or ESCAPING
         if nodes and all(node.problem for node in nodes if node.nodeid != nodeid):
             no_takeover = no_takeover or "no other node can run the service"
         token = (found.token or self.snapshot.versions[f"{OWNERS}/{name}"]) if found else None
         node = self.label(nodeid) if nodeid else None
         return ServiceStatus(name, state, printable(reason), nodeid, node, token, no_takeover, definition, nodes)
 
-    def _fitness(self, placement: Placement) -> tuple[NodeFitness, ...]:
-        rows = []
+    def _fitness(self, name: str, definition: Definition) -> tuple[NodeFitness, ...]:
+        rows, placement, found = [], self.placement(name), self.held(name)
         for nodeid in sorted(node.nodeid for node in self.nodes):
             problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
             if problem == NO_RUNNER and nodeid not in self.members:
@@ -161,8 +205,24 @@ class View:
                 problem = NOT_EXAMINED
             elif problem == NO_RUNNER:
                 problem = "totemd-services is not running on the node, or its release is too old"
-            warning, failure = printable(report.warning), printable(report.last_failure)
-            rows.append(NodeFitness(nodeid, self.label(nodeid), printable(problem), warning, report.failures, failure))
+            warnings = shown_warnings(report.warnings, definition)
+            # Runners of release 0.2.0 report one warning, without an id.
+            texts = [one.text for one in warnings if not one.acknowledged] if warnings else [printable(report.warning)]
+            has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, "failed"))
+            log = decode_log(self._logs.get(log_path(name, nodeid), b"")) if has_failed else ()
+            rows.append(
+                NodeFitness(
+                    nodeid,
+                    self.label(nodeid),
+                    printable(problem),
+                    "; ".join(texts),
+                    report.failures,
+                    printable(report.last_failure),
+                    warnings,
+                    shown_units(report.units),
+                    log,
+                )
+            )
         return tuple(rows)
 
     def _why_unknown(self, found: OwnerRecord | None) -> str:
@@ -182,8 +242,11 @@ class View:
             return "waiting", _ACTIVE_ELSEWHERE.format(nodes=self.label(*placement.strays))
         if not self.snapshot.definitions[name].started:
             return "stopped", STATES["stopped"]
-        if self.snapshot.policy.maintenance:
-            return "waiting", "the service starts once you run `totemctl service maintenance off`"
+        if self.in_maintenance(name):
+            scope = "" if self.snapshot.policy.maintenance else f" {name}"
+            return "waiting", f"the service starts once you run `totemctl service maintenance off{scope}`"
+        if placement.candidates and (unexamined := placement.unexamined(sorted(self.members))):
+            return "waiting", f"the service has not yet been examined on {self.label(*unexamined)}"
         if placement.candidates:
             return "waiting", f"{self.label(placement.candidates[0])} is about to start the service"
         undecided = not self.present or any(node.problem == NOT_EXAMINED for node in nodes)
@@ -192,23 +255,33 @@ class View:
     def _with_owner(self, name: str, found: OwnerRecord) -> tuple[str, str]:
         # Runners know other nodes only by id.
         reason = re.sub(r"^node (\d{1,10})\b", lambda match: self.label(int(match[1])), found.reason)
+        owner, placement = self.label(found.owner.nodeid), self.placement(name)
+        if placement.released:
+            return "waiting", f"{owner} has stopped the service and given it up, but cannot write the shared files"
+        if state := placement.signalled_state:
+            found, reason = replace(found, state=state), f"{owner} cannot write the details to the shared files"
         if found.state == "blocked":
-            owner = self.label(found.owner.nodeid)
             return "blocked", (
                 f"the service did not stop on {owner}: {reason}; "
                 "clean up its remaining units and addresses on that node and run `systemctl reset-failed`, "
                 f"or power {owner} off and run `totemctl service takeover {name}`"
             )
-        if found.state == "starting" and (strays := self.placement(name).strays):
+        # Newer runners signal their state through the daemon instead.
+        if found.owner.nodeid in self._absent_stores and found.owner.nodeid in self.old_runners():
+            return "unknown", (
+                f"{owner} cannot report on the service while its totemd-files is offline; "
+                f"the last known state is '{found.state}'"
+            )
+        if found.state == "starting" and (strays := placement.strays):
             return "waiting", _ACTIVE_ELSEWHERE.format(nodes=self.label(*strays))
-        if found.state == "failed" and not self.snapshot.policy.maintenance:
+        if found.state == "failed" and not self.in_maintenance(name):
             return "stopping", reason
         return found.state if found.state in STATES else "unknown", reason
 
     def _with_absent_owner(self, name: str, found: OwnerRecord, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
         owner, in_ring = self.label(found.owner.nodeid), found.owner.nodeid in self.members
         gone = f"totemd-services on {owner} has disconnected" if in_ring else f"{owner} is down or unreachable"
-        if self.snapshot.policy.maintenance:
+        if self.in_maintenance(name):
             return (
                 "waiting",
                 f"{gone}; the service might still be running there, and maintenance mode prevents a failover",
@@ -218,7 +291,11 @@ class View:
             if found.state == "blocked":
                 cause = f"the last attempt to stop the service on {owner} failed"
             elif found.terms.mode == FROZEN:
-                cause = f"{owner} was lost while the cluster was in maintenance mode, and might still run the service"
+                cause = f"{owner} was lost during maintenance, and might still run the service"
+            elif found.owner.instance == RESERVED:
+                cause = f"the units were running on {owner} when the service was added"
+            elif found.escapes:
+                cause = ESCAPING
             return "lost", (
                 f"{gone}, and there is no automatic takeover because {cause}; "
                 f"if {owner} is powered off, run `totemctl service takeover {name}`"
@@ -231,9 +308,34 @@ class View:
         )
 
 
+def shown_warnings(caveats: Iterable[Caveat], definition: Definition) -> tuple[ServiceWarning, ...]:
+    """Return a node's warnings in printable form, with those marked that `definition` acknowledges."""
+    texts = ((printable(one.id), printable(one.text)) for one in caveats)
+    return tuple(ServiceWarning(ident, text, ident in definition.acknowledged) for ident, text in texts)
+
+
+def shown_units(units: Iterable[ManagedUnit]) -> tuple[ManagedUnit, ...]:
+    """Return a node's managed units in printable form."""
+    return tuple(ManagedUnit(printable(one.name), printable(one.origin)) for one in units)
+
+
+def by_text(texts: Iterable[tuple[str, str]]) -> list[str]:
+    """Turn (node name, text) pairs into one "NODES: TEXT" for each different text that is not empty."""
+    grouped: dict[str, list[str]] = {}
+    for name, text in texts:
+        grouped.setdefault(text, []).append(name)
+    return [f"{', '.join(names)}: {text}" for text, names in grouped.items() if text]
+
+
 def problems(nodes: Iterable[NodeFitness]) -> str:
     """Return in one line why these nodes cannot run a service. Nodes with the same problem are named together."""
-    grouped: dict[str, list[str]] = {}
+    return "; ".join(by_text((node.name, node.problem) for node in nodes))
+
+
+def failure_logs(nodes: Iterable[NodeFitness]) -> list[str]:
+    """Return the lines that show the logs of these nodes' recent failures."""
+    lines = []
     for node in nodes:
-        grouped.setdefault(node.problem, []).append(node.name)
-    return "; ".join(f"{', '.join(names)}: {problem}" for problem, names in grouped.items() if problem)
+        if node.log:
+            lines += [f"Log of the last failure on {node.name}:", *(f"  {line}" for line in node.log)]
+    return lines

@@ -15,3 +15,11 @@ def root_only(entries: Sequence[FileEntry]) -> list[FileEntry]:
     """
     exposed = tuple(f"{entry.path}/" for entry in entries if entry.owner != "root" or entry.mode & 0o022)
     return [entry for entry in entries if not f"{entry.path}/".startswith(exposed)]
+
+
+def private_directory(path: str) -> list[dict[str, object]]:
+    """Return the steps of a transaction that make `path` a directory that only root can enter."""
+    return [
+        {"do": "directory", "path": path, "may_exist": True, "mode": 0o700},
+        {"do": "rights", "path": path, "owner": "root", "mode": 0o700},
+    ]

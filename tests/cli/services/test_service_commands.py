@@ -2,7 +2,6 @@
 
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -14,38 +13,11 @@ from service_site import running_site
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.ha import admin
-from totemd.ha.core import service as core
-from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Resources
+from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT
 from totemd.ha.status import STATES
 
 # The long grace period keeps a busy test machine from stopping the service.
 ADD = "service add web --unit nginx --address 192.0.2.10/24 --prefer hake,ling --grace 60"
-
-
-@pytest.fixture(autouse=True)
-def patient_candidates(monkeypatch):
-    """Keep the second-best node from claiming a service only because the best one is slow."""
-    monkeypatch.setattr(core, "TURN_S", 20.0)
-
-
-@pytest.fixture(scope="module")
-def shared_site(tmp_path_factory):
-    with running_site(tmp_path_factory.mktemp("ha")) as site:
-        yield site
-
-
-@pytest.fixture
-def site(shared_site):
-    for host in shared_site.hosts:
-        host.boot()
-    yield shared_site
-    for host in shared_site.hosts:
-        host.halt()
-        host.faults.clear()
-    for host in shared_site.hosts:
-        with open_files(host.store.socket) as files, suppress(Refused):
-            files.barrier()
-            files.remove(ROOT, whole=True)
 
 
 def test_each_command_has_taken_effect_when_it_returns_and_is_idempotent(site):
@@ -58,6 +30,9 @@ def test_each_command_has_taken_effect_when_it_returns_and_is_idempotent(site):
         ("service start web", ["hake"]),
         ("cluster drain hake", ["ling"]),
         ("cluster undrain hake", ["ling"]),
+        ("service set web --check-failures 5", ["ling"]),
+        ("service maintenance on web", ["ling"]),
+        ("service maintenance off web", ["ling"]),
         ("service maintenance on", ["ling"]),
         ("service maintenance off", ["ling"]),
         (f"{ADD} --replace", ["ling"]),
@@ -71,11 +46,11 @@ def test_each_command_has_taken_effect_when_it_returns_and_is_idempotent(site):
 
 def test_add_and_status_name_each_nodes_problem(site):
     site.hake.faults.add("missing")
-    site.ling.faults.add("enabled")
+    site.ling.faults.add("lingers")
     added = site.ctl(ADD)
-    assert added.out == "web is running on ling: the service went to the first available node in its preference list\n"
+    assert "web is running on ling: the service went to the first available node" in added.out
     assert "hake cannot run web: the unit is not installed" in added.err
-    assert "on ling: the unit is enabled" in added.err
+    assert "on ling: the unit leaves processes behind" in added.err
     assert "to hake: the unit is not installed" in site.ctl("service move web hake", 1).err
     site.tope.halt()
     site.wait_for("totemd-services is not running")
@@ -107,6 +82,22 @@ def test_mistakes_are_explained_and_change_nothing(site):
         ("add db --unit a --prefer hake,cod", 1, "'cod' is not a node"),
         ("add db --unit a --prefer hake --allow ling", 1, "add hake to --allow"),
         ("add db --unit a --failback", 1, "needs --prefer"),
+        ("add db --unit php8.2-fpm", 1, "did you mean php8.2-fpm.service?"),
+        ("add db --unit postgresql@9.6-main", 1, "did you mean postgresql@9.6-main.service?"),
+        ("add db --unit postgresql@", 1, "name an instance"),
+        ("add db --unit /srv", 1, "systemd-escape"),
+        ("add db --unit a --shared a", 1, "cannot be both"),
+        ("add db --unit a --shared a/b", 1, "invalid shared unit"),
+        ("set web", 64, "at least one setting"),
+        ("set web --check tcp://a:1 --clear check", 64, "both given and cleared"),
+        ("set web --clear unit --clear address", 1, "needs 1 to 64"),
+        ("set web --check-interval 0", 1, "invalid check interval 0 s: expected 0.1 to 3600 s"),
+        ("set web --check-timeout 2h", 1, "invalid check timeout"),
+        ("set web --startup-time 0", 1, "invalid startup time"),
+        ("set web --stop-limit 0", 1, "invalid stop limit"),
+        *((f"set web --check-command '{text}'", 1, "invalid check command") for text in (" ", "a\nb", "x" * 1001)),
+        ("acknowledge web nothing", 1, "has no warning 'nothing'"),
+        *((f"{verb} db", 1, "no service") for verb in ("set --failback", "restart", "acknowledge", "maintenance on")),
         ("add web --unit a", 1, "--replace"),
         *((f"{verb} \x1b", 1, "known services: web") for verb in ("status", "start", "stop", "move", "takeover")),
     ]:
@@ -145,7 +136,9 @@ def test_add_and_status_say_when_quorum_can_overlap(site, monkeypatch):
 def test_a_service_that_fails_everywhere_is_reported_and_start_retries_it(site):
     for host in site.hosts:
         host.faults.add("crashes")
-    assert "hake, ling, tope: the service failed repeatedly" in site.ctl(ADD, 1).err
+    error = site.ctl(ADD, 1).err
+    assert "hake, ling, tope: the service failed repeatedly" in error
+    assert "Log of the last failure on hake:\n  journal line 40" in error
     assert "web has failed" in site.ctl("service status", 3).out
     assert "resets the failure counts" in site.ctl("service move web ling", 1).err
     site.ling.faults.clear()
@@ -209,7 +202,9 @@ def test_of_concurrent_adds_with_one_unit_only_one_succeeds(site):
         host = site.hosts[number % 3]
         with blocking.connect(host.node.socket) as daemon, open_files(host.store.socket) as files:
             try:
-                return admin.Admin(daemon, files).add(f"s{number}", Definition(Resources(("a.service",)))).changed
+                return (
+                    admin.Admin(daemon, files).define(admin.Proposal(f"s{number}", {"units": ("a.service",)})).changed
+                )
             except Refused as error:
                 return error.code
 

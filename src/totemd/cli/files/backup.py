@@ -30,6 +30,7 @@ from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused, Undecided
 from totemd.files.core.entry import DIRECTORY, PRIVATE
 from totemd.ha.core.model import ROOT as SERVICES
+from totemd.ha.core.model import is_transient
 from totemd.host.state import sync_directory
 
 COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
@@ -166,7 +167,7 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, i
     count = skipped = 0
     with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
         for entry in entries:
-            if is_staged(entry.path):
+            if is_staged(entry.path) or is_transient(entry.path):
                 continue
             if entry.kind == "file" and entry.data is None:
                 skipped += 1

@@ -1,68 +1,51 @@
 """The commands that change highly available services, and wait until the nodes have carried the change out."""
 
+import shlex
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
 from totemd.cli.cluster.replica_setup import connect_store
 from totemd.cli.command import CommandError, Reminder, ask_yes_no, connect, find_node, print_result
-from totemd.cli.command_line import EXIT_OK, WrongUsage
+from totemd.cli.command_line import EXIT_OK
 from totemd.cli.render import jsonable
-from totemd.cli.services.showing import open_admin, warn
+from totemd.cli.services.showing import open_admin, warn, warning_lines
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin import Admin, Operation, find_service, summary
-from totemd.ha.core.model import Definition, Resources
-from totemd.ha.core.ownership import Terms
 from totemd.ha.core.service import FAILBACK_S
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.record import replace
 
 
-def add(arguments: Namespace) -> int:
-    """Run `totemctl service add`."""
-    name = arguments.name
-    if not (arguments.unit or arguments.address):
-        raise WrongUsage("a service needs at least one --unit or --address")
-    if arguments.interface and not arguments.address:
-        raise WrongUsage("--interface needs --address")
-    units = tuple(unit if "." in unit else f"{unit}.service" for unit in arguments.unit)
-    resources = Resources(units, tuple(arguments.address), arguments.interface, arguments.check)
-    times = {"grace_s": arguments.grace, "stop_s": arguments.stop_timeout, "watchdog_s": arguments.watchdog}
-    terms = Terms(**{key: value for key, value in times.items() if value is not None})
-    with open_admin(arguments) as admin:
-        view = admin.view()
-        prefer, allow = _nodeids(view, arguments.prefer), tuple(sorted(_nodeids(view, arguments.allow)))
-        settings = Definition(resources, terms, prefer, allow, arguments.failback)
-        view = _finish(arguments, admin, admin.add(name, settings, replaces=arguments.replace), [name])
-        service = find_service(view, name)
-    if not arguments.json:
-        for node in () if arguments.no_wait else (one for one in service.nodes if not allow or one.nodeid in allow):
-            if node.problem:
-                warn(f"{node.name} cannot run {name}: {node.problem}")
-            if node.warning:
-                warn(f"on {node.name}: {node.warning}")
-        if cause := view.ring.quorum_overlap if arguments.no_wait else service.no_takeover:
-            warn(f"no automatic takeover because {cause}")
-    return EXIT_OK
-
-
-def _nodeids(view: View, lists: Sequence[str]) -> tuple[NodeId, ...]:
-    """Convert comma-separated node names or ids to ids, in order and without repeats."""
-    return tuple(dict.fromkeys(find_node(view.nodes, word.strip()).nodeid for one in lists for word in one.split(",")))
-
-
 def start(arguments: Namespace) -> int:
     """Run `totemctl service start`."""
     with open_admin(arguments) as admin:
-        _finish(arguments, admin, admin.start(arguments.name), [arguments.name])
+        finish(arguments, admin, admin.start(arguments.name), [arguments.name])
+    return EXIT_OK
+
+
+def restart(arguments: Namespace) -> int:
+    """Run `totemctl service restart`."""
+    with open_admin(arguments) as admin:
+        finish(arguments, admin, admin.restart(arguments.name), [arguments.name])
+    return EXIT_OK
+
+
+def acknowledge(arguments: Namespace) -> int:
+    """Run `totemctl service acknowledge`."""
+    name = arguments.name
+    with open_admin(arguments) as admin:
+        operation = admin.acknowledge(name, arguments.ids, undo=arguments.undo)
+        lines = [f"On {line}" for line in warning_lines(find_service(admin.view(), name).nodes)]
+        finish(arguments, admin, operation, [name], *(lines or [f"{name} has no warnings."]))
     return EXIT_OK
 
 
 def stop(arguments: Namespace) -> int:
     """Run `totemctl service stop`."""
     with open_admin(arguments) as admin:
-        _finish(arguments, admin, admin.stop(arguments.name), [arguments.name])
+        finish(arguments, admin, admin.stop(arguments.name), [arguments.name])
     return EXIT_OK
 
 
@@ -71,7 +54,7 @@ def move(arguments: Namespace) -> int:
     name = arguments.name
     with open_admin(arguments) as admin:
         nodeid = 0 if arguments.node is None else find_node(admin.view().nodes, arguments.node).nodeid
-        view = _finish(arguments, admin, admin.move(name, nodeid), [name])
+        view = finish(arguments, admin, admin.move(name, nodeid), [name])
     found = view.snapshot.definitions.get(name)
     if found and found.failback and found.target not in (0, *found.prefer[:1]) and not arguments.json:
         warn(
@@ -85,7 +68,7 @@ def remove(arguments: Namespace) -> int:
     """Run `totemctl service remove`."""
     name = arguments.name
     with open_admin(arguments) as admin:
-        if name in admin.view().snapshot.definitions:
+        if definition := admin.view().snapshot.definitions.get(name):
             try:
                 _wait(arguments, admin, admin.stop(name))
             except Refused as error:
@@ -93,7 +76,12 @@ def remove(arguments: Namespace) -> int:
                 raise
         removal = admin.remove(name)
         text = f"Removed service {name}." if removal.changed else f"There is no service {name!r}."
-        _finish(arguments, admin, removal, [], text)
+        if definition and (units := definition.resources.units):
+            text += (
+                f"\nIts units stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}"
+                "\nUnits that are enabled will start at boot again, on every node."
+            )
+        finish(arguments, admin, removal, [], text)
     return EXIT_OK
 
 
@@ -109,15 +97,20 @@ def takeover(arguments: Namespace) -> int:
         question = f"Warning: {risk}. Is {service.node} powered off? [y/N] "
         if service.nodeid and not (arguments.yes or ask_yes_no(question)):
             raise CommandError(f"nothing was changed: {risk}. Make sure that {service.node} is off, then add --yes")
-        _finish(arguments, admin, admin.takeover(service.name, service.nodeid or 0), [service.name])
+        finish(arguments, admin, admin.takeover(service.name, service.nodeid or 0), [service.name])
     return EXIT_OK
 
 
 def maintenance(arguments: Namespace) -> int:
     """Run `totemctl service maintenance`."""
     with open_admin(arguments) as admin:
-        operation = admin.maintenance(on=arguments.mode == "on")
-        _finish(arguments, admin, operation, admin.view().names, f"Maintenance is {arguments.mode}.")
+        name, on = arguments.name, arguments.mode == "on"
+        operation, view = admin.maintenance(name, on=on), admin.view()
+        names, scope = (view.names, "") if name is None else ([name], f" for {name}")
+        finish(arguments, admin, operation, names, f"Maintenance is {arguments.mode}{scope}.")
+    for one in () if on or arguments.json else filter(view.in_maintenance, names):
+        command = "totemctl service maintenance off" + ("" if name else f" {one}")
+        warn(f"{one} stays in maintenance until `{command}`")
     return EXIT_OK
 
 
@@ -135,7 +128,7 @@ def _change_node(arguments: Namespace, change: Callable[[Admin, NodeId], Operati
     with open_admin(arguments) as admin:
         view = admin.view()
         nodeid = find_node(view.nodes, arguments.node).nodeid
-        _finish(arguments, admin, change(admin, nodeid), view.owned_by(nodeid), f"{view.label(nodeid)} {result}.")
+        finish(arguments, admin, change(admin, nodeid), view.owned_by(nodeid), f"{view.label(nodeid)} {result}.")
     return EXIT_OK
 
 
@@ -175,7 +168,8 @@ def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterato
         if definition.allow == (nodeid,):
             warn(
                 f"service {name} may run only on the removed node {label}: "
-                f"allow other nodes with `totemctl service add {name} --replace`"
+                f"allow other nodes with `totemctl service set {name} --allow NODES"
+                + (" --prefer NODES`" if definition.prefer else "`")
             )
         elif name in owned:
             warn(
@@ -195,7 +189,7 @@ def _wait(arguments: Namespace, admin: Admin, operation: Operation) -> View:
     return admin.wait(operation, arguments.timeout, (lambda _: None) if arguments.json else Reminder())
 
 
-def _finish(arguments: Namespace, admin: Admin, operation: Operation, names: Sequence[str], *lines: str) -> View:
+def finish(arguments: Namespace, admin: Admin, operation: Operation, names: Sequence[str], *lines: str) -> View:
     """Wait for an operation on highly available services to finish, then print the state of the services in `names`.
 
     With --no-wait, only report that the request was submitted.
@@ -208,5 +202,5 @@ def _finish(arguments: Namespace, admin: Admin, operation: Operation, names: Seq
         text = f"Nothing changed. {text}"
     elif arguments.no_wait:
         text = "The request was submitted. `totemctl service status` shows its progress."
-    print_result(arguments, text, **jsonable(overview), changed=operation.changed)
+    print_result(arguments, text, **jsonable(overview), changed=operation.changed, preview=operation.preview)
     return view

@@ -1,7 +1,7 @@
 """Parsers and help of `totemctl service`, `totemctl cluster drain` and `totemctl cluster undrain`."""
 
-from argparse import ArgumentParser
-from typing import Final
+from argparse import ArgumentParser, ArgumentTypeError
+from typing import Any, Final
 
 from totemd.cli.command_line import Commands, number, seconds
 
@@ -25,7 +25,67 @@ Each service has these keys:
   token             the owner's fencing token
   no_takeover       why automatic failover is impossible now, or ""
   nodes             each node's ability to run the service:
-                    [{nodeid, name, problem, warning, failures, last_failure}]"""
+                    [{nodeid, name, problem, warning, failures, last_failure,
+                      warnings: [{id, text, acknowledged}], units: [{name, origin}], log}]"""
+
+_LIST: Final = {"action": "append", "metavar": "UNIT"}
+_TIME: Final = {"metavar": "TIME", "type": seconds}
+
+# By option: the key in `totemd.ha.admin.settings`, the help, and further arguments for argparse.
+_SETTINGS: Final[dict[str, tuple[str, str, dict[str, Any]]]] = {
+    "unit": ("units", "a systemd unit; repeat the option for several units, in start order", _LIST),
+    "address": ("addresses", "a floating IPv4 or IPv6 address; may be repeated", {**_LIST, "metavar": "IP/PREFIX"}),
+    "interface": (
+        "interface",
+        "network interface for the floating addresses (default: the interface on the same subnet)",
+        {"metavar": "NAME"},
+    ),
+    "shared": ("shared", "a unit that the service pulls in, but that may run on every node; may be repeated", _LIST),
+    "prefer": ("prefer", "the preferred nodes, best first, separated by commas", {**_LIST, "metavar": "NODES"}),
+    "allow": ("allow", "the only nodes that may run the service (default: all)", {**_LIST, "metavar": "NODES"}),
+    "failback": (
+        "failback",
+        "move the service to a more preferred node when one becomes available",
+        {"action": "store_true"},
+    ),
+    "check": ("check", "a health check: tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH", {"metavar": "URL"}),
+    "check-command": (
+        "check_command",
+        "a health check that runs as root in a shell on the owner, and passes with exit status 0",
+        {"metavar": "COMMAND"},
+    ),
+    "check-interval": ("check_interval_s", "the time between checks (default: 1s)", _TIME),
+    "check-timeout": ("check_timeout_s", "how long one check may take (default: 3s)", _TIME),
+    "check-failures": (
+        "check_failures",
+        "how many failed checks in a row fail the service (default: 3)",
+        {"metavar": "N", "type": number(1, "number of check failures", 1000)},
+    ),
+    "startup-time": ("startup_s", "how long the check may keep failing after a start (default: 2m)", _TIME),
+    "restart-wait": (
+        "restart_wait_s",
+        "how long to wait for the start of a unit that someone has stopped, before the service moves (default: 2m)",
+        _TIME,
+    ),
+    "stop-limit": ("stop_limit_s", "the limit for stopping a unit that has no stop timeout (default: 2m)", _TIME),
+    "grace": ("grace_s", "how long the service may run without quorum (default: 3s)", _TIME),
+    "stop-timeout": (
+        "stop_s",
+        (
+            "how long the service may take to stop after quorum is lost and --grace has expired, "
+            "before it is killed (default: 2s)"
+        ),
+        _TIME,
+    ),
+    "watchdog": (
+        "watchdog_s",
+        (
+            "reset the host if the service fails to stop, using a watchdog with this timeout; use this for services "
+            "that write to shared disks"
+        ),
+        {"metavar": "SECONDS", "type": number(0, "watchdog timeout", 3600)},
+    ),
+}
 
 
 def add_commands(commands: Commands) -> None:
@@ -34,13 +94,36 @@ def add_commands(commands: Commands) -> None:
         commands,
         "add",
         "define a service and start it on one node",
-        "Define a service, report the nodes that cannot run it, and wait until it runs. Install its units on all "
-        "nodes first, and do not enable them. The units are stopped on every node, including nodes not listed in "
-        "--allow, and are then started on one node. If the start fails, the units stay stopped until you correct or "
-        "remove the service.",
+        "Ask the nodes what the service would manage and stop, then define it and wait until it runs. Install its "
+        "units on all nodes first. If they already run on an allowed node, they keep running there. They are stopped "
+        "on all other nodes, including those not listed in --allow. Nothing is changed if no node can run the service, "
+        "or if it would do harm.",
         "service add web --unit nginx.service --address 192.0.2.10/24",
+        handler="defining:add",
     )
     _add_settings(add)
+    add.add_argument(
+        "--replace", action="store_true", help="replace all settings of an existing service; omitted ones are reset"
+    )
+    change = _add_change_command(
+        commands,
+        "set",
+        "change some settings of a service",
+        "Change the given settings, and keep the others. A list such as --unit is replaced as a whole. A change of "
+        "the units, addresses or interface is checked as in `service add`, and restarts the service.",
+        "service set web --check http://192.0.2.10/ --clear prefer",
+        handler="defining:set_",
+    )
+    _add_settings(change)
+    change.add_argument(
+        "--clear",
+        dest="cleared",
+        metavar="OPTION",
+        type=_setting,
+        action="append",
+        default=[],
+        help="reset a setting to its default, such as `check`, `allow` or `failback`; may be repeated",
+    )
     listing = commands.add(
         "list",
         "cli.services.showing:list_services",
@@ -78,6 +161,23 @@ example:
         "Stop a service. It stays stopped, also after a reboot, until `totemctl service start`.",
         "service stop web",
     )
+    restart = _add_change_command(
+        commands,
+        "restart",
+        "stop a service and start it again",
+        "Stop a service, and start it again on the same node. This also resets its failure counts.",
+        "service restart web",
+    )
+    acknowledge = _add_change_command(
+        commands,
+        "acknowledge",
+        "accept a service's warnings",
+        "Accept warnings about a service, so that they no longer affect `totemctl health`. `totemctl service status` "
+        "still shows them, with their ids in brackets. Accepting an `escapes` warning also allows automatic takeover, "
+        "although the payload may then run on two nodes, so its id must be named.",
+        "service acknowledge web",
+        must_wait=True,
+    )
     move = _add_change_command(
         commands,
         "move",
@@ -110,8 +210,12 @@ example:
         action="store_true",
         help="confirm that the service's previous node is powered off, instead of being asked",
     )
-    for parser in (add, start, stop, move, remove, takeover):
+    for parser in (add, change, start, stop, restart, acknowledge, move, remove, takeover):
         parser.add_argument("name", metavar="NAME", help="the service's name")
+    acknowledge.add_argument(
+        "ids", metavar="ID", nargs="*", default=[], help="a warning's id (default: all current warnings)"
+    )
+    acknowledge.add_argument("--undo", action="store_true", help="take the acknowledgement back")
     move.add_argument(
         "node",
         metavar="NODE",
@@ -121,12 +225,13 @@ example:
     maintenance = _add_change_command(
         commands,
         "maintenance",
-        "suspend or resume the management of all services",
+        "suspend or resume the management of services",
         "While maintenance is on, no service is started, stopped, restarted or moved, even if quorum is lost, and "
-        "watchdogs are disarmed. Use it for work on the cluster's network.",
+        "watchdogs are disarmed. Use it for work on the cluster's network, or with NAME for work on one service.",
         "service maintenance on",
     )
     maintenance.add_argument("mode", choices=("on", "off"), help="begin or end maintenance")
+    maintenance.add_argument("name", metavar="NAME", nargs="?", help="the service's name (default: all services)")
 
 
 def add_cluster_commands(commands: Commands) -> None:
@@ -151,14 +256,14 @@ def add_cluster_commands(commands: Commands) -> None:
 
 
 def _add_change_command(
-    commands: Commands, name: str, brief: str, text: str, example: str, *, must_wait: bool = False
+    commands: Commands, name: str, brief: str, text: str, example: str, *, must_wait: bool = False, handler: str = ""
 ) -> ArgumentParser:
     """Add a subcommand that changes highly available services, with the common options such as --timeout.
 
     If `must_wait` is true, the subcommand has no --no-wait option.
     """
     epilog = f"{_CHANGE_HELP}\n\nexample:\n  totemctl {example}"
-    parser = commands.add(name, f"cli.services.changing:{name}", brief, text, epilog)
+    parser = commands.add(name, "cli.services." + (handler or f"changing:{name}"), brief, text, epilog)
     parser.set_defaults(no_wait=False)
     if not must_wait:
         parser.add_argument("--no-wait", action="store_true", help="submit the request without waiting for the result")
@@ -178,43 +283,15 @@ def _add_files_socket(parser: ArgumentParser) -> None:
 
 
 def _add_settings(parser: ArgumentParser) -> None:
-    for option, metavar, text in (
-        ("--unit", "UNIT", "a systemd unit; repeat the option for several units, in start order"),
-        ("--address", "IP/PREFIX", "a floating IPv4 or IPv6 address; may be repeated"),
-        ("--prefer", "NODES", "the preferred nodes, best first, separated by commas"),
-        ("--allow", "NODES", "the only nodes that may run the service (default: all)"),
-    ):
-        parser.add_argument(option, metavar=metavar, action="append", default=[], help=text)
+    for option, (key, text, details) in _SETTINGS.items():
+        parser.add_argument(f"--{option}", dest=key, default=None, help=text, **details)
     parser.add_argument(
-        "--interface",
-        metavar="NAME",
-        default="",
-        help="network interface for the floating addresses (default: the interface on the same subnet)",
+        "--dry-run", action="store_true", help="only ask the nodes, and show what would happen (`preview` with --json)"
     )
-    parser.add_argument(
-        "--check", metavar="URL", default="", help="a health check: tcp://HOST:PORT or http://HOST[:PORT]/PATH"
-    )
-    parser.add_argument(
-        "--failback", action="store_true", help="move the service to a more preferred node when one becomes available"
-    )
-    parser.add_argument(
-        "--grace", metavar="TIME", type=seconds, help="how long the service may run without quorum (default: 3s)"
-    )
-    parser.add_argument(
-        "--stop-timeout",
-        metavar="TIME",
-        type=seconds,
-        help="how long the service may take to stop after quorum is lost and --grace has expired, "
-        "before it is killed (default: 2s)",
-    )
-    parser.add_argument(
-        "--watchdog",
-        metavar="SECONDS",
-        type=number(0, "watchdog timeout", 3600),
-        default=0,
-        help="reset the host if the service fails to stop, using a watchdog with this timeout; use this for services "
-        "that write to shared disks",
-    )
-    parser.add_argument(
-        "--replace", action="store_true", help="replace all settings of an existing service; omitted ones are reset"
-    )
+    parser.add_argument("--force", action="store_true", help="go ahead although the nodes object, or none can run it")
+
+
+def _setting(option: str) -> str:
+    if option not in _SETTINGS:
+        raise ArgumentTypeError(f"unknown setting {option!r}: expected one of {', '.join(_SETTINGS)}")
+    return _SETTINGS[option][0]

@@ -2,7 +2,7 @@
 
 import sys
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -11,7 +11,8 @@ from totemd.cli.command_line import EXIT_OK
 from totemd.cli.files.command import connected
 from totemd.cli.table import Table
 from totemd.ha.admin import Admin, find_service, summary
-from totemd.ha.status import Overview, ServiceStatus, View
+from totemd.ha.admin.preview import NodePreview
+from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
 from totemd.record import replace
 
 NOT_RUNNING: Final = 3
@@ -24,12 +25,33 @@ _TABLE: Final = Table({"Service": "<16", "State": "<9", "Node": "<12", "Reason":
 def open_admin(arguments: Namespace) -> Iterator[Admin]:
     """Connect to totemd and totemd-files. Requests rejected inside the `with` block raise CommandError."""
     with connect(arguments) as daemon, connected(Namespace(socket=arguments.files_socket)) as files:
-        yield Admin(daemon, files)
+        yield Admin(daemon, files, logs=True)
 
 
 def warn(text: str) -> None:
     """Print a warning on standard error."""
     print(f"totemctl: warning: {text}", file=sys.stderr)
+
+
+def unit_lines(nodes: Iterable[NodeFitness | NodePreview]) -> list[str]:
+    """Return "NODES: UNIT (ORIGIN)" for each unit that a service manages."""
+    return by_text(
+        (node.name, f"{unit.name} ({unit.origin})" if unit.origin else unit.name)
+        for node in nodes
+        for unit in node.units
+    )
+
+
+def warning_lines(nodes: Iterable[NodeFitness | NodePreview], *, acknowledged: bool = True) -> list[str]:
+    """Return "NODES: TEXT [ID]" for each warning, with or without the acknowledged ones."""
+    texts = []
+    for node in nodes:
+        for one in node.warnings:
+            if acknowledged or not one.acknowledged:
+                texts.append((node.name, f"{one.text} [{one.id}{', acknowledged' if one.acknowledged else ''}]"))
+        if isinstance(node, NodeFitness) and not node.warnings:
+            texts.append((node.name, node.warning))
+    return by_text(texts)
 
 
 def list_services(arguments: Namespace) -> int:
@@ -62,6 +84,9 @@ def _print(arguments: Namespace, view: View, overview: Overview, text: str) -> N
     print(text if overview.services else "No services are defined. See `totemctl service add --help`.")
     if overview.maintenance:
         print("\nMaintenance is on: nothing is started, stopped or moved until `totemctl service maintenance off`.")
+    for one in overview.services:
+        if one.definition and one.definition.maintenance:
+            print(f"\nMaintenance is on for {one.name} until `totemctl service maintenance off {one.name}`.")
     if overview.drained:
         print(f"\nDrained nodes: {view.label(*overview.drained)}")
     for path, error in overview.invalid.items():
@@ -71,14 +96,24 @@ def _print(arguments: Namespace, view: View, overview: Overview, text: str) -> N
 def _details(view: View, service: ServiceStatus) -> str:
     rows = [("Fencing token", str(service.token or ""))]
     if definition := service.definition:
-        parts, terms = definition.resources, definition.terms
+        parts, terms, times = definition.resources, definition.terms, definition.supervision
+        checking = (
+            f"every {times.check_interval_s:g} s, timeout {times.check_timeout_s:g} s, "
+            f"fails after {counted(times.check_failures, 'failure')}, startup time {times.startup_s:g} s"
+        )
+        waits = f"restart wait {times.restart_wait_s:g} s, stop limit {times.stop_limit_s:g} s"
         watchdog = f"watchdog {terms.watchdog_s} s" if terms.watchdog_s else "no watchdog"
         automatic = f"automatic, {terms.takeover_s:.1f} s after the service's node is found to have failed"
         rows += [
             ("Units", ", ".join(parts.units)),
+            *(("Manages", f"on {line}") for line in unit_lines(service.nodes)),
+            ("Shared", ", ".join(parts.shared)),
             ("Addresses", ", ".join(parts.addresses)),
             ("Interface", parts.interface),
             ("Check", parts.check),
+            ("Check command", times.check_command),
+            ("Checked", checking if parts.check or times.check_command else ""),
+            ("Planned stops", waits if parts.units else ""),
             ("Preferred", view.label(*definition.prefer) + (" (with failback)" if definition.failback else "")),
             ("Allowed", view.label(*definition.allow)),
             (
@@ -93,7 +128,9 @@ def _details(view: View, service: ServiceStatus) -> str:
             notes.append(f"unavailable: {node.problem}")
         elif node.failures:
             notes.append(f"{counted(node.failures, 'recent failure')}: {node.last_failure}")
-        if node.warning:
-            notes.append(f"warning: {node.warning}")
         rows.append((f"On {node.name}", "; ".join(notes)))
-    return "\n".join([summary(service), *(f"  {f'{title}:':<15} {text}" for title, text in rows if text)])
+    rows += [("Warning", f"on {line}") for line in warning_lines(service.nodes)]
+    lines = [f"{f'{title}:':<15} {text}" for title, text in rows if text]
+    if any(node.warning and node.warnings for node in service.nodes):
+        lines.append(f"To accept the warnings: totemctl service acknowledge {service.name}")
+    return "\n  ".join([summary(service), *lines, *failure_logs(service.nodes)])

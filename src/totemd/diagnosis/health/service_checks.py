@@ -66,7 +66,11 @@ def failover(overview: Overview) -> list[Observation]:
         text = "maintenance is on, so no highly available service is restarted or moved"
         return [*found, Observation(Outcome.FAILED, text, "to end maintenance, run totemctl service maintenance off")]
     for service in overview.services:
-        if risks := "; ".join(_risks(service, overview)):
+        if service.definition and service.definition.maintenance:
+            text = f"service {service.name} is in maintenance, so it is not restarted or moved"
+            advice = f"to end maintenance, run totemctl service maintenance off {service.name}"
+            found.append(Observation(Outcome.FAILED, text, advice, service=service.name))
+        elif risks := "; ".join(_risks(service, overview)):
             found.append(_failure(service, risks))
     return found or [Observation(Outcome.PASSED, "nothing prevents the failover of a running service")]
 

@@ -39,6 +39,7 @@ from totemd.files.store.history_requests import HISTORY_REQUESTS, HistoryRequest
 from totemd.files.store.lock_requests import LOCK_REQUESTS, LockRequests
 from totemd.files.store.outbox import Outbox, Subscription
 from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Later, Request, optional
+from totemd.files.store.service_guard import guarded
 from totemd.files.store.store import FileStore
 from totemd.files.store.watching import RecentEvents, Watcher, event_map
 from totemd.ipc.native.arguments import (
@@ -354,6 +355,8 @@ class Interface(LockRequests, HistoryRequests):
             raise FileError("access", "only root can change files on behalf of another user")
         steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
         steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
+        if self._token is not None:
+            steps = tuple(guarded(self._store.state.tree, step) for step in steps)
         if self._store.replica is not None and not self._store.replica.behind:
             # Check locally first, so that a caller without permission cannot put load on the other replicas.
             allowed(caller, self._store.state.tree, steps[0])

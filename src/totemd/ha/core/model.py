@@ -9,19 +9,24 @@ The totemd-services process on each node writes the state:
 
 - owners/NAME: which node may run the service now (`OwnerRecord`).
 - nodes/ID: which services the node is able to run (`NodeReport`).
+- nodes/logs/NAME.ID: the log lines of a service's last failure on a node, for root only.
+
+Before a definition is stored, the nodes examine it in the temporary directory /totemd-inquiries/RANDOM:
+
+- question: the proposed definition (`Inquiry`).
+- ID: a node's answer (`Assessment`).
 """
 
 import re
-from collections.abc import Mapping
 from ipaddress import ip_interface
 from typing import Final
 from urllib.parse import urlsplit
 
 from totemd.ha.core import RUNNERS as RUNNERS
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.ownership import OwnerRecord, Terms
+from totemd.ha.core.documents import InvalidDocument
+from totemd.ha.core.ownership import Terms
 from totemd.ids import NodeId
-from totemd.limits import SERVICE_PARTS_MAX, SERVICES_MAX
+from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX
 from totemd.record import record
 
 ROOT: Final = "/totemd-services"
@@ -29,6 +34,11 @@ DEFINITIONS: Final = f"{ROOT}/definitions"
 OWNERS: Final = f"{ROOT}/owners"
 NODES: Final = f"{ROOT}/nodes"
 POLICY: Final = f"{ROOT}/policy"
+# Below NODES, which release 0.2.0 does not restore either.
+LOGS: Final = f"{NODES}/logs"
+# Outside ROOT, where each change makes every runner read the services again.
+INQUIRIES: Final = "/totemd-inquiries"
+QUESTION: Final = "question"
 
 RUNNER_LEVEL: Final = 1
 """Rises when runners learn settings that older ones would ignore. Runners of release 0.2.0 have level 0."""
@@ -37,6 +47,10 @@ ESCAPES: Final = "escapes"
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+(?!\.mount$))?\.(service|mount|socket|timer|path)", re.ASCII)
+_SHARED_UNIT: Final = re.compile(
+    r"[\w\\][\w:.\\@-]*\.(service|mount|automount|swap|socket|timer|path|target)", re.ASCII
+)
+_UNIT_TYPE: Final = re.compile(r".*\.(service|mount|automount|swap|socket|timer|path|target|slice|scope|device)")
 _UNIT_LENGTH_MAX: Final = 250
 _CLUSTER_UNIT: Final = re.compile(r"(totemd|corosync)[.@-]")
 _INTERFACE: Final = re.compile(r"(\w[\w.-]{0,14})?", re.ASCII)
@@ -48,7 +62,12 @@ def is_runtime_state(path: str) -> bool:
 
     Such files record where services run or can run. Restoring them from a backup could start a service on two nodes.
     """
-    return f"{path}/".startswith((f"{OWNERS}/", f"{NODES}/"))
+    return f"{path}/".startswith((f"{OWNERS}/", f"{NODES}/", f"{INQUIRIES}/"))
+
+
+def is_transient(path: str) -> bool:
+    """Return whether `path` belongs to an inquiry or a failure log, which backups leave out."""
+    return f"{path}/".startswith((f"{INQUIRIES}/", f"{LOGS}/"))
 
 
 def validate_name(name: str) -> None:
@@ -80,11 +99,18 @@ class Resources:
             raise InvalidDocument(f"a service needs 1 to {SERVICE_PARTS_MAX} systemd units and addresses in total")
         for unit in self.units:
             if len(unit) > _UNIT_LENGTH_MAX or not _UNIT.fullmatch(unit):
-                raise InvalidDocument(f"invalid unit {unit!r}: expected NAME.service, .mount, .socket, .timer or .path")
+                raise InvalidDocument(f"invalid unit {unit!r}: {_unit_advice(unit)}")
             if _CLUSTER_UNIT.match(unit):
                 raise InvalidDocument(
                     f"invalid unit {unit!r}: totemd and corosync units must run on every node, so they cannot fail over"
                 )
+        if len(self.shared) > SERVICE_PARTS_MAX:
+            raise InvalidDocument(f"a service can have at most {SERVICE_PARTS_MAX} shared units")
+        for unit in self.shared:
+            if len(unit) > _UNIT_LENGTH_MAX or not _SHARED_UNIT.fullmatch(unit):
+                raise InvalidDocument(f"invalid shared unit {unit!r}: {_unit_advice(unit)}")
+            if unit in self.units:
+                raise InvalidDocument(f"{unit} cannot be both a unit of the service and shared with the host")
         for address in self.addresses:
             if not _is_floating_address(address):
                 raise InvalidDocument(
@@ -95,12 +121,26 @@ class Resources:
         if not _INTERFACE.fullmatch(self.interface):
             raise InvalidDocument(f"invalid network interface {self.interface!r}: expected a name like eth0")
         if self.check and not _is_check(self.check):
-            raise InvalidDocument(f"invalid check {self.check!r}: expected tcp://HOST:PORT or http://HOST[:PORT]/PATH")
+            raise InvalidDocument(
+                f"invalid check {self.check!r}: expected tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH"
+            )
 
     @property
     def exclusive(self) -> set[str]:
         """The unit names and IP addresses, none of which may belong to a second service."""
         return {*self.units, *(str(ip_interface(address).ip) for address in self.addresses)}
+
+
+def _unit_advice(unit: str) -> str:
+    if "@." in unit or unit.endswith("@"):
+        return "a template cannot run; name an instance, like postgresql@15-main.service"
+    if unit.startswith("/"):
+        return "expected a unit's name; for a mount point, `systemd-escape --path --suffix=mount PATH` prints it"
+    if len(unit) > _UNIT_LENGTH_MAX:
+        return f"a name can have at most {_UNIT_LENGTH_MAX} characters"
+    expected = "expected NAME.service, .mount, .socket, .timer or .path"
+    lacks_type = not _UNIT_TYPE.fullmatch(unit) and _UNIT.fullmatch(f"{unit}.service")
+    return f"{expected}; did you mean {unit}.service?" if lacks_type else expected
 
 
 def _is_floating_address(text: str) -> bool:
@@ -120,7 +160,7 @@ def _is_check(url: str) -> bool:
         has_port = bool(parts.port)
     except ValueError:
         return False
-    known = parts.scheme == "http" or (parts.scheme == "tcp" and has_port)
+    known = parts.scheme in ("http", "https") or (parts.scheme == "tcp" and has_port)
     return known and bool(parts.hostname and _URL.fullmatch(url)) and parts.username is None
 
 
@@ -140,6 +180,24 @@ class Supervision:
     """How long to wait for the start of a unit that someone has stopped, before the service moves."""
     stop_limit_s: float = 120.0
     """The limit for a planned stop of a unit that has no stop timeout of its own."""
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if a value is out of range."""
+        command = self.check_command
+        if len(command) > SERVICE_COMMAND_MAX or not command.isprintable() or command.isspace():
+            raise InvalidDocument(
+                f"invalid check command: expected one line of at most {SERVICE_COMMAND_MAX} printable characters"
+            )
+        for name, value, least, most, unit in (
+            ("check interval", self.check_interval_s, 0.1, 3600, " s"),
+            ("check timeout", self.check_timeout_s, 0.1, 3600, " s"),
+            ("number of check failures", self.check_failures, 1, 1000, ""),
+            ("startup time", self.startup_s, 1, 86400, " s"),
+            ("restart wait", self.restart_wait_s, 0, 86400, " s"),
+            ("stop limit", self.stop_limit_s, 1, 86400, " s"),
+        ):
+            if not least <= value <= most:
+                raise InvalidDocument(f"invalid {name} {value:g}{unit}: expected {least} to {most}{unit}")
 
 
 @record
@@ -170,6 +228,23 @@ class Definition:
     maintenance: bool = False
     acknowledged: tuple[str, ...] = ()
     """The ids of the warnings that an administrator has accepted."""
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if a limit is exceeded."""
+        if len(self.acknowledged) > SERVICE_ACKNOWLEDGED_MAX:
+            raise InvalidDocument(f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
+
+
+@record
+class Inquiry:
+    """A question to all nodes: what would this definition of the service `name` do?"""
+
+    name: str
+    definition: Definition
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if the name is not allowed."""
+        validate_name(self.name)
 
 
 @record
@@ -249,53 +324,3 @@ class NodeReport:
     services: tuple[Fitness, ...] = ()
     level: int = 0
     """The writer's RUNNER_LEVEL."""
-
-
-class Snapshot:
-    """The settings and state of all highly available services, parsed from the replicated file system."""
-
-    def __init__(self, files: Mapping[str, tuple[int, bytes]]) -> None:
-        """Parse the services' settings and state from `files`, which maps absolute paths to (version, content)."""
-        self.versions = {path: version for path, (version, _) in files.items()}
-        self.definitions: dict[str, Definition] = {}
-        self.owners: dict[str, OwnerRecord] = {}
-        self.reports: dict[NodeId, NodeReport] = {}
-        self.policy = Policy()
-        self.invalid: dict[str, str] = {}
-        """An error message for each file that failed to parse or validate, by path."""
-        self._users: dict[str, str] = {}
-        # If two definitions conflict, the older one stays valid.
-        for path, (_, data) in sorted(files.items(), key=lambda item: (item[1][0], item[0])):
-            try:
-                self._add(path, data)
-            except InvalidDocument as error:
-                self.invalid[path] = str(error)
-
-    def _add(self, path: str, data: bytes) -> None:
-        directory, _, name = path.rpartition("/")
-        if not _NAME.fullmatch(name):
-            # For example an editor's backup file.
-            return
-        if path == POLICY:
-            self.policy = decode(Policy, data)
-        elif directory == OWNERS:
-            self.owners[name] = decode(OwnerRecord, data)
-        elif directory == NODES and name.isdigit():
-            self.reports[int(name)] = decode(NodeReport, data)
-        elif directory == DEFINITIONS:
-            definition = decode(Definition, data)
-            self.check_room(name, definition.resources)
-            self._users.update(dict.fromkeys(definition.resources.exclusive, name))
-            self.definitions[name] = definition
-
-    def check_room(self, name: str, resources: Resources) -> None:
-        """Check that the service `name` can be defined with `resources`.
-
-        Raise InvalidDocument if there would be too many services, or if a unit or address already belongs to another
-        service.
-        """
-        if len(self.definitions.keys() - {name}) >= SERVICES_MAX:
-            raise InvalidDocument(f"a cluster can have at most {SERVICES_MAX} services")
-        for part in sorted(resources.exclusive):
-            if self._users.get(part, name) != name:
-                raise InvalidDocument(f"{part} already belongs to service {self._users[part]}")

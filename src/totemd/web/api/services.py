@@ -5,12 +5,13 @@ from contextlib import closing
 from typing import Annotated, Final, TypeVar
 
 import trio
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import asdict
 
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.ha.admin import Admin, find_service
+from totemd.ha.admin import Admin, Proposal, find_service
 from totemd.ha.admin import Operation as Change
-from totemd.ha.core.model import Definition, Resources
+from totemd.ha.admin.preview import Preview
 from totemd.ha.core.ownership import Terms
 from totemd.ha.status import Overview, ServiceStatus
 from totemd.record import record
@@ -26,10 +27,24 @@ _Wait = Annotated[
         ge=0, le=60, description="Seconds to wait for the change to the services to take effect. 0 means do not wait."
     ),
 ]
+_Force = Annotated[bool, Meta(description="Go ahead although the nodes object, or none can run the service.")]
+_DryRun = Annotated[bool, Meta(description="Only ask the nodes. `changed` then says whether anything would change.")]
 _DEFAULTS: Final = Terms()
 
 
-class ServiceSettings(Body):
+class _KeptSettings(Body):
+    """The settings that stay if they are omitted, even in a PUT, because clients of release 0.2.0 do not know them."""
+
+    shared: tuple[str, ...] | UnsetType = UNSET
+    check_interval_s: float | UnsetType = UNSET
+    check_timeout_s: float | UnsetType = UNSET
+    check_failures: Number | UnsetType = UNSET
+    startup_s: float | UnsetType = UNSET
+    restart_wait_s: float | UnsetType = UNSET
+    stop_limit_s: float | UnsetType = UNSET
+
+
+class ServiceSettings(_KeptSettings):
     """A service's settings, as in `totemctl service add`. Give systemd unit names in full: "nginx.service"."""
 
     units: tuple[str, ...] = ()
@@ -44,6 +59,28 @@ class ServiceSettings(Body):
     watchdog_s: Number = 0
 
 
+class ChangedSettings(_KeptSettings):
+    """The settings to change, as in `totemctl service set`. An empty list or text clears a setting."""
+
+    units: tuple[str, ...] | UnsetType = UNSET
+    addresses: tuple[str, ...] | UnsetType = UNSET
+    interface: str | UnsetType = UNSET
+    check: str | UnsetType = UNSET
+    prefer: tuple[NodeNumber, ...] | UnsetType = UNSET
+    allow: tuple[NodeNumber, ...] | UnsetType = UNSET
+    failback: bool | UnsetType = UNSET
+    grace_s: float | UnsetType = UNSET
+    stop_s: float | UnsetType = UNSET
+    watchdog_s: Number | UnsetType = UNSET
+
+
+class Acknowledgement(Body):
+    """The ids of the warnings to accept, by default all current ones. `undo` takes the acknowledgement back."""
+
+    ids: tuple[str, ...] = ()
+    undo: bool = False
+
+
 class Destination(Body):
     """The node to move a service to. If omitted, the most suitable node other than the current one is chosen."""
 
@@ -56,6 +93,7 @@ class ServiceChange:
 
     changed: bool
     overview: Overview
+    preview: Preview | None = None
 
 
 async def _with_admin(call: Call, work: Callable[[Admin], T]) -> T:
@@ -69,7 +107,7 @@ async def _with_admin(call: Call, work: Callable[[Admin], T]) -> T:
             blocking_daemon_as(call.caller, call.source.socket) as daemon,
             closing(blocking_store_as(call.caller)) as files,
         ):
-            return work(Admin(daemon, files))
+            return work(Admin(daemon, files, logs=True))
 
     return await trio.to_thread.run_sync(run, abandon_on_cancel=True)
 
@@ -85,7 +123,8 @@ async def _change(call: Call, begin: Callable[[Admin], Change], wait_s: float = 
     def work(admin: Admin) -> ServiceChange:
         change = begin(admin)
         try:
-            return ServiceChange(change.changed, (admin.wait(change, wait_s) if wait_s else admin.view()).overview())
+            view = admin.wait(change, wait_s) if wait_s else admin.view()
+            return ServiceChange(change.changed, view.overview(), change.preview)
         except TotemdClientError as error:
             if isinstance(error, Refused) and error.code in ("failed", "timeout"):
                 raise
@@ -106,15 +145,58 @@ async def get_service(call: Call, name: Name) -> ServiceStatus:
     return await _with_admin(call, lambda admin: find_service(admin.view(), name))
 
 
-async def put_service(call: Call, name: Name, body: ServiceSettings, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Define and start a service, or replace all of its settings.
+def _given(body: Body) -> dict[str, object]:
+    return {key: value for key, value in asdict(body).items() if value is not UNSET}
 
-    A stopped service stays stopped.
+
+async def put_service(
+    call: Call,
+    name: Name,
+    body: ServiceSettings,
+    wait_s: _Wait = WAIT_S,
+    force: _Force = False,
+    dry_run: _DryRun = False,
+) -> ServiceChange:
+    """Define and start a service, or replace its settings.
+
+    The nodes are asked first, and nothing is changed if they object. A stopped service stays stopped. Omitted settings
+    that have no default here stay as they are. So does a check command, which only root on a node can set.
     """
-    resources = Resources(body.units, body.addresses, body.interface, body.check)
-    terms = Terms(body.grace_s, body.stop_s, body.watchdog_s)
-    settings = Definition(resources, terms, body.prefer, body.allow, body.failback)
-    return await _change(call, lambda admin: admin.add(name, settings, replaces=True), wait_s)
+    proposal = Proposal(name, _given(body), replaces=True, force=force, dry_run=dry_run)
+    return await _change(call, lambda admin: admin.define(proposal), wait_s)
+
+
+async def set_service(
+    call: Call,
+    name: Name,
+    body: ChangedSettings,
+    wait_s: _Wait = WAIT_S,
+    force: _Force = False,
+    dry_run: _DryRun = False,
+) -> ServiceChange:
+    """Change some settings of a service, and keep the others."""
+    proposal = Proposal(name, _given(body), creates=False, replaces=True, force=force, dry_run=dry_run)
+    return await _change(call, lambda admin: admin.define(proposal), wait_s)
+
+
+async def restart_service(call: Call, name: Name, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Stop a service, and start it again on the same node."""
+    return await _change(call, lambda admin: admin.restart(name), wait_s)
+
+
+async def acknowledge_warnings(call: Call, name: Name, body: Acknowledgement) -> ServiceChange:
+    """Accept a service's warnings, so that they no longer affect the cluster's health."""
+    return await _change(call, lambda admin: admin.acknowledge(name, body.ids, undo=body.undo))
+
+
+async def begin_service_maintenance(call: Call, name: Name, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Turn on maintenance for one service."""
+    return await _change(call, lambda admin: admin.maintenance(name, on=True), wait_s)
+
+
+async def end_service_maintenance(call: Call, name: Name, wait_s: _Wait = WAIT_S) -> ServiceChange:
+    """Turn off maintenance for one service."""
+    return await _change(call, lambda admin: admin.maintenance(name, on=False), wait_s)
 
 
 async def remove_service(call: Call, name: Name) -> ServiceChange:
@@ -167,10 +249,15 @@ OPERATIONS: Final = (
     Operation("GET", "/services", "viewer", list_services),
     Operation("GET", "/services/{name}", "viewer", get_service),
     Operation("PUT", "/services/{name}", "admin", put_service),
+    Operation("PATCH", "/services/{name}", "admin", set_service),
     Operation("DELETE", "/services/{name}", "admin", remove_service),
     Operation("POST", "/services/{name}/start", "admin", start_service),
     Operation("POST", "/services/{name}/stop", "admin", stop_service),
     Operation("POST", "/services/{name}/move", "admin", move_service),
+    Operation("POST", "/services/{name}/restart", "admin", restart_service),
+    Operation("POST", "/services/{name}/acknowledge", "admin", acknowledge_warnings),
+    Operation("PUT", "/services/{name}/maintenance", "admin", begin_service_maintenance),
+    Operation("DELETE", "/services/{name}/maintenance", "admin", end_service_maintenance),
     Operation("POST", "/nodes/{nodeid}/drain", "admin", drain_node),
     Operation("POST", "/nodes/{nodeid}/undrain", "admin", undrain_node),
     Operation("PUT", "/maintenance", "admin", begin_maintenance),

@@ -1,0 +1,167 @@
+"""Reads the services' state from the local daemon and store, and writes their settings."""
+
+import random
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final, TypeAlias
+
+from totemd.client import Files
+from totemd.client.blocking import BlockingClient
+from totemd.client.errors import Refused
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    LOGS,
+    NODES,
+    OWNERS,
+    POLICY,
+    ROOT,
+    Definition,
+    Policy,
+)
+from totemd.ha.core.ownership import OwnerRecord
+from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.status import (
+    EXPOSED,
+    View,
+)
+from totemd.ha.trust import root_only
+
+ATTEMPTS_MAX: Final = 20
+"""Maximum number of attempts for a read that conflicts with other clients' changes."""
+CONFLICTS_S: Final = 30.0
+"""How long a write is retried while it conflicts with other clients' changes."""
+
+_DIRECTORIES: Final = (ROOT, DEFINITIONS, OWNERS, NODES)
+
+Writes: TypeAlias = Mapping[str, Definition | Policy | OwnerRecord | None]
+"""A set of changes to the replicated files: maps each path to its new content, or to None to delete it."""
+
+
+class Access:
+    """A connection to the services' files. With `logs`, views include the failure logs that the user may read."""
+
+    def __init__(self, daemon: BlockingClient, files: Files, *, logs: bool = False) -> None:
+        self.daemon = daemon
+        self.files = files
+        self._with_logs = logs
+        self._contents: dict[str, tuple[int, bytes]] = {}
+        self._previous: Snapshot | None = None
+
+    def view(self) -> View:
+        """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
+        store, snapshot, ring = self.files.status(), self._snapshot(), self.daemon.status()
+        present = ring.service_runners or {}
+        here = {copy["nodeid"] for copy in store["copies"] if copy["here"]}
+        absent = {copy["nodeid"] for copy in store["copies"]} - here
+        logs = {path: data for path, (_, data) in self._contents.items() if path.startswith(f"{LOGS}/")}
+        return View(
+            snapshot, ring, self.daemon.nodes(), present, "" if store["writable"] else store["text"], absent, logs
+        )
+
+    def _snapshot(self) -> Snapshot:
+        """Read the replicated files that define the highly available services and record their state.
+
+        Files that change during the read are read again, to get a consistent snapshot.
+        """
+        entries = []
+        for _ in range(ATTEMPTS_MAX):
+            listed: dict[str, int] = {}
+            try:
+                entries = [self.files.stat(ROOT), *self.files.list(ROOT, whole=True)]
+                listed = {one.path: one.version for one in entries if one.kind == "file"}
+                for path, version in listed.items():
+                    if path not in self._contents or self._contents[path][0] != version:
+                        self._contents[path] = self._read(path, version)
+            except Refused as error:
+                if error.code != "not_found":
+                    raise
+            self._contents = {path: content for path, content in self._contents.items() if path in listed}
+            if listed == {path: version for path, (version, _) in self._contents.items()}:
+                break
+        exposed = self._contents.keys() - {one.path for one in root_only(entries)}
+        snapshot = Snapshot(self._contents | {path: (self._contents[path][0], b"") for path in exposed}, self._previous)
+        snapshot.invalid.update(dict.fromkeys(exposed & snapshot.invalid.keys(), EXPOSED))
+        self._previous = snapshot
+        return snapshot
+
+    def _read(self, path: str, version: int) -> tuple[int, bytes]:
+        is_log = path.startswith(f"{LOGS}/")
+        try:
+            if self._with_logs or not is_log:
+                entry = self.files.get(path)
+                return entry.version, entry.data or b""
+        except Refused as error:
+            if not (is_log and error.code == "access"):
+                raise
+        return version, b""
+
+    def current_view(self) -> View:
+        """Return a view on which a change may be based. This needs quorum."""
+        if "lease_poll" not in self.daemon.welcome.features:
+            raise Refused(
+                "invalid", "the running daemon is too old for highly available services: upgrade and restart it"
+            )
+        self.files.barrier()
+        return self.view()
+
+    def write(self, decide: Callable[[View], Writes], *, despite_maintenance: bool = False) -> int:
+        """Write the files that `decide` returns for the current state, in one transaction.
+
+        Return the file system's new version, or 0 if there was nothing to write.
+        """
+        began = time.monotonic()
+        while True:
+            view = self.current_view()
+            snapshot, writes = view.snapshot, decide(view)
+            if not writes:
+                return 0
+            check_writable(view, writes, despite_maintenance=despite_maintenance)
+            steps: list[dict[str, object]] = [
+                {"do": "directory", "path": one, "may_exist": True} for one in _DIRECTORIES
+            ]
+            # Every operation rewrites the policy, so two that were decided at the same time conflict.
+            for path, document in {POLICY: snapshot.policy, **writes}.items():
+                step: dict[str, object] = (
+                    {"do": "remove"} if document is None else {"do": "put", "data": encode(document)}
+                )
+                steps.append({**step, "path": path, "if_version": snapshot.versions.get(path, 0)})
+            try:
+                return self.change(steps)
+            except Refused as error:
+                spent_s = time.monotonic() - began
+                if error.code not in ("conflict", "exists", "not_found") or spent_s > CONFLICTS_S:
+                    raise
+            time.sleep(random.uniform(0, min(spent_s, 1)))
+
+    def change(self, steps: Sequence[Mapping[str, object]]) -> int:
+        """Apply a transaction as root, and return its version."""
+        try:
+            # The store accepts `caller` only from root.
+            return self.files.change(steps, caller=("root", "root"))
+        except Refused as error:
+            if error.code == "access":
+                raise Refused("access", "only root may change the cluster's services") from None
+            raise
+
+
+def check_writable(view: View, paths: Collection[str], *, despite_maintenance: bool = False) -> None:
+    """Raise Refused if unsafe permissions, a damaged policy or maintenance forbid a change of `paths`."""
+    snapshot = view.snapshot
+    if EXPOSED in map(snapshot.invalid.get, (POLICY, *paths)):
+        raise Refused("invalid", f"nothing was changed, because a service settings file is unsafe; {EXPOSED}")
+    if POLICY in snapshot.invalid and not (despite_maintenance and POLICY in paths):
+        raise Refused("invalid", f"{POLICY} is invalid: run `totemctl service maintenance off` first")
+    if despite_maintenance:
+        return
+    if snapshot.policy.maintenance:
+        raise Refused("invalid", "maintenance is on: run `totemctl service maintenance off` first")
+    for path in paths:
+        if path.startswith((DEFINITIONS, OWNERS)):
+            check_not_frozen(view, path.rpartition("/")[2])
+
+
+def check_not_frozen(view: View, name: str) -> None:
+    """Raise Refused if the service `name` has its own maintenance on."""
+    if (definition := view.snapshot.definitions.get(name)) and definition.maintenance:
+        raise Refused("invalid", f"maintenance is on for {name}: run `totemctl service maintenance off {name}` first")

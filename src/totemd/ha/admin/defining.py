@@ -1,0 +1,106 @@
+"""Defines a service or changes its settings: first asks the nodes, then stores the definition."""
+
+from collections.abc import Callable
+from contextlib import ExitStack
+
+from totemd.client.errors import Refused
+from totemd.ha.admin.access import Access, Writes, check_writable
+from totemd.ha.admin.inquiry import collect, posted
+from totemd.ha.admin.preview import Preview, conclude
+from totemd.ha.admin.requests import changeable, log_removals, request
+from totemd.ha.admin.settings import Settings, applied, needs_inquiry, validate, validate_change
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    OWNERS,
+    Definition,
+    Inquiry,
+)
+from totemd.ha.core.ownership import reservation
+from totemd.ha.status import View
+from totemd.record import record, replace
+
+
+@record
+class Proposal:
+    """New settings for the service `name`. `creates` and `replaces` say whether it may be new, and may exist."""
+
+    name: str
+    settings: Settings
+    creates: bool = True
+    replaces: bool = False
+    force: bool = False
+    dry_run: bool = False
+
+
+@record
+class Submission:
+    """The result of a proposal. `version` is that of its write, and `preview` is None if no node had to be asked."""
+
+    changes: bool
+    version: int = 0
+    preview: Preview | None = None
+
+
+def submit(
+    access: Access, proposal: Proposal, show: Callable[[Preview], None], report: Callable[[str], None]
+) -> Submission:
+    """Check a proposal, and store it unless it is a dry run. `show` gets the preview before anything changes."""
+    name, view, preview = proposal.name, access.current_view(), None
+    checked = _definition(view, proposal)
+    if checked is None:
+        return Submission(changes=False)
+
+    def decide(view: View) -> Writes:
+        old, new = view.snapshot.definitions.get(name), _definition(view, proposal)
+        if new is None:
+            return {}
+        if needs_inquiry(checked, new) and needs_inquiry(old, new):
+            raise Refused("conflict", f"someone else has changed service {name} meanwhile: try again")
+        writes = dict(log_removals(view, name))
+        if preview and preview.adopt and name not in view.names and not view.held(name):
+            # The running copy has no deadline yet, so no other node may start the service until it is adopted.
+            path, new = f"{OWNERS}/{name}", replace(new, adopt=preview.adopt)
+            writes[path] = reservation(new.adopt, new.terms, previous=view.snapshot.versions.get(path, 0))
+        # File versions only rise, so no report about an earlier service of this name has this revision.
+        revision = max(view.snapshot.versions.values(), default=0) + 1
+        return {**writes, **request(view, name, replace(new, revision=revision))}
+
+    # The inquiry outlasts the write, so that the runners do not exit just before their first service.
+    with ExitStack() as stack:
+        if proposal.dry_run or needs_inquiry(view.snapshot.definitions.get(name), checked):
+            try:
+                answers = collect(access, stack.enter_context(posted(access, Inquiry(name, checked))), view, report)
+            except Refused as error:
+                if error.code != "full":
+                    raise
+                if not proposal.force:
+                    raise Refused("full", f"cannot ask the nodes: {error.message}; --force skips that") from None
+                answers = {}
+            view = access.current_view()
+            # After an identical add in parallel, the nodes may have objected to the service itself.
+            if _definition(view, proposal) is None:
+                return Submission(changes=False)
+            preview = conclude(view, name, checked, answers)
+            if not needs_inquiry(view.snapshot.definitions.get(name), checked):
+                preview = replace(preview, refusals=())
+            show(preview)
+            if preview.refusals and not proposal.force:
+                raise Refused("failed", f"nothing was changed: {'; '.join(preview.refusals)}; --force overrides this")
+        version = 0 if proposal.dry_run else access.write(decide)
+    return Submission(proposal.dry_run or bool(version), version, preview)
+
+
+def _definition(view: View, proposal: Proposal) -> Definition | None:
+    """Return the definition that the proposal gives, or None if it changes nothing. Raise Refused if it is invalid."""
+    name = proposal.name
+    old = view.snapshot.definitions.get(name) if proposal.creates else changeable(view, name)
+    new = applied(proposal.settings, old)
+    validate(view, name, new)
+    if new == old:
+        return None
+    if name in view.names and not proposal.replaces:
+        advice = f"change some with `totemctl service set {name}`, or add" if old else "add"
+        raise Refused("exists", f"service {name} exists with other settings: {advice} --replace to replace them all")
+    validate_change(view, name, new)
+    check_writable(view, [f"{DEFINITIONS}/{name}"])
+    return new

@@ -1,0 +1,75 @@
+"""Asks the nodes what a proposed definition would do. `totemd.ha.runner.inquiries` answers."""
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from totemd.client.errors import TotemdClientError
+from totemd.ha.admin.access import Access
+from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.core.model import (
+    INQUIRIES,
+    QUESTION,
+    Assessment,
+    Inquiry,
+)
+from totemd.ha.status import (
+    View,
+)
+from totemd.ha.trust import private_directory, root_only
+from totemd.ids import NodeId
+
+START_S: Final = 10.0
+"""How long to wait for a member's runner to start and to report."""
+ANSWER_S: Final = 30.0
+"""How long to wait for the answer of a runner that is connected."""
+VIEW_S: Final = 1.0
+"""The interval at which to check which nodes can still answer."""
+
+
+@contextmanager
+def posted(access: Access, inquiry: Inquiry) -> Iterator[str]:
+    """Publish `inquiry` for the duration of the block, and yield its directory."""
+    directory = f"{INQUIRIES}/{os.urandom(8).hex()}"
+    question = {"do": "put", "path": f"{directory}/{QUESTION}", "data": encode(inquiry), "mode": 0o600}
+    try:
+        access.change([*private_directory(INQUIRIES), *private_directory(directory), question])
+        yield directory
+    except KeyboardInterrupt:
+        # The interrupt may have left a request half sent.
+        access.files.close()
+        raise
+    finally:
+        # The runners remove what is left. The second removal fails while there are other inquiries.
+        with suppress(TotemdClientError):
+            access.files.remove(directory, whole=True)
+            access.files.remove(INQUIRIES)
+
+
+def collect(access: Access, directory: str, view: View, report: Callable[[str], None]) -> dict[NodeId, Assessment]:
+    """Wait for the members' answers to an inquiry, and return those that arrive in time."""
+    answers: dict[NodeId, Assessment] = {}
+    began = viewed_at = time.monotonic()
+    while True:
+        for entry in root_only(access.files.list(directory)):
+            name = entry.path.rpartition("/")[2]
+            if name.isdecimal() and int(name) not in answers:
+                answers[int(name)] = _decoded(access.files.get(entry.path).data or b"")
+        spent_s = time.monotonic() - began
+        expected = view.members if spent_s < START_S else set(view.present.values())
+        awaited = sorted(expected.difference(answers, view.old_runners()))
+        if not awaited or spent_s >= ANSWER_S:
+            return answers
+        if time.monotonic() >= viewed_at + VIEW_S:
+            report(f"waiting for {view.label(*awaited)} to examine the service")
+            view, viewed_at = access.view(), time.monotonic()
+        time.sleep(min(0.1, 0.01 + spent_s / 10))
+
+
+def _decoded(answer: bytes) -> Assessment:
+    try:
+        return decode(Assessment, answer)
+    except InvalidDocument as error:
+        return Assessment(problem=f"its answer is invalid: {error}")

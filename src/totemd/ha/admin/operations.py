@@ -1,0 +1,342 @@
+"""The operations on services, and the wait for their results."""
+
+import time
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import Final
+
+from totemd.client import Files
+from totemd.client.blocking import BlockingClient
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused
+from totemd.ha.admin.access import Access, Writes, check_not_frozen
+from totemd.ha.admin.defining import Proposal, submit
+from totemd.ha.admin.preview import Preview
+from totemd.ha.admin.requests import (
+    changeable,
+    failure,
+    find_service,
+    log_removals,
+    obstacle,
+    request,
+    require_upgraded,
+    successor,
+    summary,
+    why_pending,
+)
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    ESCAPES,
+    OWNERS,
+    POLICY,
+    Definition,
+)
+from totemd.ha.core.ownership import FROZEN, OwnerRecord
+from totemd.ha.status import (
+    Overview,
+    View,
+)
+from totemd.ids import NodeId
+from totemd.limits import SERVICE_ACKNOWLEDGED_MAX
+from totemd.record import record, replace
+
+POLL_S: Final = 0.1
+REPORTS_S: Final = 10.0
+"""Seconds to wait for the members to report whether they can run a new highly available service.
+
+This includes the time that totemd-services may need to start on those nodes.
+"""
+
+
+@record
+class Operation:
+    """A submitted change to the highly available services, which the nodes may still be carrying out.
+
+    `changed` is False if the request changed nothing.
+    """
+
+    changed: bool
+    pending: Callable[[View], str] = lambda _: ""
+    """A function that describes what the operation is still waiting for, or returns "" if it is complete.
+
+    It raises Refused if the operation has failed.
+    """
+    preview: Preview | None = None
+
+
+class Admin:
+    """A client for inspecting and changing the cluster's highly available services.
+
+    It talks to the local totemd and totemd-files. The operations are idempotent, except for `restart` and a
+    `move` without a node. With `logs`, results include the failure logs that the user may read.
+    """
+
+    def __init__(self, daemon: BlockingClient, files: Files, *, logs: bool = False) -> None:
+        self._access = Access(daemon, files, logs=logs)
+
+    # Reading
+
+    def overview(self) -> Overview:
+        """Return the state of all services. This also works without quorum."""
+        return self.view().overview()
+
+    def view(self) -> View:
+        """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
+        return self._access.view()
+
+    def wait(self, operation: Operation, timeout_s: float, report: Callable[[str], None] = lambda _: None) -> View:
+        """Wait until the nodes have carried out `operation`. `report` receives progress messages."""
+        deadline = time.monotonic() + timeout_s
+        while True:
+            try:
+                view = self.view()
+                if not (pending := operation.pending(view)):
+                    return view
+            except (CannotConnect, ConnectionLost) as error:
+                # The store's client reconnects by itself. If the daemon is gone instead, this raises the error again.
+                self._access.daemon.status()
+                pending = str(error)
+            if time.monotonic() >= deadline:
+                raise Refused(
+                    "timeout", f"not finished after {timeout_s:g} s, but the nodes will keep trying: {pending}"
+                )
+            report(pending)
+            time.sleep(POLL_S)
+
+    # Operations
+
+    def define(
+        self,
+        proposal: Proposal,
+        show: Callable[[Preview], None] = lambda _: None,
+        report: Callable[[str], None] = lambda _: None,
+    ) -> Operation:
+        """Define and start a service, or change its settings. A stopped service stays stopped.
+
+        `show` gets the preview before anything changes, and `report` gets progress messages.
+        """
+        done = submit(self._access, proposal, show, report)
+        if proposal.dry_run:
+            return Operation(done.changes, preview=done.preview)
+        name, version, until = proposal.name, done.version, time.monotonic() + REPORTS_S
+
+        def pending(view: View) -> str:
+            changeable(view, name)
+            silent = sorted(view.members - view.placement(name).fitness.keys())
+            if version and silent and time.monotonic() < until:
+                return f"waiting for {view.label(*silent)} to examine {name}"
+            return why_pending(name, version, view)
+
+        return Operation(done.changes, pending, done.preview)
+
+    def start(self, name: str) -> Operation:
+        """Start a stopped service, and reset its failure counts on all nodes."""
+
+        def decide(view: View) -> Writes:
+            definition = changeable(view, name)
+            if definition.started and not any(node.failures for node in view.service(name).nodes):
+                return {}
+            return request(view, name, replace(definition, started=True))
+
+        return self._settle(name, decide)
+
+    def restart(self, name: str) -> Operation:
+        """Stop a service and start it again on the same node."""
+
+        def decide(view: View) -> Writes:
+            definition, found = changeable(view, name), view.held(name)
+            if not definition.started:
+                raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` instead")
+            if found and found.owner.nodeid in view.old_runners():
+                require_upgraded(view, "restarts")
+            return request(view, name, definition, restarts=True)
+
+        return self._settle(name, decide)
+
+    def acknowledge(self, name: str, ids: Collection[str] = (), *, undo: bool = False) -> Operation:
+        """Accept a service's warnings, by default all current ones. With `undo`, take that back."""
+
+        def decide(view: View) -> Writes:
+            definition, nodes = _valid_definition(view, name), view.service(name).nodes
+            before, current = set(definition.acknowledged), {one.id for node in nodes for one in node.warnings}
+            if unknown := sorted(set(ids) - current - before):
+                known = ", ".join(sorted(current)) or "none"
+                raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")
+            if not (ids or undo) and (risky := sorted(one for one in current - before if one.startswith(ESCAPES))):
+                raise Refused(
+                    "invalid",
+                    f"accepting {risky[0]} allows automatic takeover although the payload may then run on two nodes: "
+                    f"name the warnings to accept, out of {', '.join(sorted(current - before))}",
+                )
+            after = before.difference(ids or before) if undo else before.union(ids or current)
+            if len(after) > SERVICE_ACKNOWLEDGED_MAX:
+                raise Refused("invalid", f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
+            if after != before:
+                return {f"{DEFINITIONS}/{name}": replace(definition, acknowledged=tuple(sorted(after)))}
+            if not (undo or ids) and any(node.warning for node in nodes):
+                require_upgraded(view, "acknowledged warnings")
+            return {}
+
+        return Operation(bool(self._access.write(decide, despite_maintenance=True)))
+
+    def stop(self, name: str) -> Operation:
+        """Stop a service until it is started again."""
+
+        def decide(view: View) -> Writes:
+            definition = changeable(view, name, despite="lost")
+            return {f"{DEFINITIONS}/{name}": replace(definition, started=False)} if definition.started else {}
+
+        return self._settle(name, decide)
+
+    def move(self, name: str, nodeid: NodeId = 0) -> Operation:
+        """Move a service to a node, by default to the best other one. This does not pin the service to that node."""
+        target = nodeid
+        self._wait_for_report(name, nodeid)
+
+        def decide(view: View) -> Writes:
+            nonlocal target
+            definition, service, placement = changeable(view, name), view.service(name), view.placement(name)
+            if not definition.started:
+                raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` first")
+            target = nodeid or successor(view, name)
+            if target == (placement.target or service.nodeid):
+                return {}
+            if target not in placement.candidates:
+                raise Refused("invalid", f"cannot move {name} to {obstacle(service, target)}")
+            return request(view, name, definition, target)
+
+        moving = self._settle(name, decide)
+
+        def pending(view: View) -> str:
+            text, service = moving.pending(view), view.service(name)
+            if not text and service.nodeid != target:
+                raise failure(service, f"; it is not on {obstacle(service, target)}")
+            return text
+
+        return Operation(moving.changed, pending)
+
+    def remove(self, name: str) -> Operation:
+        """Delete a stopped service. Do nothing if there is no service of that name."""
+
+        def decide(view: View) -> Writes:
+            if name not in view.names:
+                return {}
+            if view.held(name):
+                raise Refused("invalid", f"only a stopped service can be removed, but {summary(view.service(name))}")
+            paths = view.snapshot.versions.keys() & {f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}"}
+            return {**dict.fromkeys(paths), **log_removals(view, name)}
+
+        return Operation(bool(self._access.write(decide)))
+
+    def takeover(self, name: str, nodeid: NodeId) -> Operation:
+        """Let other nodes take over a highly available service from the failed node `nodeid`.
+
+        The caller must make sure that the service is no longer running on that node.
+        """
+
+        def decide(view: View) -> Writes:
+            found, path = view.held(name), f"{OWNERS}/{name}"
+            if found is None or found.owner.nodeid != nodeid:
+                return {}
+            if nodeid in view.present.values():
+                changeable(view, name)
+                return {}
+            owner, reason = (
+                replace(found.owner, instance=""),
+                f"node {nodeid} was declared powered off by an administrator",
+            )
+            previous = view.snapshot.versions[path]
+            return {path: OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)}
+
+        return Operation(bool(self._access.write(decide)), partial(why_pending, name, 0))
+
+    def drain(self, nodeid: NodeId) -> Operation:
+        """Move all services off a node, and keep them off. Raise Refused if a service could run nowhere else."""
+        moved: list[str] = []
+
+        def decide(view: View) -> Writes:
+            moved[:] = view.owned_by(nodeid)
+            policy = view.snapshot.policy
+            if nodeid in policy.drained:
+                return {}
+            for name in moved:
+                check_not_frozen(view, name)
+                if changeable(view, name).started:
+                    successor(view, name)
+            return {POLICY: replace(policy, drained=tuple(sorted({*policy.drained, nodeid})))}
+
+        version = self._access.write(decide)
+
+        def pending(view: View) -> str:
+            left = view.owned_by(nodeid)
+            texts = [why_pending(name, 0, view) for name in view.names if name in (*moved, *left)]
+            return next(filter(None, texts), f"waiting for {', '.join(left)} to move" if left else "")
+
+        return Operation(bool(version), pending)
+
+    def undrain(self, nodeid: NodeId) -> Operation:
+        """Let a drained node run services again. A service moves back to it only if failback is enabled."""
+
+        def decide(view: View) -> Writes:
+            policy = view.snapshot.policy
+            others = tuple(other for other in policy.drained if other != nodeid)
+            return {} if others == policy.drained else {POLICY: replace(policy, drained=others)}
+
+        return Operation(bool(self._access.write(decide)))
+
+    def maintenance(self, name: str | None = None, *, on: bool) -> Operation:
+        """Turn maintenance on or off for one service or for all. They then stay where they are, even without quorum."""
+
+        def decide(view: View) -> Writes:
+            if name is not None:
+                definition = _valid_definition(view, name)
+                if on:
+                    require_upgraded(view, "the maintenance of one service")
+                return (
+                    {}
+                    if definition.maintenance == on
+                    else {f"{DEFINITIONS}/{name}": replace(definition, maintenance=on)}
+                )
+            policy = view.snapshot.policy
+            same = policy.maintenance == on and POLICY not in view.snapshot.invalid
+            return {} if same else {POLICY: replace(policy, maintenance=on)}
+
+        def pending(view: View) -> str:
+            if not view.ring.quorate:
+                return "waiting for quorum"
+            # A member's runner may be reconnecting, and its service is not safe until it is frozen.
+            awaited = view.members if on else set(view.present.values())
+            for one in view.names if name is None else [name]:
+                found, frozen = view.held(one), on or view.in_maintenance(one)
+                if found and found.owner.nodeid in awaited and (found.terms.mode == FROZEN) != frozen:
+                    return f"waiting for {view.label(found.owner.nodeid)} to {'freeze' if frozen else 'resume'} {one}"
+            return ""
+
+        return Operation(bool(self._access.write(decide, despite_maintenance=True)), pending)
+
+    def _wait_for_report(self, name: str, nodeid: NodeId) -> None:
+        """Wait up to REPORTS_S seconds for member `nodeid` to report whether it can run service `name`.
+
+        The report may still be missing if the node has just booted.
+        """
+        until = time.monotonic() + REPORTS_S
+        while time.monotonic() < until:
+            view = self.view()
+            expected = view.ring.quorate and nodeid in view.members and name in view.snapshot.definitions
+            if not expected or nodeid in view.placement(name).fitness:
+                return
+            time.sleep(POLL_S)
+
+    def _settle(self, name: str, decide: Callable[[View], Writes]) -> Operation:
+        """Submit a change to service `name`. The callback `decide` computes the files to write.
+
+        The returned operation completes when the service is in its requested state, running or stopped.
+        """
+        version = self._access.write(decide)
+        return Operation(bool(version), partial(why_pending, name, version))
+
+
+def _valid_definition(view: View, name: str) -> Definition:
+    service = find_service(view, name)
+    if service.definition is None:
+        raise failure(service)
+    return service.definition

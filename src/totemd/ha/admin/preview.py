@@ -1,0 +1,114 @@
+"""Concludes from the nodes' answers what a definition would do, and whether to refuse it. No IO."""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from totemd.errors import printable
+from totemd.ha.admin.settings import recent_features, same_parts
+from totemd.ha.core.model import (
+    Assessment,
+    Definition,
+    ManagedUnit,
+)
+from totemd.ha.status import ServiceWarning, View, by_text, shown_units, shown_warnings
+from totemd.ids import NodeId
+from totemd.record import record, replace
+
+
+@record
+class NodePreview:
+    """What a proposed definition would do on one node. All texts are safe to print."""
+
+    nodeid: NodeId
+    name: str
+    unchecked: str
+    """Why the node has not answered; empty if it has."""
+    allowed: bool
+    problem: str
+    warnings: tuple[ServiceWarning, ...]
+    units: tuple[ManagedUnit, ...]
+    stops: tuple[str, ...]
+    """The active units that would be stopped."""
+
+
+@record
+class Preview:
+    """What a proposed definition would do. `refusals` are the reasons for storing it only by force."""
+
+    nodes: tuple[NodePreview, ...]
+    addresses: tuple[str, ...]
+    adopt: NodeId | None
+    """The node on which the units already run, and keep running."""
+    refusals: tuple[str, ...]
+
+
+def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> Preview:
+    """Return the effects of giving the service `name` the definition `new`."""
+    old, found = view.snapshot.definitions.get(name), view.held(name)
+    nodes = [_on_node(view, new, nodeid, answers.get(nodeid)) for nodeid in sorted(one.nodeid for one in view.nodes)]
+    able = [node.nodeid for node in nodes if node.allowed and not (node.unchecked or node.problem)]
+    adopt = None
+    if name not in view.names and not found:
+        adopt = next((nodeid for nodeid in (*new.prefer, *able) if nodeid in able and answers[nodeid].running), None)
+    for index, node in enumerate(nodes):
+        stops = node.stops
+        if node.nodeid == adopt:
+            stops = ()
+        elif old and found and found.owner.nodeid == node.nodeid:
+            current = (unit.name for one in view.service(name).nodes if one.nodeid == node.nodeid for unit in one.units)
+            stays = node.allowed and same_parts(old, new)
+            stops = () if stays else (*(tuple(current) or old.resources.units), *stops)
+        nodes[index] = replace(node, stops=tuple(dict.fromkeys(stops)))
+    refusals = _refusals(view, nodes, answers, recent_features(old, new))
+    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals))
+
+
+def _on_node(view: View, new: Definition, nodeid: NodeId, answer: Assessment | None) -> NodePreview:
+    unchecked = "" if answer else _why_unchecked(view, nodeid)
+    answer = answer or Assessment()
+    return NodePreview(
+        nodeid,
+        view.label(nodeid),
+        unchecked,
+        allowed=not new.allow or nodeid in new.allow,
+        problem="the node is drained" if nodeid in view.snapshot.policy.drained else printable(answer.problem),
+        warnings=shown_warnings(answer.warnings, new),
+        units=shown_units(answer.units),
+        stops=tuple(map(printable, (*answer.active, *answer.dependents))),
+    )
+
+
+def _why_unchecked(view: View, nodeid: NodeId) -> str:
+    if nodeid not in view.members:
+        return "the node is down or unreachable"
+    if nodeid in view.old_runners():
+        return "its totemd-services is too old to be asked"
+    if nodeid in view.present.values():
+        return "its totemd-services did not answer in time"
+    return "totemd-services is not running on the node, or its release is too old"
+
+
+def _may_be_old(view: View, node: NodePreview) -> bool:
+    """Return whether a member may have release 0.2.0, whose runner starts only once a service is stored."""
+    if node.nodeid in view.present.values():
+        return node.nodeid in view.old_runners()
+    report = view.snapshot.reports.get(node.nodeid)
+    return bool(node.unchecked) and node.nodeid in view.members and not (report and report.level)
+
+
+def _refusals(
+    view: View, nodes: Sequence[NodePreview], answers: Mapping[NodeId, Assessment], features: str
+) -> Iterator[str]:
+    harms = []
+    for node in nodes:
+        answer = answers.get(node.nodeid, Assessment())
+        harms += [(node.name, printable(text)) for text in answer.objections + (answer.hazards if node.allowed else ())]
+    yield from (f"on {line}" for line in by_text(harms))
+    allowed = [node for node in nodes if node.allowed]
+    usable = [node for node in allowed if node.nodeid not in view.snapshot.policy.drained]
+    # Old nodes get the benefit of the doubt, unless a node that could be asked has found a problem.
+    in_doubt = all(node.unchecked for node in usable) and any(_may_be_old(view, node) for node in usable)
+    if not in_doubt and all(node.unchecked or node.problem for node in allowed):
+        causes = "; ".join(by_text((node.name, node.problem or node.unchecked) for node in allowed))
+        yield f"no node can run the service ({causes})"
+    if features and (doubtful := [node.name for node in nodes if _may_be_old(view, node)]):
+        yield f"{', '.join(doubtful)} did not answer, and may be too old for {features}"

@@ -1,0 +1,116 @@
+"""Builds requests to the runners, and tells whether one is possible, pending or done. No IO."""
+
+from typing import Final
+
+from totemd.client.errors import Refused
+from totemd.ha.admin.access import Writes
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    LOGS,
+    NODES,
+    Definition,
+)
+from totemd.ha.status import ServiceStatus, View, failure_logs, problems
+from totemd.ids import NodeId
+from totemd.record import replace
+
+_STATES_NEEDING_REPAIR: Final = ("blocked", "lost", "invalid")
+"""The error states in which a highly available service stays until an administrator repairs it."""
+
+
+def find_service(view: View, name: str) -> ServiceStatus:
+    """Return the state of a service. Raise Refused, listing all services, if there is none of that name."""
+    if name not in view.names:
+        raise Refused("not_found", f"there is no service {name!r}; known services: {', '.join(view.names) or 'none'}")
+    return view.service(name)
+
+
+def summary(service: ServiceStatus) -> str:
+    """Return a service's state and its reason as one line."""
+    where = f" on {service.node}" if service.node and service.state in ("running", "starting", "stopping") else ""
+    verb = {"failed": "has", "unknown": "is in state"}.get(service.state, "is")
+    return f"{service.name} {verb} {service.state}{where}: {service.reason}"
+
+
+def changeable(view: View, name: str, despite: str = "") -> Definition:
+    """Check that the highly available service `name` may be changed, and return its definition.
+
+    Raise Refused if the service does not exist, or is in one of these states:
+
+    - "blocked": it failed to stop.
+    - "lost": its node is gone, and automatic failover is not safe.
+    - "invalid": its definition cannot be used.
+
+    Pass "blocked" or "lost" as `despite` to allow that state.
+    """
+    service = find_service(view, name)
+    if service.definition is None or (service.state in _STATES_NEEDING_REPAIR and service.state != despite):
+        raise Refused("failed", summary(service))
+    return service.definition
+
+
+def request(view: View, name: str, definition: Definition, target: NodeId = 0, *, restarts: bool = False) -> Writes:
+    """Build the file update that stores a service's `definition` and asks the nodes to act on it.
+
+    The nodes then reset the service's failure counts. If `target` is given, they also move the service to that node.
+    """
+    found = view.snapshot.owners.get(name)
+    number = max(definition.request, found.request if found else 0) + 1
+    restart = number if restarts else definition.restart
+    return {f"{DEFINITIONS}/{name}": replace(definition, request=number, target=target, restart=restart)}
+
+
+def successor(view: View, name: str) -> NodeId:
+    """Return the best node to move service `name` to. Raise Refused if no other node can run it."""
+    service = view.service(name)
+    for nodeid in view.placement(name).candidates:
+        if nodeid != service.nodeid:
+            return nodeid
+    causes = problems(service.nodes) or "the cluster has only one node"
+    raise Refused(
+        "invalid", f"no other node can run {name} ({causes}); to stop it instead: totemctl service stop {name}"
+    )
+
+
+def obstacle(service: ServiceStatus, nodeid: NodeId) -> str:
+    """Return "NODE: REASON" for an error message that explains why a service is not running on that node."""
+    for node in service.nodes:
+        if node.nodeid == nodeid:
+            hint = f"; `totemctl service start {service.name}` resets the failure counts" if node.failures else ""
+            return f"{node.name}: {node.problem or 'it did not take the service over'}{hint}"
+    return f"node {nodeid}: it is not known whether that node can run the service"
+
+
+def why_pending(name: str, written: int, view: View) -> str:
+    """Return why service `name` has not reached its requested state (running or stopped); "" once it has.
+
+    `written` is the replicated file system's version just after the request was stored.
+    """
+    definition, service, found = changeable(view, name), view.service(name), view.held(name)
+    if not definition.started:
+        return "" if service.state == "stopped" else summary(service)
+    if any(node.failures and view.snapshot.versions[f"{NODES}/{node.nodeid}"] < written for node in service.nodes):
+        return f"waiting for the nodes to reset the failure counts of {name}"
+    if service.state == "failed":
+        raise failure(service)
+    if found is None or service.state != "running":
+        return summary(service)
+    placement, owner = view.placement(name), found.owner.nodeid
+    done = found.request == definition.request and owner in placement.fitness and not placement.ban(owner)
+    return "" if done else f"waiting for {service.node} to finish starting or moving service {name}"
+
+
+def failure(service: ServiceStatus, remark: str = "") -> Refused:
+    """Return the error for a service that did not start, with the logs of its failures."""
+    return Refused("failed", "\n".join([summary(service) + remark, *failure_logs(service.nodes)]))
+
+
+def log_removals(view: View, name: str) -> Writes:
+    """Return the writes that delete the failure logs of the service `name`."""
+    return dict.fromkeys(path for path in view.snapshot.versions if path.startswith(f"{LOGS}/{name}."))
+
+
+def require_upgraded(view: View, feature: str) -> None:
+    """Raise Refused if a runner is connected that would ignore or reject `feature`."""
+    if old := view.old_runners():
+        raise Refused("invalid", f"totemd-services on {view.label(*old)} is too old for {feature}: upgrade it first")

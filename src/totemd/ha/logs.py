@@ -1,0 +1,28 @@
+"""The shared files that hold the log lines of a service's last failure on each node."""
+
+from collections.abc import Sequence
+
+from totemd.errors import printable
+from totemd.ha.core.model import LOGS
+from totemd.ids import NodeId
+from totemd.limits import SERVICE_LOG_LINE_MAX, SERVICE_LOG_LINES_MAX
+
+
+def log_path(name: str, nodeid: NodeId) -> str:
+    """Return the path of the log of the service `name` on a node."""
+    return f"{LOGS}/{name}.{nodeid}"
+
+
+def encode_log(lines: Sequence[str]) -> bytes:
+    """Return the content of a file with the last of `lines`."""
+    return "".join(f"{line}\n" for line in _bounded(lines)).encode()
+
+
+def decode_log(data: bytes) -> tuple[str, ...]:
+    """Return a log's lines, which are safe to print whatever the file holds."""
+    return _bounded(data.decode(errors="replace").splitlines())
+
+
+def _bounded(lines: Sequence[str]) -> tuple[str, ...]:
+    last = lines[-SERVICE_LOG_LINES_MAX:]
+    return tuple(printable(line[:SERVICE_LOG_LINE_MAX])[:SERVICE_LOG_LINE_MAX] for line in last)

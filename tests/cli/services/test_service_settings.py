@@ -1,0 +1,271 @@
+"""Check, then act: `service add` and `set` ask the nodes first. Also warnings, restarts and failure logs."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import tarfile
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from managed_nodes import wait
+from totemd.client import blocking, open_files
+from totemd.ha.admin import Admin, Proposal, inquiry
+from totemd.ha.admin.settings import DEFAULTS, settings_of
+from totemd.ha.core.documents import decode, encode
+from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, QUESTION, Definition, Inquiry, Resources
+from totemd.ha.flag import FLAG
+from totemd.ha.runner import inquiries
+
+ADD = "service add web --unit nginx --prefer hake,ling --grace 60"
+RECENT = {
+    "shared db": {"shared": ("db.service",)},
+    "check https://localhost/": {"check": "https://localhost/"},
+    "check-command 'test -e /a'": {"check_command": "test -e /a"},
+    "check-interval 5": {"check_interval_s": 5},
+    "check-timeout 0.5": {"check_timeout_s": 0.5},
+    "check-failures 7": {"check_failures": 7},
+    "startup-time 10m": {"startup_s": 600},
+    "restart-wait 0": {"restart_wait_s": 0},
+    "stop-limit 9": {"stop_limit_s": 9},
+}
+
+
+def paths(site):
+    with open_files(site.tope.store.socket) as files:
+        return {entry.path for entry in files.list(whole=True)}
+
+
+def stored(site):
+    with open_files(site.tope.store.socket) as files:
+        return decode(Definition, files.get(f"{DEFINITIONS}/web").data)
+
+
+def failover_concerns(site):
+    checks = json.loads(site.ctl("health --json", None).out)["checks"]
+    return [str(one) for one in checks if one["id"] == "service_failover" and one["result"] != "passed"]
+
+
+@pytest.mark.parametrize(
+    ("fault", "allow", "refusal"),
+    [
+        ("missing", "hake", "no node can run the service (hake: the unit is not installed)"),
+        ("missing", "hake,ling", ""),
+        ("harms", "ling", "on hake: ssh would stop"),
+        ("escapes", "hake,ling", "on hake: the payload escapes"),
+        ("escapes", "ling", ""),
+        ("buggy", "hake", "could not be examined: a bug"),
+    ],
+)
+def test_a_refusal_and_a_dry_run_change_nothing(site, fault, allow, refusal):
+    site.hake.faults.add(fault)
+    line, before = f"service add web --unit nginx --allow {allow} --no-wait", paths(site)
+    assert refusal in site.ctl(f"{line} --dry-run", int(bool(refusal))).err
+    assert site.changes(f"{line} --dry-run --force")
+    if refusal:
+        assert refusal in site.ctl(line, 1).err
+    assert paths(site) == before
+    assert site.changes(line + " --force" * bool(refusal))
+    assert not site.changes(line)
+    assert INQUIRIES not in paths(site)
+
+
+def test_a_typo_does_not_stop_a_healthy_service(site):
+    site.changes(ADD)
+    before = stored(site)
+    assert "Stops on hake: nginx.service, member-nginx" in site.ctl("service set web --unit b --dry-run").out
+    assert "Stops" not in site.ctl("service set web --allow hake,ling --dry-run").out
+    for host in site.hosts:
+        host.faults.add("missing")
+    for line in ("service set web --unit ngnix", "service add web --unit ngnix --replace"):
+        assert "nothing was changed" in site.ctl(line, 1).err
+    assert (stored(site), site.active(), site.hake.workloads["web"].stops) == (before, ["hake"], 0)
+
+
+@pytest.mark.parametrize(("options", "kept", "stopped"), [("--prefer hake,tope", 2, 1), ("--allow hake,ling", 1, 2)])
+def test_the_best_running_copy_is_adopted(site, options, kept, stopped):
+    kept, stopped = site.hosts[kept], site.hosts[stopped]
+    for host in (kept, stopped):
+        host.faults.add("active")
+    shown = site.ctl(f"service add web --unit nginx --grace 60 {options}").out
+    assert f"Keeps running on {kept.node.name}, without a restart\nStops on {stopped.node.name}: nginx.service" in shown
+    assert (site.active(), kept.workloads["web"].stops) == ([kept.node.name], 0)
+    for text in (shown, site.ctl("service status web").out):
+        assert "on hake, ling, tope: member-nginx.service (part of nginx.service)" in text
+    assert "systemctl start nginx.service" in site.ctl("service remove web").out
+
+
+def test_a_full_store_still_takes_a_forced_change(site):
+    site.changes(ADD)
+    with open_files(site.tope.store.socket) as files:
+        status = files.status()
+        files.set_limits(entries=status["entries"])
+        try:
+            assert "--force" in site.ctl("service set web --allow hake,ling", 1).err
+            assert site.changes("service set web --allow hake,ling --force")
+        finally:
+            files.set_limits(entries=status["limits"]["entries"])
+
+
+def test_silent_nodes_are_named(site, monkeypatch):
+    site.changes(ADD)
+    site.ling.halt()
+    site.wait_for("totemd-services is not running")
+    site.tope.faults.add("mute")
+    monkeypatch.setattr(inquiry, "ANSWER_S", 0)
+    error = site.ctl("service add db --unit db --allow ling,tope", 1).err
+    assert "not checked on ling: totemd-services is not running" in error
+    assert "tope: its totemd-services did not answer in time" in error
+
+
+def test_an_old_runner_allows_only_the_settings_that_it_knows(site):
+    site.changes(ADD)
+    site.hake.faults.add("old")
+    # This makes hake write a new report.
+    site.changes("service set web --grace 61")
+    assert "too old to be asked" in site.ctl("service add db --unit db --allow hake --grace 60").err
+    for line in ("restart web", "maintenance on web", *(f"set web --force --{option}" for option in RECENT)):
+        assert "on hake is too old for" in site.ctl(f"service {line}", 1).err
+
+
+def test_each_setting_is_set_and_cleared_alone(site):
+    site.changes(ADD)
+    options = RECENT | {"allow 1,2": {"allow": (1, 2)}, "failback": {"failback": True}}
+    options["address 192.0.2.10/24"] = {"addresses": ("192.0.2.10/24",)}
+    expected = settings_of(stored(site))
+    for option, change in options.items():
+        site.changes(f"service set web --{option} --no-wait")
+        expected |= change
+        assert settings_of(stored(site)) == expected
+    for option, change in options.items():
+        site.changes(f"service set web --clear {option.split()[0]} --no-wait")
+        expected |= {key: DEFAULTS[key] for key in change}
+        assert settings_of(stored(site)) == expected
+
+
+def test_restart_has_happened_when_it_returns_and_a_new_check_needs_none(site):
+    site.changes(ADD)
+    workload = site.hake.workloads["web"]
+    for count in (1, 2):
+        site.changes("service restart web")
+        assert (workload.stops, site.active()) == (count, ["hake"])
+    site.changes(f"{ADD} --replace --check tcp://localhost:80")
+    assert workload.stops == 2
+    site.changes("service stop web")
+    assert "service start web" in site.ctl("service restart web", 1).err
+
+
+def test_maintenance_of_one_service_leaves_the_others_alone(site):
+    site.changes(ADD)
+    site.changes("service maintenance on web")
+    for line in ("stop web", "move web", "restart web", "remove web", "set web --failback"):
+        assert "maintenance off web" in site.ctl(f"service {line}", 1).err
+    assert "maintenance off web" in site.ctl("cluster drain hake", 1).err
+    assert "web is in maintenance" in failover_concerns(site)[0]
+    site.changes("service add db --unit db --prefer ling,tope --grace 60")
+    site.changes("cluster drain ling")
+    assert (site.active(), site.active("db")) == (["hake"], ["tope"])
+    site.changes("service maintenance on")
+    assert "web stays in maintenance" in site.ctl("service maintenance off --timeout 30").err
+
+
+def test_acknowledged_warnings_are_shown_but_healthy(site):
+    site.hake.faults.update(("lingers", "escapes"))
+    added = site.ctl(f"{ADD} --force").err
+    assert added.count("[kill-mode:nginx.service]") == added.count("[escapes:nginx.service]") == 1
+    assert "no automatic takeover because the service's payload" in added
+    assert "name the warnings" in site.ctl("service acknowledge web", 1).err
+    site.changes("service acknowledge web escapes:nginx.service")
+    assert "leaves processes behind" in failover_concerns(site)[0]
+    assert [site.changes("service acknowledge web") for _ in range(2)] == [True, False]
+    wait(lambda: not failover_concerns(site), "health is OK")
+    assert not site.changes(ADD)
+    assert "[kill-mode:nginx.service, acknowledged]" in site.ctl("service status web").out
+    site.changes("service acknowledge web --undo")
+    site.wait_for("payload runs outside")
+    assert failover_concerns(site)
+    site.hake.halt()
+    site.wait_for("sure to stop it; if hake is powered off")
+
+
+def test_a_paused_service_is_waiting(site):
+    site.changes(ADD)
+    site.hake.faults.add("paused")
+    site.wait_for('"waiting"')
+    assert "web is waiting: exit status 1" in site.ctl("service status web", 3).out
+
+
+@pytest.mark.slow
+def test_a_dead_service_is_not_running_while_its_owners_store_is_down(site):
+    site.changes("service add web --unit nginx --allow hake --grace 60")
+    site.hake.store.close()
+    try:
+        site.hake.faults.add("crashes")
+        site.wait_for("cannot write the shared files")
+        site.ctl("service status web", 3)
+    finally:
+        site.hake.store.start()
+        wait(site.hake.store.is_writable, "the store is back")
+
+
+def test_a_failure_log_is_bounded_not_backed_up_and_removed_with_the_service(site, tmp_path):
+    site.hake.faults.add("crashes")
+    assert "journal line 49" in site.ctl(ADD).err
+    assert site.ctl("service status web").out.count("journal line") == 10
+    site.ctl(f"files backup {tmp_path}/all.tar")
+    assert b"journal line" not in (tmp_path / "all.tar").read_bytes()
+    assert f"{LOGS}/web.1" in paths(site)
+    site.changes("service remove web")
+    assert f"{LOGS}/web.1" not in paths(site)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
+def test_an_inquiry_starts_the_runners_and_does_not_outlive_its_command(site, tmp_path, monkeypatch, ending):
+    site.hake.faults.add("mute")
+    site.ling.halt()
+    flag = site.ling.store.socket.with_name(FLAG)
+    wait(lambda: not flag.exists(), "no service is defined")
+    sockets = {"TOTEMD_SOCKET": str(site.tope.node.socket), "TOTEMD_FILES_SOCKET": str(site.tope.store.socket)}
+    with subprocess.Popen([sys.executable, "-m", "totemd.cli.ctl", *ADD.split()], env=os.environ | sockets) as command:
+        try:
+            wait(lambda: flag.exists() and site.hake.inquiries.busy, "the runners are wanted")
+            site.ctl(f"files backup {tmp_path}/all.tar")
+        finally:
+            command.send_signal(ending)
+    with tarfile.open(tmp_path / "all.tar") as archive:
+        assert not [name for name in archive.getnames() if "inquiries" in name]
+    assert (INQUIRIES in paths(site)) == (ending == signal.SIGKILL)
+    monkeypatch.setattr(inquiries, "EXPIRY_S", 0.1)
+    site.ling.boot()
+    wait(lambda: not (INQUIRIES in paths(site) or flag.exists() or site.hake.inquiries.busy), "nothing is left")
+    assert not site.services()
+
+
+def test_only_roots_questions_are_answered(site):
+    question = encode(Inquiry("web", Definition(Resources(("a.service",)))))
+    with open_files(site.tope.store.socket) as files:
+        files.make_directory(INQUIRIES)
+        for name, data, mode in (("exposed", question, 0o666), ("junk", b"{", 0o600), ("good", question, 0o600)):
+            files.make_directory(f"{INQUIRIES}/{name}")
+            files.put(f"{INQUIRIES}/{name}/{QUESTION}", data, mode=mode)
+        wait(lambda: {f"{INQUIRIES}/junk/1", f"{INQUIRIES}/good/1"} <= paths(site), "hake answers")
+        assert f"{INQUIRIES}/exposed/1" not in paths(site)
+        assert b"invalid JSON" in files.get(f"{INQUIRIES}/junk/1").data
+        files.remove(INQUIRIES, whole=True)
+
+
+@pytest.mark.slow
+def test_many_parallel_adds_succeed(site):
+    def add(number):
+        host = site.hosts[number % 3]
+        with blocking.connect(host.node.socket) as daemon, open_files(host.store.socket) as files:
+            done = Admin(daemon, files).define(Proposal(f"s{number}", {"units": (f"u{number}.service",)}))
+            return done.changed and not any(node.unchecked for node in done.preview.nodes)
+
+    with ThreadPoolExecutor(25) as pool:
+        assert all(pool.map(add, range(25)))
+    assert len(site.services()) == 25
+    assert INQUIRIES not in paths(site)
