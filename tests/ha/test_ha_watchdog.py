@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import struct
 
 import pytest
@@ -14,6 +15,7 @@ class StandIn:
     """Replaces the modules os and fcntl, so that no real device can be opened."""
 
     O_WRONLY = os.O_WRONLY
+    identity = b"stand-in"
 
     def __init__(self, directory):
         self.path, self.attributes = directory / "watchdog0", directory / "class/watchdog/watchdog0"
@@ -30,9 +32,11 @@ class StandIn:
     def arm(self, armed):
         self.armed = armed
         self.feeds += armed
-        (self.attributes / "state").write_text("active\n" if armed else "inactive\n")
+        if self.identity != b"IPMI":
+            (self.attributes / "state").write_text("active\n" if armed else "inactive\n")
 
     def open(self, path, flags):
+        assert path == self.path
         if self.is_open:
             raise OSError(errno.EBUSY, "busy")
         self.is_open, self.may_disarm = True, False
@@ -46,11 +50,11 @@ class StandIn:
 
     def close(self, descriptor=-1):
         self.is_open = False
-        self.arm(bool(self.options) and not self.may_disarm)
+        self.arm((bool(self.options) or self.identity == b"IPMI") and not self.may_disarm)
 
     def ioctl(self, descriptor, request, argument):
         if request == watchdog.WDIOC_GETSUPPORT:
-            return struct.pack("II32s", self.options, 0, b"stand-in")
+            return struct.pack("II32s", self.options, 0, self.identity)
         (wanted_s,) = struct.unpack("i", argument)
         if wanted_s > 100:
             raise OSError(errno.EINVAL, "Invalid argument")
@@ -113,3 +117,21 @@ def test_a_failed_change_keeps_the_old_timeout_in_force(device, unsupported_s):
     feeds = device.feeds
     assert f"to {unsupported_s} s" in driver.feed(unsupported_s)
     assert (device.armed, device.timeout_s, device.feeds) == (True, 10, feeds + 1)
+
+
+@pytest.mark.parametrize("name", ["watchdog0", "watchdog"])
+@pytest.mark.parametrize(
+    ("nowayout", "action", "advice"),
+    [("N", "reset", ""), ("N", "power_cycle", ""), ("Y", "reset", "nowayout=0"), ("N", "none", "action=reset")],
+)
+def test_the_ipmi_driver_is_used_if_it_resets_and_can_be_disarmed(device, tmp_path, name, nowayout, action, advice):
+    device.path, device.identity, device.options = device.path.rename(tmp_path / "watchdog"), b"IPMI", 0
+    shutil.rmtree(device.attributes)
+    parameters = tmp_path / "module/ipmi_watchdog/parameters"
+    parameters.mkdir(parents=True)
+    (parameters / "nowayout").write_text(f"{nowayout}\n")
+    (parameters / "action").write_text(f"{action}\n")
+    driver = Watchdog(tmp_path / name, tmp_path, tmp_path)
+    assert (driver.feed(5).rpartition(" ")[2], device.armed) == (advice, not advice)
+    assert (driver.feed(0), device.armed) == ("", False)
+    assert "no watchdog device" in Watchdog(tmp_path / "watchdog1", tmp_path, tmp_path).feed(5)

@@ -166,7 +166,7 @@ class Network:
         new = set(ips) - {ip_interface(text).ip for text in known}
         problem, objections, warnings, targets = "", [], [], {}
         try:
-            routers = await trio.to_thread.run_sync(gateways, abandon_on_cancel=True) if new else set()
+            routers = await gateways() if new else set()
             self._read_changes()
             view = self._interfaces()
         except OSError as error:

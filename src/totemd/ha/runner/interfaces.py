@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 from typing import Final
 
+import trio
+
 from totemd.ha.runner.address_removal import read_marker, subnet
 from totemd.host import netlink
 from totemd.host.addresses import IFF_UP
@@ -120,9 +122,15 @@ def _link(body: bytes) -> Link:
     return Link(index, name, mac, bool(flags & IFF_UP), bool(flags & _IFF_LOWER_UP), is_ethernet)
 
 
-def gateways() -> set[bytes]:
-    """Return the gateways of all routes. This is slow on a router with large tables."""
-    return {gateway for _, _, gateway in _next_hops() if gateway}
+async def gateways() -> set[bytes]:
+    """Return the gateways of all routes."""
+    found = set()
+    for count, (_, _, gateway) in enumerate(_next_hops()):
+        found.add(gateway)
+        # A router's tables take seconds to read.
+        if count % 500 == 0:
+            await trio.lowlevel.checkpoint()
+    return found
 
 
 def _next_hops() -> Iterator[tuple[int, int, bytes]]:

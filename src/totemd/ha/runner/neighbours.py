@@ -29,6 +29,7 @@ _ARP_CLAIMS: Final = (
     netlink.BPF_DROP,
 )
 
+_IPV6_PKTINFO: Final = 50
 _SOLICITATION: Final = 135
 _ADVERTISEMENT: Final = 136
 _ADVERTISEMENT_SIZE: Final = 24
@@ -91,7 +92,7 @@ class Discovery:
         forwards = int(Path(f"/proc/sys/net/ipv6/conf/{link.name}/forwarding").read_text())
         header = struct.pack("!B3xB3x", _ADVERTISEMENT, _OVERRIDE | (_ROUTER if forwards else 0))
         # The link-local address, which is the default source, is unusable for a while after the interface comes up.
-        source = socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, packed + netlink.U32.pack(link.index)
+        source = socket.IPPROTO_IPV6, _IPV6_PKTINFO, packed + netlink.U32.pack(link.index)
         self.socket.sendmsg([header, packed, _TARGET_MAC_OPTION, link.mac], [source], 0, ("ff02::1", 0, 0, link.index))
 
     def probe(self, link: Link, packed: bytes) -> None:
@@ -109,4 +110,4 @@ class Discovery:
                 while len(options) >= 8 and options[1] and not options.startswith(_TARGET_MAC_OPTION):
                     options = options[8 * options[1] :]
                 if len(options) >= 8 and options[1] and facts.get(socket.IPV6_HOPLIMIT) == _ON_LINK_HOPS:
-                    yield facts[socket.IPV6_PKTINFO], packet[8:_ADVERTISEMENT_SIZE], options[2:8]
+                    yield facts[_IPV6_PKTINFO], packet[8:_ADVERTISEMENT_SIZE], options[2:8]

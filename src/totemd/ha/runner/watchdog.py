@@ -18,7 +18,7 @@ DEVICE: Final = Path("/dev/watchdog0")
 WDIOC_SETTIMEOUT: Final = 0xC0045706
 WDIOF_MAGICCLOSE: Final = 0x100
 WDIOC_GETSUPPORT: Final = 0x40285700 if os.uname().machine.startswith(("ppc", "mips", "sparc")) else 0x80285700
-_INFO: Final = struct.Struct("I36x")
+_INFO: Final = struct.Struct("I4x32s")
 _SECONDS: Final = struct.Struct("i")
 
 
@@ -26,7 +26,8 @@ class Watchdog:
     """Controls a Linux watchdog device, which, once armed, resets the host unless it is fed regularly."""
 
     def __init__(self, device: Path = DEVICE, sysfs: Path = Path("/sys"), run: Path = RUN) -> None:
-        self._device = device
+        self._configured = device
+        self._ipmi = sysfs / "module/ipmi_watchdog/parameters"
         self._sysfs = sysfs
         self._armed = run / "watchdog-armed"
         """A marker file that exists while totemd has the watchdog armed.
@@ -36,14 +37,26 @@ class Watchdog:
         self._descriptor: int | None = None
         self._timeout_s = 0
 
+    @property
+    def _device(self) -> Path:
+        # The IPMI driver predates the kernel's watchdog framework: it has no numbered device, and no class in sysfs.
+        if self._configured.name == DEVICE.name and not self._configured.exists() and self._ipmi.exists():
+            return self._configured.with_name("watchdog")
+        return self._configured
+
     def problem(self) -> str:
         """Check the watchdog device without opening it. Return the reason why it is unusable, or "" if it is usable."""
         if not self._device.exists():
             return f"there is no watchdog device {self._device}: load the driver for the host's watchdog"
         name = self._device.resolve().name
         attributes = self._sysfs / "class/watchdog" / ("watchdog0" if name == "watchdog" else name)
+        if name == "watchdog" and not attributes.exists():
+            attributes = self._ipmi
+            with suppress(OSError):
+                if (attributes / "action").read_text().strip() == "none":
+                    return f"the watchdog {self._device} would not reset the host: load its driver with action=reset"
         with suppress(OSError):
-            if (attributes / "nowayout").read_text().strip() == "1":
+            if (attributes / "nowayout").read_text().strip() in ("1", "Y"):
                 return f"the watchdog {self._device} cannot be disarmed: load its driver with nowayout=0"
             if (attributes / "state").read_text().strip() == "active" and not self._armed.exists():
                 return self._in_use()
@@ -82,8 +95,9 @@ class Watchdog:
         return ""
 
     def _set_timeout(self, descriptor: int, timeout_s: int) -> None:
-        (options,) = _INFO.unpack(fcntl.ioctl(descriptor, WDIOC_GETSUPPORT, bytes(_INFO.size)))
-        if not options & WDIOF_MAGICCLOSE:
+        options, identity = _INFO.unpack(fcntl.ioctl(descriptor, WDIOC_GETSUPPORT, bytes(_INFO.size)))
+        # The IPMI driver has magic close, but does not advertise it.
+        if not options & WDIOF_MAGICCLOSE and identity.rstrip(b"\0") != b"IPMI":
             raise OSError("the watchdog lacks the magic close feature, so a crash of totemd-services would disarm it")
         (granted_s,) = _SECONDS.unpack(fcntl.ioctl(descriptor, WDIOC_SETTIMEOUT, _SECONDS.pack(timeout_s)))
         if granted_s > timeout_s:

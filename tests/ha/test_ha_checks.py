@@ -1,0 +1,142 @@
+"""Health checks of services, against servers on loopback and real commands."""
+
+import socket
+import ssl
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import psutil
+import pytest
+import trio
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from totemd.ha.core.model import Supervision
+from totemd.ha.runner import checks
+
+pytestmark = pytest.mark.trio
+
+
+async def check(url="", command="", timeout_s=60):
+    supervision = Supervision(check_command=command, check_timeout_s=timeout_s)
+    return await checks.check(url, supervision, {"TOTEMD_SERVICE": "web"})
+
+
+@pytest.fixture
+def tls(tmp_path):
+    """A server's context with a certificate that is self-signed, expired and for another name."""
+    key, name = Ed25519PrivateKey.generate(), x509.Name.from_rfc4514_string("CN=www.example.org")
+    dates = datetime(2020, 1, 1, tzinfo=UTC), datetime(2021, 1, 1, tzinfo=UTC)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *dates).sign(key, None)
+    secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    (tmp_path / "pem").write_bytes(secret + certificate.public_bytes(Encoding.PEM))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "pem")
+    return context
+
+
+async def serve(nursery, reply, tls=None):
+    async def answer(stream):
+        stream = trio.SSLStream(stream, tls, server_side=True) if tls else stream
+        requests.append(await stream.receive_some())
+        with suppress(trio.BrokenResourceError):
+            for byte in reply:
+                await stream.send_all(bytes([byte]))
+
+    requests, listeners = [], await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, answer, listeners)
+    return listeners[0].socket.getsockname()[1], requests
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize(
+    ("reply", "cause"),
+    [
+        (b"HTTP/1.1 200", ""),
+        (b"HTTP/1.0 399", ""),
+        (b"HTTP/1.1 400", "HTTP status 400"),
+        (b"SSH-2.0-test", "the reply to the health check is not an HTTP/1.x response"),
+        (b"", "the reply to the health check is not an HTTP/1.x response"),
+    ],
+)
+async def test_an_http_check_reads_the_status(nursery, tls, scheme, reply, cause):
+    port, requests = await serve(nursery, reply, tls if scheme == "https" else None)
+    url = f"{scheme}://127.0.0.1:{port}/up?a=1"
+    assert await check(url) == (cause and f"the check of {url} failed: {cause}")
+    assert requests[0].startswith(b"GET /up?a=1 HTTP/1.1\r\nHost: 127.0.0.1:")
+
+
+async def test_https_sends_a_host_name_but_no_address_as_the_server_name(nursery, tls):
+    names = []
+    tls.sni_callback = lambda _socket, name, _context: names.append(name)
+    port, _ = await serve(nursery, b"HTTP/1.1 200", tls)
+    assert [await check(f"https://{host}:{port}") for host in ("localhost", "127.0.0.1")] == ["", ""]
+    assert names == ["localhost", None]
+
+
+async def test_https_to_a_plain_port_names_tls(nursery):
+    port, _ = await serve(nursery, b"HTTP/1.1 400")
+    assert "TLS error: " in await check(f"https://127.0.0.1:{port}")
+
+
+async def test_checks_of_a_closed_and_of_a_silent_port():
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        place = f"127.0.0.1:{server.getsockname()[1]}"
+        assert (await check(f"tcp://{place}", "true")).endswith("Connection refused")
+        server.listen()
+        assert not await check(f"tcp://{place}")
+        assert "exit status 1" in await check(f"tcp://{place}", "false")
+        for scheme in ("http", "https"):
+            assert "no reply within" in await check(f"{scheme}://{place}/", timeout_s=0.05)
+
+
+@pytest.mark.parametrize(
+    ("command", "cause"),
+    [
+        ('[ "$TOTEMD_SERVICE,$NOTIFY_SOCKET,$PWD" = web,,/ ]', ""),
+        ("cat", ""),
+        ("exit 3", "exit status 3"),
+        ("-no-such-program", "exit status 127"),
+        ("kill -9 $$", "killed by signal 9"),
+        ("a\0b", "cannot run it: embedded null byte"),
+    ],
+)
+async def test_a_command_passes_only_with_status_zero(monkeypatch, tmp_path, command, cause):
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+    assert await check(command=command) == (cause and f"the check command failed: {cause}")
+
+
+@pytest.mark.parametrize("size", [0, 65_536, 1_000_000])
+async def test_the_end_of_the_output_goes_only_to_the_log(capsys, size):
+    command = rf"yes | head -c {size}; printf '\377secret{size}' >&2; exit 1"
+    assert await check(command=command) == "the check command failed: exit status 1"
+    (line,) = capsys.readouterr().err.splitlines()
+    assert f"secret{size}" in line
+    assert len(line) < 2 * checks.OUTPUT_MAX
+
+
+@pytest.mark.parametrize("ending", ["exit", "timeout", "cancellation"])
+async def test_no_child_outlives_a_check(tmp_path, mock_clock, ending):
+    async def checking():
+        results.append(await check(command=f"sleep 50 & echo $! >{file}; {'exit' if ending == 'exit' else 'yes'}"))
+
+    results, file, mock_clock.rate = [], tmp_path / "pid", 1
+    file.touch()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(checking)
+        with trio.fail_after(30):
+            while not file.read_text():
+                await trio.sleep(0.01)
+        if ending == "cancellation":
+            nursery.cancel_scope.cancel()
+        for _ in range(1000 if ending == "timeout" else 0):
+            if not results:
+                mock_clock.jump(60)
+                await trio.sleep(0.01)
+    late = "the check command failed: it did not end within 60 s"
+    assert results == {"exit": [""], "timeout": [late], "cancellation": []}[ending]
+    with trio.fail_after(20), suppress(psutil.NoSuchProcess):
+        while psutil.Process(int(file.read_text())).status() != psutil.STATUS_ZOMBIE:
+            await trio.sleep(0.01)

@@ -1,0 +1,22 @@
+"""The lifetimes of floating addresses. tests/integration/network has the tests against the kernel."""
+
+from math import inf
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.ha.runner.floating import EXPIRY_DELAY_S, FOREVER, Lifetime
+
+
+@given(st.lists(st.tuples(st.floats(0, 0.2), st.floats(-1, 8) | st.just(inf), st.integers(1, 30))))
+def test_an_address_expires_by_its_deadline_but_never_between_two_steps(phases):
+    now, lifetime = 0.0, Lifetime()
+    for step_s, left_s, steps in phases:
+        deadline = now + left_s
+        for _ in range(steps):
+            now += step_s
+            if now >= lifetime.due or not lifetime.fits(deadline, now):
+                lifetime.renew(deadline, now)
+                expiry = now + lifetime.seconds
+            assert now + 0.6 < expiry <= max(now + 1, deadline - EXPIRY_DELAY_S) + 1e-6
+            assert (expiry >= FOREVER) == (deadline == inf)
