@@ -1,106 +1,18 @@
-"""The parts of the service runner that need no systemd: checks, address lifetimes, drop-ins and trusted files."""
+"""The parts of the service runner that need no systemd: trusted files, escapes, and killing through cgroups."""
 
-import socket
-from contextlib import suppress
-from math import inf
+import os
+import subprocess
 
 import pytest
-import trio
-from hypothesis import given
-from hypothesis import strategies as st
+from unit_models import make_unit
 
 from totemd.client.files import FileEntry
-from totemd.ha import host_files
-from totemd.ha.runner import addresses, checks
-from totemd.ha.runner.systemd import Batched
+from totemd.ha.runner import cgroups, escapes
+from totemd.ha.runner.units import mount_point
 from totemd.ha.trust import root_only
-
-
-@pytest.mark.trio
-@pytest.mark.parametrize(
-    ("reply", "cause"),
-    [
-        (b"HTTP/1.1 200", ""),
-        (b"HTTP/1.0 399", ""),
-        (b"HTTP/1.1 400", "HTTP status 400"),
-        (b"SSH-2.0-test", "the reply to the health check is not an HTTP/1.x response"),
-        (b"", "the reply to the health check is not an HTTP/1.x response"),
-    ],
-)
-async def test_an_http_check_reads_the_status(nursery, monkeypatch, reply, cause):
-    async def serve(stream):
-        assert (await stream.receive_some()).startswith(b"GET /up?a=1 HTTP/1.1\r\nHost: 127.0.0.1:")
-        for byte in reply:
-            await stream.send_all(bytes([byte]))
-
-    monkeypatch.setattr(checks, "TIMEOUT_S", 60)
-    listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    nursery.start_soon(trio.serve_listeners, serve, listeners)
-    url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}/up?a=1"
-    assert await checks.check(url) == (cause and f"the check of {url} failed: {cause}")
-
-
-@pytest.mark.trio
-async def test_checks_of_a_closed_and_of_a_silent_port(monkeypatch):
-    monkeypatch.setattr(checks, "TIMEOUT_S", 60)
-    with socket.socket() as server:
-        server.bind(("127.0.0.1", 0))
-        place = f"127.0.0.1:{server.getsockname()[1]}"
-        assert (await checks.check(f"tcp://{place}")).endswith("Connection refused")
-        server.listen()
-        assert not await checks.check(f"tcp://{place}")
-        monkeypatch.setattr(checks, "TIMEOUT_S", 0.05)
-        assert "no reply within" in await checks.check(f"http://{place}/")
-
-
-@given(st.lists(st.tuples(st.floats(0, 0.2), st.floats(-1, 8) | st.just(inf), st.integers(1, 30))))
-def test_an_address_expires_by_its_deadline_but_never_between_two_steps(tmp_path_factory, phases):
-    now, expiries = 0.0, []
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(addresses, "RUN", tmp_path_factory.mktemp("run"))
-        patch.setattr(addresses, "ANNOUNCE_AFTER_S", ())
-        patch.setattr(addresses, "interface_addresses", lambda: [(2, bytes([192, 0, 2, 1]), 24)])
-        patch.setattr(addresses, "add_address", lambda *given, route: expiries.append(now + given[-1]))
-        address = addresses.FloatingAddress("192.0.2.10/24", "")
-        address.add(5, now)
-        for step_s, left_s, steps in phases:
-            deadline = now + left_s
-            for _ in range(steps):
-                now += step_s
-                address.maintain(deadline, now)
-                assert now + 0.6 < expiries[-1] <= max(now + 1, deadline - addresses.EXPIRY_DELAY_S) + 1e-6
-                assert (expiries[-1] >= addresses.FOREVER) == (deadline == inf)
-
-
-@pytest.mark.parametrize(
-    ("text", "interface", "message"),
-    [
-        ("192.0.2.1/24", "", "one of the host's own addresses"),
-        ("198.51.100.1/24", "", "no network interface is in the subnet"),
-        ("2001:db8::1/64", "", "no network interface is in the subnet"),
-        ("192.0.2.10/24", "missing7", "there is no network interface missing7"),
-    ],
-)
-def test_an_unusable_address_is_reported_and_never_removed(tmp_path, monkeypatch, text, interface, message):
-    monkeypatch.setattr(addresses, "RUN", tmp_path)
-    monkeypatch.setattr(addresses, "interface_addresses", lambda: [(2, bytes([192, 0, 2, 1]), 24)])
-    monkeypatch.setattr(addresses, "remove_address", lambda *_: pytest.fail("removed a foreign address"))
-    address = addresses.FloatingAddress(text, interface)
-    assert message in address.problem()
-    assert not address.remains()
-    address.remove()
-
-
-def test_only_stale_drop_ins_are_removed(tmp_path, monkeypatch):
-    monkeypatch.setattr(host_files, "UNITS", tmp_path)
-    for name in ("web", "web2", "db"):
-        assert host_files.install_drop_ins(name, [f"{name}.service"])
-        assert not host_files.install_drop_ins(name, [f"{name}.service"])
-    (tmp_path / "db.service.d/override.conf").touch()
-    assert host_files.remove_drop_ins(["db.service"], ["web"])
-    assert {path.parent.stem for path in host_files.drop_ins()} == {"db.service", "web.service"}
-    assert host_files.remove_drop_ins()
-    assert {path.name for path in tmp_path.rglob("*")} == {"db.service.d", "override.conf"}
+from totemd_lab.booted import _unified_hierarchy
+from totemd_lab.requirements import require
+from totemd_lab.ring import wait_until
 
 
 @pytest.mark.parametrize("rights", [(0o775, "root"), (0o757, "root"), (0o755, "alice")])
@@ -113,21 +25,60 @@ def test_nothing_at_or_below_an_entry_that_others_can_write_is_trusted(rights, e
     assert [entry.path for entry in root_only(entries)] == trusted.split()
 
 
-@pytest.mark.trio
-async def test_queries_are_merged_but_share_neither_old_results_nor_errors(nursery, autojump_clock):
-    async def query(units):
-        await trio.sleep(1)
-        if "bad" in units:
-            raise OSError
-        return "".join(sorted(units))
+@pytest.mark.parametrize(
+    ("name", "path"),
+    [("srv-shop.mount", "/srv/shop"), (r"a\x2db-c\x20d.mount", "/a-b/c d"), (r"mnt-\xc3\xa4.mount", "/mnt/ä")],
+)
+def test_a_mount_units_name_gives_its_path(name, path):
+    assert mount_point(name) == path
 
-    async def ask(unit, delay_s):
-        await trio.sleep(delay_s)
-        with suppress(OSError):
-            results[unit] = await batched([unit])
 
-    batched, results = Batched(nursery, query), {}
-    async with trio.open_nursery() as callers:
-        for unit, delay_s in {"a": 0, "b": 0, "c": 0.3, "d": 0.6, "bad": 5, "e": 5}.items():
-            callers.start_soon(ask, unit, delay_s)
-    assert results == {"a": "ab", "b": "ab", "c": "cd", "d": "cd", "e": "e"}
+@pytest.mark.parametrize("form", ["direct", "shell", "script"])
+@pytest.mark.parametrize(
+    ("command", "tool"),
+    [
+        ("/usr/bin/docker run --rm --name web nginx", "docker"),
+        ("docker compose -f /srv/app.yml up", "docker"),
+        ("/usr/bin/podman run --cgroups=no-conmon nginx", "podman"),
+        ("virsh -c qemu:///system start guest", "virsh"),
+        ("systemd-run --scope sleep 1000", "systemd-run"),
+        ("systemd-nspawn -D /srv/guest", "systemd-nspawn"),
+        ("systemd-nspawn --keep-unit -D /srv/guest", ""),
+        ("/usr/bin/podman run --cgroups=split nginx", ""),
+        ("/usr/bin/docker-registry serve /etc/docker/registry/config.yml", ""),
+        ("/usr/bin/pg_ctlcluster --skip-systemctl-redirect 15-main start", ""),
+        ("systemctl set-environment A=1; mariadbd start", ""),
+    ],
+)
+def test_commands_that_hand_their_payload_over_are_recognized(tmp_path, form, command, tool):
+    script = tmp_path / "launch"
+    script.write_text(f"#!/bin/sh\n# formerly: docker run x\nexec {command}\n")
+    words = {"direct": command.split(), "shell": ["/bin/sh", "-c", command], "script": [str(script)]}[form]
+    unit = make_unit("app.service", ExecStart=[(words[0], words)])
+    assert escapes.predict(unit) == (tool and f"it is started with {tool}")
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("kill", [cgroups.kill, cgroups.kill_each], ids=["cgroup.kill", "fallback"])
+def test_a_kill_reaches_forking_processes_in_nested_cgroups_and_no_others(request, monkeypatch, kill):
+    require(request.node)
+    top = _unified_hierarchy() / f"totemd-lab-{os.getpid()}-kill"
+    monkeypatch.setattr(cgroups, "root", lambda: str(top))
+    places = ["a.slice/a-b.slice/job@1.service/inner", "a.slice/_cpu.service", "a.slice/job.service"]
+    victims, processes = ["job@.service", "cpu.service"], []
+    try:
+        for place in places:
+            (top / place).mkdir(parents=True)
+            script = f"echo 0 >{top / place}/cgroup.procs; for i in $(seq 200); do setsid sleep 60 & done; wait"
+            processes.append(subprocess.Popen(["sh", "-c", script]))
+        assert wait_until(lambda: len(list(cgroups.populated([*victims, "job.service"]))) == 3, 20, 0.001)
+        for cgroup in cgroups.find(victims):
+            kill(cgroup)
+        assert wait_until(lambda: list(cgroups.populated([*victims, "job.service"])) == ["job.service"], 20)
+    finally:
+        cgroups.kill(str(top))
+        for process in processes:
+            process.wait(70)
+        wait_until(lambda: "populated 0" in (top / "cgroup.events").read_text(), 20)
+        for directory, _, _ in os.walk(top, topdown=False):
+            os.rmdir(directory)

@@ -4,6 +4,7 @@ The daemon runs as totemd.service, or as corosync.service after `totemctl replac
 maintains the replica of the shared files, and totemd-services.service runs the highly available services.
 """
 
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -94,6 +95,10 @@ def has_runner(socket: str | None) -> bool:
 
 def stop_runner() -> bool:
     """Stop totemd-services, which first moves its highly available services to other nodes. Return True on success."""
+    from totemd.ha.host_files import LEAVE_REASON
+
+    with suppress(OSError):
+        LEAVE_REASON.write_text("the node is shutting down")
     return has_systemd() and systemctl("--no-ask-password", "stop", RUNNER_TRIGGER, RUNNER_UNIT).returncode == 0
 
 
@@ -102,10 +107,13 @@ def release_managed_units() -> None:
 
     This stops totemd-services and removes the drop-in files that control those units. May raise OSError.
     """
-    from totemd.ha.host_files import remove_drop_ins
+    from totemd.ha.host_files import read_guards, remove_guard
 
     stop_runner()
-    if remove_drop_ins() and has_systemd():
+    guarded = read_guards()
+    for unit in guarded:
+        remove_guard(unit)
+    if guarded and has_systemd():
         systemctl("daemon-reload")
 
 

@@ -1,43 +1,51 @@
-"""The local files through which systemd enforces the decisions of totemd-services, even if that process has died.
+"""The local files that enforce the decisions of totemd-services, even if that process has died.
 
-/etc/systemd/system/UNIT.d/zz-totemd-service.conf   lets the unit start only while NAME.owner exists
+/etc/systemd/system/UNIT.d/zz-totemd-service.conf   the guard: lets the unit start only while NAME.owner exists
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
-/run/totemd-services/NAME.resources                 what was started, in case the definition has changed since
-/run/totemd-services/NAME.kill                      kills the service; systemd runs it when totemd-services exits
-/run/totemd-services/NAME.kill.frozen               maintenance mode: systemd skips that script
+/run/totemd-services/NAME.resources                 what may be active, and is killed if the runner dies
+/run/totemd-services/NAME.kill.frozen               the service has no deadline, and so outlives the runner
 /run/totemd-services/IP.address                     totemd-services added this address, and so may remove it
 """
 
-import shlex
-from collections.abc import Collection, Sequence
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 RUN: Final = Path("/run/totemd-services")
+LEAVE_REASON: Final = RUN / "leave-reason"
+"""Whoever stops the runner may say why here, in a clause that follows "because"."""
+RESTART_SOCKET: Final = RUN / "restart.sock"
+"""A connection announces a restart of the daemon. The runner closes it when its services can outlast that."""
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-totemd-service.conf"
 """The file name of totemd's systemd drop-in. It sorts after override.conf, and so takes precedence over it."""
 
-_KILL_ALL_BUT_STOP_COMMAND: Final = """\
-kill_all_but_stop_command() {
-    systemctl show --property=SubState,ControlPID,ControlGroup "$1" | sort | cut -d= -f2- | {
-        read -r cgroup; read -r control; read -r state
-        case $state:$cgroup in
-        stop:/?* | stop-post:/?* | unmounting:/?*)
-            # Each command of a unit has its own session.
-            find "/sys/fs/cgroup$cgroup" "/sys/fs/cgroup/systemd$cgroup" -name cgroup.procs -exec cat {} + |
-                xargs -r ps -o pid=,sid= | while read -r pid session; do
-                [ "$session" = "$control" ] || kill -KILL "$pid"
-            done ;;
-        *) systemctl kill --signal=KILL "$1" ;;
-        esac
-    }
-}"""
+_HEADING: Final = "# The cluster decides where this unit runs: totemctl service status "
 
 
-def update(path: Path, text: str) -> bool:
+class ServiceFiles:
+    """The paths of one service's files in /run."""
+
+    def __init__(self, name: str) -> None:
+        self.owner = RUN / f"{name}.owner"
+        self.environment = RUN / f"{name}.env"
+        self.resources = RUN / f"{name}.resources"
+        self.frozen = RUN / f"{name}.kill.frozen"
+
+    def remove(self) -> None:
+        """Delete them all, and the kill script that release 0.2.0 may have left."""
+        for file in (self.owner, self.environment, self.resources, self.frozen, self.frozen.with_suffix("")):
+            file.unlink(missing_ok=True)
+
+
+def active_services() -> list[str]:
+    """Return the services that may be active on this host."""
+    return [path.stem for path in RUN.glob("*.resources")]
+
+
+def update(path: Path, text: str, *, durably: bool = False) -> bool:
     """Replace a file atomically unless it already contains `text`. Return whether it has changed."""
     with suppress(FileNotFoundError):
         if path.read_text(errors="replace") == text:
@@ -45,28 +53,42 @@ def update(path: Path, text: str) -> bool:
     path.parent.mkdir(exist_ok=True)
     new = path.with_name(f".{path.name}.new")
     new.write_text(text)
+    if durably:
+        _sync(new)
     new.replace(path)
+    if durably:
+        _sync(path.parent)
+        _sync(path.parent.parent)
     return True
 
 
-def install_drop_ins(name: str, units: Sequence[str]) -> bool:
-    """Install systemd drop-ins that let `units` start only while this node owns service `name`.
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
-    Returns whether systemd must reload.
+
+def guard_path(unit: str) -> Path:
+    """Return the path of a unit's or template's drop-in."""
+    return UNITS / f"{unit}.d" / DROP_IN
+
+
+def guard_text(name: str, unit: str, *, watched: bool, after: str = "") -> str:
+    """Return the drop-in that lets `unit` start only while this node owns service `name`.
+
+    The runner, instead of systemd, restarts a unit that is `watched`.
     """
-    changed = False
-    for previous, unit in zip(("", *units), units, strict=False):
-        text = f"{_heading(name)}[Unit]\nConditionPathExists={RUN}/{name}.owner\nStartLimitIntervalSec=0\n"
-        if unit.endswith(".service"):
-            # After= keeps the order at a host shutdown. For unit types that start before basic.target it makes a cycle.
-            text += f"After={previous}\n\n[Service]\nEnvironmentFile=-{RUN}/{name}.env\n"
-            text += "Restart=no\nRestartForceExitStatus=\n"
-        changed |= update(UNITS / f"{unit}.d" / DROP_IN, text)
-    return changed
-
-
-def _heading(name: str) -> str:
-    return f"# The cluster decides where this unit runs: totemctl service status {name}\n"
+    text = f"{_HEADING}{name}\n[Unit]\nConditionPathExists={RUN}/{name}.owner\n"
+    if watched:
+        text += "StartLimitIntervalSec=0\n"
+    if unit.endswith(".service"):
+        # After= keeps the order at a host shutdown. For unit types that start before basic.target it makes a cycle.
+        text += f"After={after}\n\n[Service]\nEnvironmentFile=-{RUN}/{name}.env\n"
+        # An automatic restart may skip the condition, so it must not follow the kill at a deadline.
+        text += "Restart=no\nRestartForceExitStatus=\n" if watched else "RestartPreventExitStatus=SIGKILL\n"
+    return text
 
 
 def drop_ins() -> list[Path]:
@@ -74,35 +96,18 @@ def drop_ins() -> list[Path]:
     return list(UNITS.glob(f"*.d/{DROP_IN}"))
 
 
-def remove_drop_ins(keep_units: Collection[str] = (), keep_services: Collection[str] = ()) -> bool:
-    """Remove totemd's systemd drop-ins, except those of `keep_units` and `keep_services`.
-
-    Return whether `systemctl daemon-reload` is needed.
-    """
-    changed, headings = False, tuple(map(_heading, keep_services))
-    for path in drop_ins():
-        if path.parent.stem not in keep_units and not path.read_text(errors="replace").startswith(headings):
-            path.unlink()
-            changed = True
-            with suppress(OSError):
-                path.parent.rmdir()
-    return changed
+def read_guards() -> dict[str, str]:
+    """Return the text of each installed drop-in, by unit."""
+    return {path.parent.stem: path.read_text(errors="replace") for path in drop_ins()}
 
 
-def kill_script(name: str, units: Sequence[str], need_stop_command: Collection[str], ips: Sequence[str]) -> str:
-    """Return a shell script that immediately kills a service's systemd `units` and removes its IP addresses.
+def guarded_service(text: str) -> str:
+    """Return the name of the service that a drop-in was written for."""
+    return text.partition("\n")[0].removeprefix(_HEADING)
 
-    `need_stop_command` lists the units that killing alone does not stop, such as mounts. If systemd is already stopping
-    such a unit, its stop command is allowed to finish.
-    """
-    # The script is written in shell because Python would take too long to start.
-    lines = [_KILL_ALL_BUT_STOP_COMMAND, "unset NOTIFY_SOCKET", "exec 2>/dev/null", f"rm -f {RUN}/{name}.owner"]
-    lines += (f"[ ! -e {RUN}/{ip}.address ] || ip address flush to {ip} &" for ip in ips)
-    lines += (f"kill_all_but_stop_command {shlex.quote(unit)} &" for unit in need_stop_command)
-    if others := [unit for unit in units if unit not in need_stop_command]:
-        lines.append(f"systemctl kill --signal=KILL {shlex.join(others)}")
-    lines.append("wait")
-    if listed := shlex.join(reversed(units)):
-        # A unit that was starting may have launched its main process since the first signal.
-        lines += f"systemctl stop --no-block {listed}", f"systemctl kill --signal=KILL --kill-who=main {listed}"
-    return "\n".join([*lines, ""])
+
+def remove_guard(unit: str) -> None:
+    """Delete a unit's drop-in. systemd must reload afterwards."""
+    guard_path(unit).unlink(missing_ok=True)
+    with suppress(OSError):
+        guard_path(unit).parent.rmdir()

@@ -11,6 +11,7 @@ import mmap
 import os
 import resource
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -19,6 +20,7 @@ O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
 O_PATH: Final[int] = getattr(os, "O_PATH", os.O_RDONLY)
 
 # These numbers are part of the kernel's interface.
+CLOCK_BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", 7)
 MADV_HUGEPAGE: Final[int] = getattr(mmap, "MADV_HUGEPAGE", 14)
 RUSAGE_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", 1)
 RWF_DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 2)

@@ -10,7 +10,7 @@ from totemd_lab.booted import MachineRoom
 from totemd_lab.requirements import require
 from totemd_lab.ring import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.gate]
 
 RUNNER = "totemd-services.service"
 IPV4, IPV6 = MachineRoom.SETTINGS.network.format(100), "fd00:7::100"
@@ -76,7 +76,7 @@ def cluster(request):
         for number, host in enumerate(hosts[:2], 1):
             sh(host, f"ip address add fd00:7::{number}/64 dev eth0 nodad; totemctl files wait --no-mount --timeout 80")
             assert host.property(RUNNER, "ActiveState") == "inactive"
-        assert "srv-data.mount is a mount or has RemainAfterExit=yes" in add(hosts[0])
+        assert "srv-data.mount is a mount" in add(hosts[0])
         yield hosts
 
 

@@ -2,15 +2,19 @@
 
 import argparse
 import os
+import socket
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from totemd.cli.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
 from totemd.cli.service_units import RUNNER_UNIT, release_managed_units, stop_runner, systemctl
 from totemd.errors import OperatorError
+from totemd.ha.host_files import RESTART_SOCKET
+from totemd.ha.runner.deadman import Deadman, kill_services
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
 from totemd.host.service_manager import notify_service_manager
 
@@ -25,9 +29,14 @@ systemd starts totemd-services as soon as a service is defined. Manage services 
 
 Exit status: 0 success, 1 error, 64 usage error"""
 
+HOLD_TIMEOUT_S: Final = 10.0
+"""Shorter than the stop timeout of the daemon's unit."""
+
 _COMMANDS: Final = {
     "run": "run this node's services (for use by systemd only)",
     "stop": "move services to other nodes, and stop totemd-services until totemd starts again",
+    "hold": "let services outlast a restart of totemd that is about to begin (for use by systemd only)",
+    "kill": "kill the services that a dead totemd-services has left (for use by systemd only)",
     "cleanup": "stop totemd-services, and allow the units that it managed to be started by hand",
 }
 
@@ -61,6 +70,12 @@ def main() -> int:
         elif arguments.command == "stop":
             threading.Thread(target=_extend_stop_timeout, daemon=True).start()
             stop_runner()
+        elif arguments.command == "hold":
+            _announce_restart()
+        elif arguments.command == "kill":
+            if "SERVICE_RESULT" not in os.environ:
+                raise OperatorError("only systemd runs this command; to stop a service, use: totemctl service stop")
+            kill_services()
         else:
             release_managed_units()
     except WrongUsage as error:
@@ -76,11 +91,20 @@ def _run(device: Path) -> None:
     # The unit ends the services if the runner dies, and ensures that a host has only one runner.
     if systemctl("show", "--value", "--property=MainPID", RUNNER_UNIT).stdout.strip() != str(os.getpid()):
         raise OperatorError(f"this command works only under systemd's supervision; use: systemctl start {RUNNER_UNIT}")
+    deadman = Deadman()
     import trio
 
     from totemd.ha.runner.process import serve
 
-    trio.run(serve, Watchdog(device))
+    trio.run(serve, Watchdog(device), deadman)
+
+
+def _announce_restart() -> None:
+    # A runner of release 0.2.0 has no such socket.
+    with socket.socket(socket.AF_UNIX) as runner, suppress(FileNotFoundError, ConnectionError, TimeoutError):
+        runner.settimeout(HOLD_TIMEOUT_S)
+        runner.connect(str(RESTART_SOCKET))
+        runner.recv(1)
 
 
 def _extend_stop_timeout() -> None:

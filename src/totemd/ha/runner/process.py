@@ -21,38 +21,35 @@ from totemd.client.errors import TotemdClientError
 from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
 from totemd.ha import host_files
-from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Resources, Snapshot
+from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition
 from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.runner import Runner
+from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.flag import FLAG
-from totemd.ha.runner.systemd import Systemd
+from totemd.ha.runner import review
+from totemd.ha.runner.addresses import Network
+from totemd.ha.runner.deadman import Deadman
+from totemd.ha.runner.footprint import Footprint, Killer
+from totemd.ha.runner.inquiries import Inquiries
+from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.watchdog import Watchdog
-from totemd.ha.runner.workload import SystemdWorkload
+from totemd.ha.runner.workload import Facilities, SystemdWorkload
 from totemd.ha.trust import root_only
 from totemd.host.service_manager import notify_service_manager, one_line
+from totemd.record import replace
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
 """A random id of this host. /etc/machine-id would not do: hosts that were cloned from one image often share it."""
 
 POLL_TIMEOUT_S: Final = 5.0
-WITHDRAW_S: Final = 1.0
 CONNECT_RETRY_S: Final = 0.5
 RELEASE_S: Final = 5.0
 """How long an exiting runner tries to record that its services have stopped."""
 NOTE_TIMEOUT_S: Final = 2.0
-HANG_S: Final = 30.0
-"""The systemd watchdog timeout of totemd-services, in seconds. A process that hangs this long is restarted.
-
-If a running service must be stopped by a certain time, that time is used instead.
-"""
-TIMER_SLACK_S: Final = 0.25
-"""The accuracy of systemd's WatchdogSec= timer, which can fire this many seconds late."""
-STEP_GAP_S: Final = 0.4
-"""The seconds that the main loop is allowed between two resets of systemd's watchdog when time is short.
-
-The watchdog can fire late, so its timeout is shortened to compensate, but never to less than this value.
-"""
+REASON_TIMEOUT_S: Final = 0.5
+HOLD_POLL_S: Final = 0.02
+HOLD_MAX_S: Final = 8.0
 LOG_REPEAT_S: Final = 60.0
 
 _EVENTS: Final = {
@@ -67,20 +64,7 @@ def _log(text: str) -> None:
     print(printable(text), file=sys.stderr, flush=True)
 
 
-def _set_kill_timer(left_s: float) -> None:
-    """Arm or reset the watchdog timer that kills this totemd-services process in `left_s` seconds.
-
-    The timer fires only if the process fails to reset it in time, as in a hang. systemd then kills this node's highly
-    available services too, so that another node can safely take them over.
-    """
-    left_s = max(left_s, 0.001)
-    timeout_s = max(left_s - TIMER_SLACK_S, min(left_s, STEP_GAP_S))
-    notify_service_manager(f"WATCHDOG_USEC={int(timeout_s * 1e6)}", "WATCHDOG=1", wait_s=0)
-    # systemd cancels its watchdog when it begins to stop the runner. The default action of SIGALRM covers that.
-    signal.setitimer(signal.ITIMER_REAL, left_s + TIMER_SLACK_S / 2)
-
-
-async def serve(watchdog: Watchdog) -> None:
+async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
     """Run this node's highly available services.
 
     Return when the cluster has no services left, or when this node has given up its services after a SIGTERM.
@@ -89,21 +73,30 @@ async def serve(watchdog: Watchdog) -> None:
         with HOST_ID.open("w") as file:
             print(os.urandom(16).hex(), file=file, flush=True)
             os.fsync(file)
+    host_files.LEAVE_REASON.unlink(missing_ok=True)
     notify_service_manager("READY=1", "STATUS=waiting for totemd")
-    me = Contender(os.urandom(8).hex(), await _wait_for_nodeid(), HOST_ID.read_text().strip())
+    me = Contender(os.urandom(8).hex(), await _wait_for_nodeid(deadman), HOST_ID.read_text().strip())
     # History notes have their own nursery, so that the last ones are still sent.
     async with trio.open_nursery() as notes, trio.open_nursery() as tasks:
-        await RunnerProcess(me, watchdog, tasks, notes).run()
+        await RunnerProcess(me, watchdog, deadman, tasks, notes).run()
         tasks.cancel_scope.cancel()
 
 
-async def _wait_for_nodeid() -> int:
+async def _wait_for_nodeid(deadman: Deadman) -> int:
     while True:
-        _set_kill_timer(HANG_S)
+        deadman.set(inf)
         with suppress(TotemdClientError):
             async with open_client(name="services") as client:
                 return client.welcome.nodeid
         await trio.sleep(CONNECT_RETRY_S)
+
+
+def _boot_id() -> str:
+    """Return an id that changes when this host boots. The kernel's would stay the same in a container."""
+    file = host_files.RUN / "boot-id"
+    if not file.exists():
+        host_files.update(file, os.urandom(8).hex())
+    return file.read_text()
 
 
 class RunnerProcess:
@@ -113,82 +106,80 @@ class RunnerProcess:
     implementing `totemd.ha.core.ports.Host`.
     """
 
-    def __init__(self, me: Contender, watchdog: Watchdog, tasks: trio.Nursery, notes: trio.Nursery) -> None:
+    def __init__(
+        self, me: Contender, watchdog: Watchdog, deadman: Deadman, tasks: trio.Nursery, notes: trio.Nursery
+    ) -> None:
         self._me = me
         self._watchdog = watchdog
         self._tasks = tasks
         self._notes = notes
         self._note_order = trio.Lock()
-        self._runner = Runner(me, self)
-        self._systemd = Systemd(tasks)
+        self._deadman = deadman
+        self._runner = Runner(me, self, _boot_id())
+        self._inventory = Inventory(self._wake, self._log_rate_limited)
+        self._network = Network()
+        self._inquiries = Inquiries(DEFAULT_SOCKET, me.nodeid, self._assess, self._wake, self._log_rate_limited)
+        self._killer = Killer()
+        self._to_kill: list[Footprint] = []
+        self._facilities = Facilities(
+            self._inventory,
+            self._network,
+            watchdog,
+            self._kill,
+            self._killer.is_busy,
+            self._workload_changed,
+            self._inquiries.publish_log,
+        )
         self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only)
         self._workloads: dict[str, SystemdWorkload] = {}
         self._snapshot: Snapshot | None = None
         self._members: tuple[int, ...] = ()
-        self._polling = trio.CancelScope()
         self._due = trio.Event()
         self._leaving = False
         self._idle_since = inf
-        self._swept: object = None
+        self._has_news = True
         self._status = ""
         self._complaints: dict[str, float] = {}
 
     async def run(self) -> None:
         """Run the main loop: call `Runner.step` after each event or timer, until the process may exit."""
-        for task in (self._files.run, self._poll, self._wait_for_signal):
+        for part in (self._files, self._inventory, self._network, self._inquiries):
+            self._tasks.start_soon(part.run)
+        for task in (self._poll, self._wait_for_signal, self._serve_restart_notices):
             self._tasks.start_soon(task)
         while True:
             self._due = trio.Event()
             next_at = self._runner.step(clock())
-            self._workloads = {name: one for name, one in self._workloads.items() if not one.closed}
-            deadline = min((one.deadline for one in self._workloads.values()), default=inf)
+            if self._to_kill:
+                self._killer.kill(self._to_kill)
+                self._to_kill = []
             # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
-            _set_kill_timer(HANG_S if deadline == inf else deadline - clock())
-            self._remove_stale_drop_ins()
-            self._show_status()
+            self._deadman.set(min([one.deadline for one in self._workloads.values()], default=inf))
+            if self._has_news or len(self._workloads) != len(self._runner.services):
+                self._has_news = False
+                self._workloads = {name: one for name, one in self._workloads.items() if not one.closed}
+                self._show_status()
             if self._may_exit(clock()):
                 break
             with trio.move_on_after(max(0, next_at - clock())):
                 await self._due.wait()
         if all(one.stopped for one in self._runner.services.values() if one.ownership.watchdog_s):
             self._watchdog.disarm()
-        if not self._leaving:
-            await self._reload()
 
     def _wake(self) -> None:
         self._due.set()
 
     def _may_exit(self, now: float) -> bool:
         if not self._leaving:
+            if self._workloads or self._inquiries.busy or not self._inventory.is_settled:
+                return False
             # While the flag or a drop-in exists, totemd-services.path would start the runner again.
-            return not (self._workloads or Path(DEFAULT_SOCKET).with_name(FLAG).exists() or host_files.drop_ins())
+            return not (Path(DEFAULT_SOCKET).with_name(FLAG).exists() or host_files.drop_ins())
         if any(one.condition is Condition.STOPPING for one in self._workloads.values()):
             self._idle_since = inf
             return False
         self._idle_since = min(self._idle_since, now)
         return not self._runner.owned(now) or now >= self._idle_since + RELEASE_S
-
-    def _remove_stale_drop_ins(self) -> None:
-        if self._snapshot is None:
-            return
-        units = {unit for one in self._workloads.values() for unit in one.resources.units}
-        # A service with an invalid definition may still be running on another node.
-        unreadable = {path.removeprefix(f"{DEFINITIONS}/") for path in self._snapshot.invalid}
-        if self._swept != (units, unreadable):
-            try:
-                if host_files.remove_drop_ins(units, unreadable):
-                    self._tasks.start_soon(self._reload)
-                self._swept = units, unreadable
-            except OSError as error:
-                self._log_rate_limited(
-                    f"cannot remove the systemd drop-in of a unit that is no longer managed: {error}"
-                )
-
-    async def _reload(self) -> None:
-        try:
-            await self._systemd.reload()
-        except OSError as error:
-            self._log_rate_limited(error)
 
     def _show_status(self) -> None:
         states = ", ".join(f"{name} {one.condition.value}" for name, one in self._workloads.items())
@@ -212,15 +203,64 @@ class RunnerProcess:
     async def _wait_for_signal(self) -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async for _ in signals:
-                self._leave()
+                self._leave(await self._why_stopped())
 
-    def _leave(self) -> None:
+    async def _why_stopped(self) -> str:
+        with suppress(OSError):
+            return one_line(host_files.LEAVE_REASON.read_text(errors="replace"))
+        with trio.move_on_after(REASON_TIMEOUT_S), suppress(OSError):
+            if await self._inventory.systemd.is_shutting_down():
+                return "the node is shutting down"
+        return "its totemd-services was stopped or restarted"
+
+    def _leave(self, reason: str) -> None:
         self._leaving = True
-        self._runner.leave()
+        self._runner.leave(reason)
         self._wake()
 
+    async def _serve_restart_notices(self) -> None:
+        host_files.RESTART_SOCKET.unlink(missing_ok=True)
+        with trio.socket.socket(trio.socket.AF_UNIX) as listener:
+            await listener.bind(str(host_files.RESTART_SOCKET))
+            host_files.RESTART_SOCKET.chmod(0o600)
+            listener.listen()
+            while True:
+                connection, _ = await listener.accept()
+                with connection, trio.move_on_after(HOLD_MAX_S):
+                    self._runner.expect_restart(clock())
+                    self._wake()
+                    await trio.sleep(HOLD_POLL_S)
+                    while not self._runner.ready_for_restart:
+                        await trio.sleep(HOLD_POLL_S)
+
+    def _workload_changed(self, name: str) -> None:
+        self._has_news = True
+        self._runner.workload_changed(name)
+        self._wake()
+
+    def _kill(self, footprint: Footprint) -> None:
+        self._to_kill.append(footprint)
+        self._wake()
+
+    async def _assess(self, name: str, definition: Definition) -> Assessment:
+        resources, current = definition.resources, self._runner.services.get(name)
+        known = current.definition.resources.addresses if current else ()
+        try:
+            units = await review.assess(self._inventory, name, definition)
+        except OSError as error:
+            units = Assessment(problem=f"cannot examine the units: {error}")
+        addresses = await self._network.assess(resources.addresses, resources.interface, known)
+        watchdog = self._watchdog.problem() if definition.terms.watchdog_s else ""
+        return replace(
+            units,
+            problem=units.problem or addresses.problem or watchdog,
+            objections=units.objections + addresses.objections,
+            warnings=units.warnings + addresses.warnings,
+        )
+
     def _observe(self, files: Mapping[str, tuple[int, bytes]], read_at: float, now: float) -> None:
-        self._snapshot = Snapshot(files)
+        self._has_news |= self._snapshot is None
+        self._snapshot = Snapshot(files, self._snapshot)
         for path, error in self._snapshot.invalid.items():
             if files[path][1]:
                 self._log_rate_limited(f"ignoring the shared file {path}: {error}")
@@ -229,39 +269,37 @@ class RunnerProcess:
                     f"ignoring the shared file {path}: it is empty, or users other than root can change it"
                 )
         self._runner.observe(self._snapshot, read_at, now)
+        self._inventory.set_unreadable({path.removeprefix(f"{DEFINITIONS}/") for path in self._snapshot.invalid})
         self._wake()
 
     async def _poll(self) -> None:
         runner, me = self._runner, self._me.instance
-        while True:
-            with trio.CancelScope() as self._polling:
-                await poll_lease(
-                    None, RUNNERS, me, lambda: runner.poll_s, POLL_TIMEOUT_S, self._polled, self._log_rate_limited
-                )
-            self._polled(LeaseState(), clock(), clock())
-            await trio.sleep(WITHDRAW_S)
+        await poll_lease(
+            None,
+            RUNNERS,
+            me,
+            lambda: runner.poll_s,
+            POLL_TIMEOUT_S,
+            self._polled,
+            self._log_rate_limited,
+            signals=runner.signals,
+        )
 
     def _polled(self, lease: LeaseState, sent_at: float, now: float) -> None:
         if (lease.present or {}).get(self._me.instance, self._me.nodeid) != self._me.nodeid:
             self._log_rate_limited("this host's node id has changed: restarting totemd-services")
-            self._leave()
+            self._leave("its node id has changed")
         if lease.quorate and lease.members != self._members:
             # Neighbours that were in another partition may have missed the earlier announcements.
-            for workload in self._workloads.values():
-                for address in workload.addresses:
-                    address.announce(now)
+            self._network.announce_all()
         self._members = lease.members if lease.quorate else ()
         self._runner.polled(lease, sent_at, now)
         self._wake()
 
     # The interface `Host`
 
-    def workload(self, name: str, resources: Resources) -> SystemdWorkload:
-        def watchdog() -> Watchdog | None:
-            service = self._runner.services.get(name)
-            return self._watchdog if service and service.definition.terms.watchdog_s else None
-
-        self._workloads[name] = SystemdWorkload(name, resources, self._systemd, self._wake, watchdog)
+    def workload(self, name: str, definition: Definition) -> SystemdWorkload:
+        self._workloads[name] = SystemdWorkload(name, definition, self._facilities)
         self._tasks.start_soon(self._workloads[name].run)
         return self._workloads[name]
 
@@ -274,13 +312,6 @@ class RunnerProcess:
 
     def feed_watchdog(self, timeout_s: int) -> str:
         return self._watchdog.feed(timeout_s)
-
-    def withdraw(self) -> None:
-        self._log_rate_limited(
-            "this node's services have stopped, but that cannot be recorded in the shared files: "
-            "disconnecting from totemd so that the other nodes consider this process dead and take the services over"
-        )
-        self._polling.cancel()
 
     def note(self, name: str, event: str, text: str) -> None:
         message = _EVENTS[event].format(name) + (text and f": {text}")

@@ -1,182 +1,208 @@
-"""Queries and controls systemd units through systemctl."""
+"""Queries and controls systemd's units, and follows their states through its signals."""
 
-import os
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from pathlib import Path
-from typing import Final, Generic, TypeVar
+from math import inf
+from typing import Any, Final
 
 import trio
+from jeepney import DBusAddress
 
-T = TypeVar("T")
+from totemd.client._plans import clock
+from totemd.ha.runner.bus import MANAGER, Body, Bus, body_of
+from totemd.ha.runner.units import PROBE, Unit, template_of
 
-BATCH_S: Final = 0.002
-"""How long a request waits for others that can share its systemctl process."""
-CONNECT_ATTEMPTS: Final = 25
-RECONNECT_S: Final = 0.2
+LOG_LINES: Final = 10
+LOG_TIMEOUT_S: Final = 1.0
 
-_DISCONNECTED: Final = re.compile(rb"Failed to connect|onnection (reset|terminated|refused)|not connected|disconnected")
-"""Matches the connection errors that systemctl prints while systemd re-executes itself, as during an upgrade."""
-_PROPERTIES: Final = (
-    "Id,LoadState,ActiveState,Job,Result,Type,RemainAfterExit,KillMode,ControlGroup,UnitFileState,DropInPaths,"
-    "Triggers,CanStart,CanStop,ActiveEnterTimestampMonotonic,InactiveExitTimestampMonotonic"
-)
-_CGROUP_ROOTS: Final = ("/sys/fs/cgroup", "/sys/fs/cgroup/systemd")
+_PROPERTIES: Final = "org.freedesktop.DBus.Properties"
+_UNIT: Final = b"org.freedesktop.systemd1.Unit\0"
 
 
-class Unit:
-    """A snapshot of a systemd unit's properties."""
+class UnitState:
+    """A unit's current state, and how it got there."""
 
-    def __init__(self, name: str, shown: str) -> None:
-        """Parse `shown`, the output of `systemctl show` for the unit `name`."""
-        self.name = name
-        self._properties = dict(line.partition("=")[::2] for line in shown.splitlines())
-        self.has_job = self["Job"] not in ("", "0")
-        self.survives_kill = self["RemainAfterExit"] == "yes" or name.endswith(".mount")
-        """Whether the unit may leave something active, such as a mount, if it is killed instead of stopped."""
+    def __init__(self, changed: Callable[[], object] = lambda: None) -> None:
+        self.changed = changed
+        self.active = self.sub = "unknown"
+        self.has_job = False
+        self.starts = 0
+        self.uptime_s = 0.0
+        """How long the unit was up before it last went down."""
+        self._up_since = 0.0
+        self.forget()
 
-    def __getitem__(self, key: str) -> str:
-        return self._properties.get(key, "")
+    def forget(self) -> None:
+        """Forget what happened before the service's current start."""
+        self.ran = self.is_up
+        self.had_process = self.sub == "running"
+        self.job_failure = ""
+        self.requested = False
+        """Whether a job took the unit down, rather than the end of its process."""
 
-    def problem(self) -> str:
-        """Return why this systemd unit cannot be started, such as being masked, or "" if it can."""
-        if self["LoadState"] != "loaded":
-            causes = {"not-found": "is not installed", "masked": "is masked"}
-            return f"{self.name} {causes.get(self['LoadState'], 'has an invalid unit file')}"
-        if "no" in (self["CanStart"], self["CanStop"]):
-            return f"{self.name} refuses manual starts or stops: check its RefuseManualStart= and RefuseManualStop="
-        return ""
+    @property
+    def is_up(self) -> bool:
+        return self.active in ("active", "reloading", "refreshing")
 
-    def warning(self, listed: Sequence[str], *, has_watchdog: bool) -> str:
-        """Return a warning if this systemd unit has a setting that is unsuitable for failover, or else "".
+    @property
+    def is_down(self) -> bool:
+        return self.active in ("inactive", "failed")
 
-        `listed` names all units of the highly available service. `has_watchdog` says whether that service uses a
-        watchdog.
-        """
-        if self["Type"] == "oneshot" and self["RemainAfterExit"] == "no":
-            return (
-                f"{self.name} has Type=oneshot, so it counts as failed when its command ends: set RemainAfterExit=yes"
-            )
-        if self["KillMode"] in ("none", "process"):
-            return (
-                f"{self.name} has KillMode={self['KillMode']}, "
-                "but totemd-services will still kill any processes that remain after the unit stops"
-            )
-        if unlisted := [name for name in self["Triggers"].split() if name not in listed]:
-            return (
-                f"{self.name} activates {unlisted[0]}, which the cluster will not stop "
-                "because it is not listed among the units of the highly available service"
-            )
-        if self.survives_kill and not has_watchdog:
-            return (
-                f"{self.name} is a mount or has RemainAfterExit=yes, so killing its processes may not stop it. "
-                "It could be active on two nodes during a failover. To prevent that, "
-                "use `totemctl service add --watchdog`"
-            )
-        if self["UnitFileState"] == "enabled":
-            return f"{self.name} is enabled at boot, but the cluster now starts it: run systemctl disable {self.name}"
-        return ""
+    def update(self, active: str, sub: str, has_job: bool) -> None:
+        """Take a state that systemd has reported."""
+        if (active, sub, has_job) == (self.active, self.sub, self.has_job):
+            return
+        was_up = self.is_up
+        self.active, self.sub, self.has_job = active, sub, has_job
+        if self.is_up and not was_up:
+            self.forget()
+            self.starts, self._up_since = self.starts + 1, clock()
+        elif was_up and not self.is_up:
+            self.uptime_s = clock() - self._up_since
+        self.changed()
 
-    def failure(self) -> str:
-        """Return why the unit is not running, or "" if it is, or if a job such as a restart is in progress."""
-        if self.has_job or self["ActiveState"] in ("active", "reloading", "refreshing"):
-            return ""
-        cause = "is not active" if self["Result"] in ("", "success") else f"failed ({self['Result']})"
-        return f"{self.name} {cause}"
-
-    def remains(self) -> str:
-        """Return why the unit does not count as stopped, or "" if it does."""
-        # A pending job does not matter: the drop-in makes systemd skip a start.
-        if self["ActiveState"] not in ("inactive", "failed"):
-            return f"{self.name} is still {self['ActiveState']}"
-        if self["ControlGroup"] and _has_processes(self["ControlGroup"]):
-            return f"{self.name} has left processes behind"
-        started = int(self["ActiveEnterTimestampMonotonic"] or 0) >= int(self["InactiveExitTimestampMonotonic"] or 0)
-        if (self["RemainAfterExit"], self["ActiveState"]) == ("yes", "failed") and started:
-            return (
-                f"{self.name} did not stop cleanly; stop by hand whatever the unit started, "
-                f"then run: systemctl reset-failed {self.name}"
-            )
-        return ""
+    def finish_job(self, result: str) -> None:
+        """Note the end of a job. systemd reports the state that it led to first."""
+        self.has_job = False
+        if result != "canceled" and not self.is_up:
+            self.requested = result == "done"
+            self.job_failure = "" if result in ("done", "skipped") else result
+        self.changed()
 
 
-def _has_processes(cgroup: str) -> bool:
-    for root in _CGROUP_ROOTS:
-        for file in Path(root + cgroup).rglob("cgroup.procs"):
-            with suppress(FileNotFoundError):
-                if file.read_bytes():
-                    return True
-    return False
+def _path(name: str) -> str:
+    escaped = re.sub(r"^\d|[^A-Za-z0-9]", lambda match: f"_{ord(match[0]):02x}", name)
+    return f"{MANAGER.object_path}/unit/{escaped}"
 
 
-async def systemctl(*words: str) -> str:
-    """Run systemctl and return its output. On failure, raise OSError with systemctl's error message."""
-    environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"} | {"LC_ALL": "C"}
-    for _ in range(CONNECT_ATTEMPTS):
-        done = await trio.run_process(
-            ["systemctl", *words], capture_stdout=True, capture_stderr=True, check=False, env=environment
-        )
-        if not (done.returncode and _DISCONNECTED.search(done.stderr)):
-            break
-        await trio.sleep(RECONNECT_S)
-    if done.returncode:
-        lines = done.stderr.decode(errors="replace").splitlines()
-        lines = [line for line in lines if not line.startswith("Warning:")]
-        raise OSError(lines[0] if lines else f"systemctl {words[0]} exited with status {done.returncode}")
-    return done.stdout.decode(errors="replace")
-
-
-class Batched(Generic[T]):
-    """Combines concurrent requests for the same systemd operation into one batch.
-
-    A request never joins a batch that has already started, so its result is never stale.
-    """
-
-    def __init__(self, nursery: trio.Nursery, operation: Callable[[list[str]], Awaitable[T]]) -> None:
-        self._nursery = nursery
-        self._operation = operation
-        self._running = trio.Lock()
-        self._waiting: list[tuple[Iterable[str], trio.MemorySendChannel[T | OSError]]] = []
-
-    async def __call__(self, units: Iterable[str] = ()) -> T:
-        """Add `units` to the next batched systemd operation, and return the whole batch's result. Raises OSError."""
-        if not self._waiting:
-            self._nursery.start_soon(self._run)
-        sender, receiver = trio.open_memory_channel[T | OSError](1)
-        self._waiting.append((units, sender))
-        result = await receiver.receive()
-        if isinstance(result, OSError):
-            raise result
-        return result
-
-    async def _run(self) -> None:
-        await trio.sleep(BATCH_S)
-        async with self._running:
-            waiting, self._waiting = self._waiting, []
-            result = await self._attempt(unit for units, _ in waiting for unit in units)
-            # One caller's bad unit must not fail the others.
-            separately = isinstance(result, OSError) and len(waiting) > 1
-            for units, sender in waiting:
-                sender.send_nowait(await self._attempt(units) if separately else result)
-
-    async def _attempt(self, units: Iterable[str]) -> T | OSError:
-        try:
-            return await self._operation(list(units))
-        except OSError as error:
-            return error
+def _properties_of(name: str) -> DBusAddress:
+    return DBusAddress(_path(name) if name else MANAGER.object_path, MANAGER.bus_name, _PROPERTIES)
 
 
 class Systemd:
-    """Batches the systemd requests of all services, so that concurrent requests share one systemctl process."""
+    """The host's service manager. Requests raise OSError, in particular `Silent`."""
 
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self.show = Batched(nursery, _show)
-        self.reload = Batched(nursery, lambda _: systemctl("daemon-reload"))
+    def __init__(self, reconfigured: Callable[[], object], job_queued: Callable[[str], object]) -> None:
+        """`reconfigured()` says that any unit may have changed, and `job_queued(name)` reports unwatched units."""
+        self._reconfigured = reconfigured
+        self._job_queued = job_queued
+        self._bus = Bus(self._signalled, self._reset)
+        self._watched: dict[str, list[UnitState]] = {}
+        self._reloading = False
+        self._journal = trio.Semaphore(2)
 
+    async def run(self) -> None:
+        """Follow systemd until cancelled."""
+        await self._bus.run()
 
-async def _show(names: list[str]) -> Mapping[str, Unit]:
-    parts = (await systemctl("show", f"--property={_PROPERTIES}", *names)).split("\n\n") if names else []
-    if len(parts) != len(names):
-        raise OSError(f"systemctl show returned {len(parts)} units, expected {len(names)}")
-    return {name: Unit(name, part) for name, part in zip(names, parts, strict=True)}
+    @property
+    def silent_s(self) -> float:
+        """For how long systemd has counted as unresponsive; 0 while it responds."""
+        return 0.0 if self._bus.silent_since == inf else clock() - self._bus.silent_since
+
+    # States
+
+    def watch(self, name: str, changed: Callable[[], object]) -> UnitState:
+        """Follow a unit's state, which is unknown until the first `refresh`."""
+        state = UnitState(changed)
+        self._watched.setdefault(_path(name), []).append(state)
+        return state
+
+    def unwatch(self, name: str, state: UnitState) -> None:
+        """Undo `watch`."""
+        self._watched[_path(name)].remove(state)
+        if not self._watched[_path(name)]:
+            del self._watched[_path(name)]
+
+    async def refresh(self, names: Iterable[str]) -> dict[str, str]:
+        """Bring the watched states of these units up to date, and return each unit's ActiveState."""
+        asked = list(names)
+
+        def apply(body: Body) -> None:
+            # A row has the unit's real name, which differs if it has become an alias.
+            for name, row in zip(asked, body[0], strict=True) if len(body[0]) == len(asked) else ():
+                for state in self._watched.get(_path(name), ()):
+                    state.update(row[3], row[4], bool(row[7]))
+
+        rows = (await self._bus.call(MANAGER, "ListUnitsByNames", "as", asked, apply=apply))[0] if asked else []
+        if len(rows) != len(asked):
+            raise OSError(f"systemd rejects one of the unit names {', '.join(asked)}")
+        return {name: row[3] for name, row in zip(asked, rows, strict=True)}
+
+    def _signalled(self, member: str, path: str, message: bytes) -> None:
+        if member == "Reloading":
+            (self._reloading,) = body_of(message)
+            if not self._reloading:
+                self._reset()
+        elif self._reloading:
+            # systemd takes all units apart and rebuilds them, so these signals mean nothing.
+            pass
+        elif member == "PropertiesChanged" and path in self._watched and _UNIT in message:
+            changes = body_of(message)[1]
+            for state in self._watched[path] if "ActiveState" in changes else ():
+                state.update(changes["ActiveState"][1], changes["SubState"][1], bool(changes["Job"][1][0]))
+        elif member == "JobRemoved":
+            _, _, name, result = body_of(message)
+            for state in self._watched.get(_path(name), ()):
+                state.finish_job(result)
+        elif member == "JobNew" and _path(name := body_of(message)[2]) not in self._watched:
+            self._job_queued(name)
+
+    def _reset(self) -> None:
+        self._reloading = False
+        self._reconfigured()
+        for states in self._watched.values():
+            for state in states:
+                state.changed()
+
+    # Queries
+
+    async def properties(self, name: str) -> dict[str, Any]:
+        """Return all properties of a unit."""
+        (found,) = await self._bus.call(_properties_of(name), "GetAll", "s", "")
+        return {key: value for key, (_, value) in found.items()}
+
+    async def get(self, name: str, interface: str, key: str) -> Any:
+        """Return one property of a unit, or of the manager if `name` is empty."""
+        (variant,) = await self._bus.call(_properties_of(name), "Get", "ss", f"{MANAGER.bus_name}.{interface}", key)
+        return variant[1]
+
+    async def describe(self, name: str) -> Unit:
+        """Return the configuration of a unit or template."""
+        return Unit(await self.properties(name.replace("@.", f"@{PROBE}.") if name == template_of(name) else name))
+
+    async def instances(self, template: str) -> list[str]:
+        """Return the instances of a template that are not down."""
+        states, pattern = ["active", "activating", "deactivating", "reloading"], template.replace("@.", "@*.")
+        (rows,) = await self._bus.call(MANAGER, "ListUnitsByPatterns", "asas", states, [pattern])
+        return [row[0] for row in rows]
+
+    async def is_shutting_down(self) -> bool:
+        """Return whether the host is shutting down."""
+        return bool(await self.get("", "Manager", "SystemState") == "stopping")
+
+    async def log(self, names: Collection[str]) -> list[str]:
+        """Return the last lines that these units have logged, or none if that takes too long."""
+        words = ["journalctl", "--boot", "--quiet", "--no-hostname", f"--lines={LOG_LINES}"]
+        with trio.move_on_after(LOG_TIMEOUT_S), suppress(OSError):
+            async with self._journal:
+                done = await trio.run_process(
+                    [*words, *(f"--unit={name}" for name in names)], capture_stdout=True, check=False
+                )
+            return done.stdout.decode(errors="replace").splitlines()[-LOG_LINES:]
+        return []
+
+    # Requests
+
+    async def start(self, name: str) -> None:
+        """Queue a start job."""
+        await self._bus.call(MANAGER, "StartUnit", "ss", name, "replace")
+
+    def stop(self, name: str, mode: str = "replace") -> None:
+        """Queue a stop job, even while systemd is silent. Only the state afterwards tells whether it has worked."""
+        self._bus.send(MANAGER, "StopUnit", "ss", name, mode)
+
+    async def reload(self) -> None:
+        """Make systemd read all unit files again."""
+        await self._bus.call(MANAGER, "Reload")

@@ -1,33 +1,51 @@
 """Starts, monitors and stops the systemd units and floating IP addresses of one highly available service."""
 
-import subprocess
-from collections.abc import Callable, Iterable
+import json
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import asdict
 from math import inf
 from typing import Final
 
 import trio
 
 from totemd.client._plans import clock
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import Resources
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.model import Caveat, Definition, ManagedUnit, Resources
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.service import REASON_LENGTH_MAX
-from totemd.ha.host_files import DROP_IN, RUN, install_drop_ins, kill_script, update
-from totemd.ha.runner.addresses import FloatingAddress
-from totemd.ha.runner.checks import check
-from totemd.ha.runner.systemd import Systemd, Unit, systemctl
+from totemd.ha.host_files import ServiceFiles, update
+from totemd.ha.runner import escapes, footprint, mounts
+from totemd.ha.runner.addresses import Network
+from totemd.ha.runner.bus import SILENT
+from totemd.ha.runner.footprint import Footprint
+from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.monitor import Findings, HealthCheck
+from totemd.ha.runner.review import caveats
+from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
+from totemd.host.processes import process_name
+from totemd.record import record
 
-MONITOR_S: Final = 1.0
-STANDBY_MONITOR_S: Final = 3.0
-RETRY_S: Final = 0.1
-STARTUP_S: Final = 120.0
-"""How long a service has to pass its health check after its systemd units have started."""
-CHECK_FAILURES: Final = 3
-"""A service has failed after this many consecutive failures of its health check or its network interface."""
-KILL_WAIT_S: Final = 3.0
-"""Seconds to wait after SIGKILL for a service's processes and units to end. After that, the stop has failed."""
+KILL_AGAIN_S: Final = 0.1
+WATCHDOG_RECHECK_S: Final = 5.0
+ESCAPE_CHECK_S: Final = 1.0, 300.0
+"""The first and the longest interval between searches for processes that have left their unit."""
+
+
+@record
+class Facilities:
+    """What all workloads on a host share. The callbacks take the service's name."""
+
+    inventory: Inventory
+    network: Network
+    watchdog: Watchdog
+    kill: Callable[[Footprint], object]
+    """Kills a service at the end of the runner's current or next step, together with all others that are due."""
+    is_being_killed: Callable[[str], bool]
+    changed: Callable[[str], object]
+    publish_log: Callable[[str, Sequence[str]], object]
 
 
 def _first(messages: Iterable[str]) -> str:
@@ -35,222 +53,331 @@ def _first(messages: Iterable[str]) -> str:
 
 
 class SystemdWorkload:
-    """Starts, stops and monitors one highly available service through systemd.
+    """One highly available service on this host. Implements `ports.Workload` and `inventory.Subscriber`."""
 
-    Implements `totemd.ha.core.ports.Workload`.
-    """
-
-    def __init__(
-        self,
-        name: str,
-        resources: Resources,
-        systemd: Systemd,
-        changed: Callable[[], object],
-        watchdog: Callable[[], Watchdog | None],
-    ) -> None:
-        """Prepare to manage the systemd units and floating addresses of the service `name`.
-
-        `changed` is called when the service's state changes. `watchdog` returns the watchdog device, or None if the
-        service is not configured to use one.
-        """
-        self._started = RUN / f"{name}.resources"
+    def __init__(self, name: str, definition: Definition, host: Facilities) -> None:
+        self._name = name
+        self._definition = definition
+        self._host = host
+        self._systemd = host.inventory.systemd
+        self._files = ServiceFiles(name)
+        self.resources = definition.resources
         # What an earlier runner has started must be stopped first. The core then replaces this workload.
         with suppress(FileNotFoundError, InvalidDocument):
-            resources = decode(Resources, self._started.read_bytes())
-        self.resources = resources
-        self.condition = Condition.UNKNOWN
-        self.detail = self._problem = self.warning = ""
-        self.addresses = [FloatingAddress(address, resources.interface) for address in resources.addresses]
-        self._name = name
-        self._systemd = systemd
-        self._changed = changed
-        self._watchdog = watchdog
-        self._owner, self._environment, self._script, self._frozen = (
-            RUN / f"{name}.{suffix}" for suffix in ("owner", "env", "kill", "kill.frozen")
-        )
-        self._kill_commands = ""
-        self._killer: subprocess.Popen[bytes] | None = None
-        self._deadline = inf
-        self._token = self._check_failures = 0
-        self._address_error = ""
-        self._activity = trio.CancelScope()
-        self.closed = False
+            self.resources = decode(Resources, self._files.resources.read_bytes())
+        self._recorded = footprint.load(name)
+        self._group = UnitGroup(self._systemd)
+        self._addresses = host.network.group(self.resources.addresses, self.resources.interface, self._group.wake)
 
-    @property
-    def problem(self) -> str:
-        watchdog = self._watchdog()
-        return self._problem or (watchdog.problem() if watchdog else "")
+        self.condition = Condition.UNKNOWN
+        self.detail = self.problem = self.unconfirmed = ""
+        self.warnings: tuple[Caveat, ...] = ()
+        self.units: tuple[ManagedUnit, ...] = ()
+        self.abandoned = self.closed = False
+
+        self._scoped = trio.Event()
+        self._activity = trio.CancelScope()
+        self._environment: dict[str, str] = {}
+        self._deadline = inf
+        self._is_killed = False
+        self._broken: Sequence[str] = ()
+        host.inventory.subscribe(name, self)
 
     @property
     def deadline(self) -> float:
-        """The time at which systemd must kill the service, as a fallback if totemd-services fails to stop it.
+        """The time at which the dead man's switch must kill the service, if the runner has not done so."""
+        return inf if self._is_killed or self.condition is Condition.STOPPED else self._deadline
 
-        The value is infinite if the service has already stopped, is being killed, or has no deadline (maintenance).
-        """
-        return inf if self.condition is Condition.STOPPED or self._killer else self._deadline
+    # The interface `Workload`
+
+    def configure(self, definition: Definition) -> None:
+        if definition.revision != self.revision:
+            self._host.inventory.forget(())
+        self._definition = definition
+        self._update_attributes()
+        self._group.wake()
 
     def start(self, token: int) -> None:
-        self.condition, self._token = Condition.STARTING, token
+        self._environment = {"TOTEMD_SERVICE": self._name, "TOTEMD_FENCING_TOKEN": str(token)}
+        self.condition, self.abandoned = Condition.STARTING, False
         self._activity.cancel()
 
     def stop(self) -> None:
         self.condition = Condition.STOPPING
-        self._owner.unlink(missing_ok=True)
+        self._files.owner.unlink(missing_ok=True)
         self._activity.cancel()
 
     def kill(self) -> None:
-        if self._killer is None:
-            # If this raises an exception, the runner exits and systemd runs the same commands.
-            self._killer = subprocess.Popen(["sh", "-c", self._kill_commands])
-            self._remove_addresses()
+        if not self._is_killed:
+            self._is_killed = True
+            self._host.kill(self._footprint())
+            self._activity.cancel()
 
     def expire_at(self, deadline: float) -> None:
-        self._deadline, self._address_error = deadline, ""
-        if self.condition is Condition.STOPPED:
-            return
-        if deadline < inf:
-            self._frozen.unlink(missing_ok=True)
-        else:
-            with suppress(OSError):
-                update(self._frozen, "")
-        for address in self.addresses:
-            try:
-                address.maintain(deadline, clock())
-            except OSError as error:
-                self._address_error = str(error)
+        toggles, self._deadline = (deadline == inf) != (self._deadline == inf), deadline
+        self._addresses.expire_at(deadline)
+        if toggles and self.condition is not Condition.STOPPED:
+            self._mark_frozen()
 
     def close(self) -> None:
         self.closed = True
+        self._host.inventory.unsubscribe(self._name)
+        self._group.follow(Scope())
+        self._addresses.close()
         self._activity.cancel()
+
+    # The interface `Subscriber`
+
+    @property
+    def revision(self) -> int:
+        return self._definition.revision
+
+    @property
+    def started_units(self) -> Collection[str]:
+        return self._recorded.units
+
+    def rescoped(self, scope: Scope) -> None:
+        is_new = vars(scope) != vars(self._group.scope)
+        self._scoped.set()
+        if is_new:
+            self._group.follow(scope)
+            self._group.wake()
+            if self.condition not in (Condition.UNKNOWN, Condition.STOPPED):
+                self._record()
+
+    # State
+
+    def _footprint(self) -> Footprint:
+        group = self._group
+        escaped = {(pid, started) for pid, started in self._recorded.escaped if pid in self._recorded.escaped_pids()}
+        escaped.update(process for found in group.escaped.values() for process in found.items())
+        units, ips = list(group.scope.members), list(self._addresses.ips)
+        return Footprint(self._name, units, ips, group.needing_stop_command(), sorted(escaped))
+
+    def _record(self) -> None:
+        """Tell the dead man's switch and any later runner what may be active."""
+        self._mark_frozen()
+        current = self._footprint()
+        update(self._files.resources, json.dumps(asdict(self.resources) | {"footprint": current._asdict()}))
+        self._recorded = current
+
+    def _mark_frozen(self) -> None:
+        if self._deadline < inf:
+            self._files.frozen.unlink(missing_ok=True)
+        else:
+            with suppress(OSError):
+                self._files.frozen.touch()
+
+    def _update_attributes(self, error: str = "") -> None:
+        scope, has_watchdog = self._group.scope, bool(self._definition.terms.watchdog_s)
+        watchdog = self._host.watchdog.problem() if has_watchdog else ""
+        self.problem = _first([*scope.problems, *scope.conflicts, self._addresses.problem, watchdog, error])
+        self.unconfirmed = SILENT if self._systemd.silent_s and scope.members else error
+        self.units = scope.managed
+        found = [
+            *(escapes.caveat(name, escapes.OBSERVED) for name in self._group.escaped if not has_watchdog),
+            *caveats(scope, has_watchdog=has_watchdog),
+            *(Caveat(f"failed:{name}", f"the optional unit {name} has failed to start") for name in self._broken),
+            *self._addresses.warnings,
+        ]
+        self.warnings = tuple({caveat.id: caveat for caveat in found}.values())
+
+    async def _enter(self, condition: Condition, detail: str = "") -> None:
+        # A call of `start`, `stop` or `kill` during the last await has made this finding obsolete.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if condition is Condition.STOPPED and self.condition is not condition:
+            self._addresses.remove()
+            self._files.remove()
+            self._is_killed, self._broken, self._recorded = False, (), Footprint(self._name)
+            self._group.escaped.clear()
+            if self._group.scope.has_former_members:
+                self._host.inventory.forget(())
+        self.condition, self.detail = condition, _first([detail])
+        self._update_attributes()
+        self._host.changed(self._name)
+
+    # Activities
 
     async def run(self) -> None:
         """Manage the service until `close` is called."""
-        activities = {Condition.STARTING: self._start, Condition.STOPPING: self._stop}
+        activities = {
+            Condition.STARTING: self._start,
+            Condition.STOPPING: self._stop,
+            **dict.fromkeys((Condition.RUNNING, Condition.PAUSED, Condition.FAILED), self._supervise),
+        }
         while not self.closed:
             with trio.CancelScope() as self._activity:
+                await self._scoped.wait()
                 try:
-                    await activities.get(self.condition, self._monitor)()
-                except OSError as error:
+                    await activities.get(self.condition, self._stand_by)()
+                except* OSError as errors:
                     # A failed query says nothing about the service, so try again.
-                    self._problem = _first([f"cannot examine the service: {error}"])
-                    self._changed()
-                # All services wake at the same moments, so that they share one query.
-                period_s = STANDBY_MONITOR_S if self.condition is Condition.STOPPED else MONITOR_S
-                await trio.sleep(period_s - trio.current_time() % period_s)
+                    self._update_attributes(_first([f"cannot examine the service: {errors.exceptions[0]}"]))
+                    self._host.changed(self._name)
+                    await trio.sleep(RECHECK_S)
 
-    async def _enter(self, condition: Condition, detail: str = "") -> None:
-        # A call of `start` or `stop` during the last await has made this finding obsolete.
-        await trio.lowlevel.checkpoint_if_cancelled()
-        if condition is Condition.STOPPED and self.condition is not condition:
-            self._killer = None
-            self._remove_addresses()
-            for file in (self._owner, self._environment, self._script, self._frozen, self._started):
-                file.unlink(missing_ok=True)
-        self.condition, self.detail = condition, _first([detail])
-        self._changed()
+    async def _remains(self) -> str:
+        """Describe a part of the service that is still active, or return ""."""
+        if found := await self._group.remains() or self._footprint().remains() or self._addresses.remains():
+            return found
+        return "an unmount or kill has not finished" if self._host.is_being_killed(self._name) else ""
 
-    async def _units(self) -> list[Unit]:
-        found = await self._systemd.show(self.resources.units)
-        return [found[name] for name in self.resources.units]
-
-    def _why_not_stopped(self, units: list[Unit]) -> str:
-        if self._killer is not None and self._killer.poll() is None:
-            return "systemd has not yet killed the service's units"
-        return _first(unit.remains() for unit in units) or _first(address.remains() for address in self.addresses)
-
-    def _remove_addresses(self) -> None:
-        for address in self.addresses:
-            # The verification of the stop notices a failure.
-            with suppress(OSError):
-                address.remove()
-
-    async def _examine(self) -> list[Unit]:
-        """Check the service's systemd units, and return the state of each unit.
-
-        Missing or outdated drop-in files are rewritten. Any findings are stored in the attributes `problem` and
-        `warning`.
-        """
-        units, problem = await self._units(), ""
-        await trio.lowlevel.checkpoint_if_cancelled()
-        unaware = any(unit["LoadState"] == "loaded" and DROP_IN not in unit["DropInPaths"] for unit in units)
-        try:
-            if install_drop_ins(self._name, self.resources.units) or unaware:
-                await self._systemd.reload()
-                units = await self._units()
-        except OSError as error:
-            problem = f"cannot install the systemd drop-ins: {error}"
-        self._problem = _first([*map(Unit.problem, units), *map(FloatingAddress.problem, self.addresses), problem])
-        self.warning = _first(unit.warning(self.resources.units, has_watchdog=bool(self._watchdog())) for unit in units)
-        surviving = [unit.name for unit in units if unit.survives_kill]
-        ips = [str(address.ip) for address in self.addresses]
-        self._kill_commands = kill_script(self._name, self.resources.units, surviving, ips)
-        return units
-
-    async def _monitor(self) -> None:
-        units = await self._examine()
-        if self.condition in (Condition.RUNNING, Condition.FAILED):
-            failure = _first(map(Unit.failure, units)) or await self._check_health(units)
-            await self._enter(Condition.FAILED if failure else Condition.RUNNING, failure)
-        elif not (remains := self._why_not_stopped(units)):
+    async def _stand_by(self) -> None:
+        """Watch a service that this process has not started, or could not stop."""
+        if not (remains := await self._remains()):
             await self._enter(Condition.STOPPED)
+            await self._group.wait(WATCHDOG_RECHECK_S if self._definition.terms.watchdog_s else inf)
         elif self.condition is Condition.BLOCKED:
-            await self._enter(Condition.BLOCKED, remains)
+            await self._enter(Condition.BLOCKED, remains + await self._name_mount_users())
+            # The obstacle may go away, as when a shell leaves a mounted directory.
+            self._end_remains()
+            await trio.sleep(RECHECK_S)
         else:
-            await self._enter(Condition.STRAY)
-            update(self._script, self._kill_commands)
+            await self._enter(Condition.STRAY, remains.replace(" still ", " "))
+            self._record()
+            await self._group.wait(RECHECK_S)
 
-    async def _check_health(self, units: list[Unit]) -> str:
-        failure = _first([self._address_error, *map(FloatingAddress.problem, self.addresses)])
-        if self.resources.check and not (failure or any(unit.has_job for unit in units)):
-            failure = await check(self.resources.check)
-        self._check_failures = self._check_failures + 1 if failure else 0
-        return failure if self._check_failures >= CHECK_FAILURES or self.condition is Condition.FAILED else ""
+    async def _name_mount_users(self) -> str:
+        for path in mounts.mounted(self._recorded.mounts):
+            if pids := await trio.to_thread.run_sync(mounts.users, path, abandon_on_cancel=True):
+                return f"; {path} is used by " + ", ".join(f"{process_name(pid)} (pid {pid})" for pid in pids[:3])
+        return ""
 
     async def _start(self) -> None:
-        self._check_failures = 0
         try:
-            update(self._script, self._kill_commands)
-            update(self._started, encode(self.resources).decode())
-            update(self._environment, f"TOTEMD_SERVICE={self._name}\nTOTEMD_FENCING_TOKEN={self._token}\n")
-            update(self._owner, "")
-            for address in self.addresses:
-                address.add(self._deadline, clock())
-            for unit in self.resources.units:
-                await systemctl("start", unit)
-            failure = await self._wait_until_healthy()
+            # systemd reads an inactive unit's file anew at its start, so the scope must be as new.
+            if self.resources.units:
+                await self._host.inventory.rescan(self._group.scope.members)
+            await trio.lowlevel.checkpoint_if_cancelled()
+            if conflict := _first(self._group.scope.conflicts):
+                raise OSError(conflict)
+            self._record()
+            update(self._files.environment, "".join(f"{key}={value}\n" for key, value in self._environment.items()))
+            update(self._files.owner, "")
+            self._addresses.add(self._deadline)
+            await self._group.start()
         except OSError as error:
-            failure = str(error)
-        await self._enter(Condition.FAILED if failure else Condition.RUNNING, failure)
+            await self._enter(Condition.FAILED, str(error))
+            await trio.sleep_forever()
+        await self._supervise()
 
-    async def _wait_until_healthy(self) -> str:
-        began = clock()
-        while not (failure := _first(map(Unit.failure, await self._units()))):
-            failure = self.resources.check and await check(self.resources.check)
-            if not failure or clock() > began + STARTUP_S:
-                break
-            await trio.sleep(min(MONITOR_S, RETRY_S + (clock() - began) / 4))
-        return failure
+    async def _supervise(self) -> None:
+        group, check, checked, pause = self._group, None, None, _Pause()
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._track_escapes)
+            while True:
+                responds = await group.refresh()
+                findings, definition = Findings(group.scope, group.states), self._definition
+                is_down = bool(findings.stopped or findings.starting or self._addresses.interruption)
+                # After a restart of a unit, or with a new check, the start-up time begins again.
+                subject = is_down, group.starts, definition.resources.check, definition.supervision.check_command
+                if check is None or subject != checked:
+                    if check is not None:
+                        check.cancel_scope.cancel()
+                    check, checked = HealthCheck(lambda: self._definition, self._environment, group.wake), subject
+                    if not is_down:
+                        tasks.start_soon(check.run)
+                returned = pause.update(findings)
+                wait_s = pause.since + definition.supervision.restart_wait_s - clock()
+                await self._judge(findings, check, responds=responds, is_overdue=wait_s <= 0)
+                if returned and self._deadline < inf:
+                    await group.start_dependents(findings.stopped, returned)
+                await group.wait(RECHECK_S if not responds or wait_s <= 0 else wait_s)
+
+    async def _judge(self, findings: Findings, check: HealthCheck, *, responds: bool, is_overdue: bool) -> None:
+        group, limit_s = self._group, self._definition.supervision.restart_wait_s
+        self._broken = findings.broken
+        failure = _first([*group.scope.conflicts, self._addresses.failure, check.failure])
+        if culprits := findings.failed if responds else group.without_processes():
+            failure = await group.describe_failure(culprits[0])
+        elif findings.stopped and responds and not failure:
+            failure = await group.lost_binding(findings)
+        waiting = Condition.STARTING if self.condition is Condition.STARTING else Condition.PAUSED
+        if failure:
+            if self.condition is not Condition.FAILED and (logged := culprits[:1] or list(group.states)):
+                self._host.publish_log(self._name, await self._systemd.log(logged))
+            self.abandoned = False
+            await self._enter(Condition.FAILED, failure)
+        elif findings.stopped and is_overdue:
+            self.abandoned = True
+            await self._enter(
+                Condition.FAILED, f"{findings.stopped[0]} was stopped, and not started within {limit_s:g} s"
+            )
+        elif findings.stopped:
+            text = (
+                f"{findings.stopped[0]} was stopped on request; the service moves unless it starts within {limit_s:g} s"
+            )
+            await self._enter(Condition.PAUSED, text)
+        elif findings.starting:
+            await self._enter(waiting, f"{findings.starting[0]} is starting")
+        elif check.is_pending:
+            await self._enter(waiting, self._addresses.interruption or "the service has yet to pass its check")
+        else:
+            await self._enter(Condition.RUNNING)
+
+    async def _track_escapes(self) -> None:
+        pause_s, longest_s = ESCAPE_CHECK_S
+        while True:
+            await trio.sleep(pause_s)
+            pause_s = min(4 * pause_s, longest_s)
+            await self._group.track_escapes()
+            if self._group.escaped:
+                self._record()
+                self._group.wake()
+                pause_s = ESCAPE_CHECK_S[0]
 
     async def _stop(self) -> None:
-        for unit in reversed(await self._units()):
-            if unit.survives_kill and unit["ActiveState"] == "activating" and self._killer is None:
-                # systemd skips the stop command after an interrupted start, so wait for the start to end.
-                with suppress(OSError), trio.move_on_after(STARTUP_S):
-                    await systemctl("start", "--job-mode=fail", unit.name)
-            # The state afterwards decides whether the stop has worked, not the exit status.
+        group, limit_s = self._group, self._definition.supervision.stop_limit_s
+        if not self._is_killed:
+            # What is left decides whether the stop has worked, not an error on the way.
             with suppress(OSError):
-                # At a host shutdown, the queued stop job of a mount or socket waits for the runner itself to exit.
-                shuts_down = unit.has_job and await systemctl("show", "--value", "-pSystemState") == "stopping\n"
-                await systemctl("stop", f"--job-mode={'ignore-dependencies' if shuts_down else 'replace'}", unit.name)
-                if unit["KillMode"] in ("none", "process"):
-                    # Leftover processes could keep an earlier unit, such as a mount, from stopping.
-                    await systemctl("kill", "--signal=KILL", unit.name)
-        self._remove_addresses()
-        give_up_at = inf
-        while (remains := self._why_not_stopped(await self._units())) and clock() < give_up_at:
-            self.kill()
-            assert self._killer is not None
-            if self._killer.poll() is not None:
-                give_up_at = min(give_up_at, clock() + KILL_WAIT_S)
-            await trio.sleep(RETRY_S)
-        await self._enter(Condition.BLOCKED if remains else Condition.STOPPED, remains)
+                await group.track_escapes()
+                await group.stop(limit_s)
+        self._addresses.remove()
+        group.stop_all()
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._keep_killing)
+            began = progress_at = clock()
+            while (remains := await self._remains()) and clock() < progress_at + KILL_WAIT_S:
+                is_busy = any(state.has_job for state in group.states.values()) and not self._systemd.silent_s
+                if is_busy and clock() < began + limit_s:
+                    progress_at = clock()
+                await group.wait(RECHECK_S if is_busy else KILL_AGAIN_S)
+            tasks.cancel_scope.cancel()
+        if remains:
+            await self._enter(Condition.BLOCKED, remains + await self._name_mount_users())
+        else:
+            await self._enter(Condition.STOPPED)
+
+    async def _keep_killing(self) -> None:
+        """Kill the commands that systemd goes on to run, such as the next ExecStop=."""
+        while True:
+            await trio.sleep(KILL_AGAIN_S - clock() % KILL_AGAIN_S)
+            self._kill_remains()
+
+    def _kill_remains(self) -> None:
+        found = self._footprint()
+        if not (self._is_killed or self._systemd.silent_s):
+            # Without a deadline there is no reason to kill other programs that use a mount.
+            found = found._replace(units=[name for name in found.units if not name.endswith(".mount")])
+        self._host.kill(found)
+
+    def _end_remains(self) -> None:
+        if self._footprint().remains():
+            self._kill_remains()
+        if not self._systemd.silent_s and not all(state.is_down for state in self._group.states.values()):
+            self._group.stop_all()
+
+
+class _Pause:
+    """The time for which units have been stopped on request."""
+
+    def __init__(self) -> None:
+        self.since = inf
+        self._down: set[str] = set()
+
+    def update(self, findings: Findings) -> set[str]:
+        """Return the units that have come back."""
+        before, self._down = self._down, {*findings.stopped, *findings.starting}
+        self.since = min(self.since, clock()) if findings.stopped else inf
+        return before - self._down

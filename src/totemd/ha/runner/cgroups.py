@@ -1,0 +1,113 @@
+"""Finds and kills the processes of systemd units through the kernel's cgroups, without systemd's help."""
+
+import os
+import re
+import signal
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from totemd.ha.runner.units import template_of
+
+KILL_ROUNDS_MAX: Final = 100
+"""Without cgroup.kill, how often to look for processes that were forked during the previous round."""
+
+
+@cache
+def root() -> str:
+    """Return the directory below which systemd keeps its units, with cgroup version 2, 1 or both."""
+    for mount, hierarchy in (("", "0:"), ("/unified", "0:"), ("/systemd", r"\d+:name=systemd")):
+        if os.path.exists(f"/sys/fs/cgroup{mount}/cgroup.procs"):
+            # In a container without a cgroup namespace, systemd has only a subtree.
+            init = re.search(rf"^{hierarchy}:(.*)/init\.scope$", Path("/proc/1/cgroup").read_text(), re.MULTILINE)
+            nested = f"/sys/fs/cgroup{mount}{init[1] if init else ''}"
+            return nested if os.path.isdir(nested) else f"/sys/fs/cgroup{mount}"
+    raise OSError("no cgroup hierarchy is mounted at /sys/fs/cgroup")
+
+
+def find(units: Collection[str]) -> dict[str, str]:
+    """Map the directories of these units' cgroups to their names. A template stands for all its instances."""
+    found = {}
+    slices = [root()] if units else []
+    has_templates = any("@." in name for name in units)
+    for parent in slices:
+        with suppress(FileNotFoundError):
+            for entry in os.listdir(parent):
+                # systemd puts "_" before names that could clash with the kernel's files.
+                name = entry.removeprefix("_")
+                if name.endswith(".slice"):
+                    slices.append(f"{parent}/{entry}")
+                elif name in units or (has_templates and (name := template_of(name)) in units):
+                    found[f"{parent}/{entry}"] = name
+    return found
+
+
+def processes(cgroup: str) -> set[int]:
+    """Return the processes in a cgroup and its descendants."""
+    found: set[int] = set()
+    for directory, _, _ in os.walk(cgroup):
+        with suppress(OSError):
+            found.update(map(int, Path(directory, "cgroup.procs").read_bytes().split()))
+    # 0 stands for a process in another pid namespace.
+    return found - {0}
+
+
+def populated(units: Collection[str]) -> Iterator[str]:
+    """Yield those of the units that have a process."""
+    for cgroup, name in find(units).items():
+        try:
+            # Unlike cgroup.procs, this also counts a process that is exiting but still has its files open.
+            is_populated = b"populated 1" in Path(cgroup, "cgroup.events").read_bytes()
+        except OSError:
+            is_populated = bool(processes(cgroup))
+        if is_populated:
+            yield name
+
+
+def kill(cgroup: str) -> None:
+    """Kill all processes in a cgroup and its descendants."""
+    try:
+        with open(f"{cgroup}/cgroup.kill", "wb", buffering=0) as file:
+            file.write(b"1")
+    except OSError:
+        # cgroup.kill needs version 2 and Linux 5.14.
+        kill_each(cgroup)
+
+
+def kill_each(cgroup: str, *, spare_stop_commands: bool = False) -> None:
+    """Kill a cgroup's processes one by one, except the caller."""
+    seen = {os.getpid()}
+    for _ in range(KILL_ROUNDS_MAX):
+        if not (new := processes(cgroup) - seen):
+            return
+        seen |= new
+        kill_processes(pid for pid in new if not (spare_stop_commands and _is_stop_command(pid)))
+
+
+def kill_processes(pids: Iterable[int]) -> None:
+    """Send SIGKILL to those of the processes that still exist."""
+    for pid in pids:
+        with suppress(OSError):
+            os.kill(pid, signal.SIGKILL)
+
+
+def _is_stop_command(pid: int) -> bool:
+    with suppress(OSError):
+        # Between systemd's fork and exec it is too early to tell, so the next kill decides.
+        if Path(f"/proc/{pid}/comm").read_bytes().startswith(b"("):
+            return True
+        # Each command of a unit leads a session, and systemd gives $SERVICE_RESULT only to stop commands.
+        environments = (Path(f"/proc/{one}/environ").read_bytes() for one in (pid, os.getsid(pid)))
+        return any(b"\0SERVICE_RESULT=" in b"\0" + environment for environment in environments)
+    return False
+
+
+def start_time(pid: int) -> int:
+    """Return when a live process started, which tells it from a later one with its pid; 0 if it has exited."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return 0
+    return 0 if fields[0] == b"Z" else int(fields[19])

@@ -1,0 +1,103 @@
+"""Detects units whose payload runs outside their cgroup, where killing the unit does not reach it."""
+
+import re
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from totemd.ha.core.model import ESCAPES, Caveat
+from totemd.ha.runner import cgroups
+from totemd.ha.runner.systemd import Systemd
+from totemd.ha.runner.units import Unit
+
+SCRIPT_BYTES_MAX: Final = 65536
+OBSERVED: Final = "some of its processes are in another one"
+
+_ONE_THREAD: Final = trio.CapacityLimiter(1)
+
+_COMMAND: Final = r"(?<![\w.-])"
+_WORDS: Final = r" +(?:[^\s;&|]+ +){0,12}?"
+_HANDS_OVER: Final = re.compile(
+    rf"""{_COMMAND}(?:(docker|docker-compose|podman-compose|nerdctl|ctr){_WORDS}(?:run|start|up|exec)(?!\S)"""
+    rf"""|(podman)(?!.*--cgroups[= ](?:split|disabled)){_WORDS}(?:run|start|play)(?!\S)"""
+    rf"""|(virsh|xl|machinectl|lxc|incus|qm|pct|systemctl){_WORDS}(?:start|create|launch)(?!\S)"""
+    r"""|(systemd-nspawn) (?!.*--keep-unit)|(systemd-run|lxc-start|cgexec) )"""
+)
+_LOGS_IN: Final = re.compile(rf"{_COMMAND}(su|runuser (?:-l?|--login)) ")
+
+
+def caveat(name: str, cause: str) -> Caveat:
+    """Return the warning about the unit `name`."""
+    return Caveat(
+        f"{ESCAPES}:{name}",
+        f"the payload of {name} escapes its cgroup ({cause}), so killing the unit may leave it running: "
+        "run the payload inside the unit, or use --watchdog",
+    )
+
+
+@lru_cache(maxsize=1024)
+def predict(unit: Unit) -> str:
+    """Return how a unit's start commands hand its payload to another cgroup, or "" if they are not known to."""
+    if unit.pam_name and _has_login_sessions():
+        return "PAMName= opens a login session"
+    for line in _lines(unit):
+        match = _HANDS_OVER.search(line)
+        if match or ((match := _LOGS_IN.search(line)) and _has_login_sessions()):
+            return f"it is started with {next(filter(None, match.groups()))}"
+        if re.search(r">\s*\S*cgroup\.procs", line) and not unit.delegates:
+            return "it writes to cgroup.procs"
+    return ""
+
+
+def _lines(unit: Unit) -> Iterator[str]:
+    """Yield the start commands, and the lines of the shell scripts that they run."""
+    for command in unit.commands:
+        yield command
+        program, *arguments = command.split()
+        for path in map(Path, arguments[:1] if re.search(r"(^|/)(ba|da)?sh$", program) else [program]):
+            with suppress(OSError):
+                if path.is_absolute() and path.is_file() and path.stat().st_size <= SCRIPT_BYTES_MAX:
+                    text = path.read_text(errors="replace").replace("\\\n", " ")
+                    if str(path) != program or re.match(r"#!.*sh\b", text):
+                        yield from (line for line in text.splitlines() if not re.match(r"\s*(#|echo [^>]*$)", line))
+
+
+def _has_login_sessions() -> bool:
+    return Path("/run/systemd/seats").is_dir()
+
+
+async def observe(systemd: Systemd, unit: Unit, known: Collection[int] = ()) -> dict[int, int]:
+    """Return the processes that descend from a unit, or from the pids in `known`, but are outside its cgroup.
+
+    The result maps each pid to its start time.
+    """
+    # The login sessions that ssh starts are not its payload.
+    if unit.kind != "service" or unit.vital:
+        return {}
+    with suppress(OSError):
+        known = [*known, await systemd.get(unit.name, "Service", "MainPID")]
+    return await trio.to_thread.run_sync(_find, unit.name, known, limiter=_ONE_THREAD, abandon_on_cancel=True)
+
+
+def _find(name: str, known: Collection[int]) -> dict[int, int]:
+    inside = {pid for cgroup in cgroups.find([name]) for pid in cgroups.processes(cgroup)}
+    family = list({*inside, *known} - {0, 1})
+    seen = set(family)
+    for pid in family:
+        with suppress(OSError):
+            for file in Path(f"/proc/{pid}/task").glob("*/children"):
+                children = set(map(int, file.read_bytes().split())) - seen
+                family.extend(children)
+                seen |= children
+    escaped = {}
+    own = re.compile(rf"/_?{re.escape(name)}(/|$| )", re.MULTILINE)
+    for pid in seen - inside:
+        # The process may have been forked after the cgroup was read.
+        with suppress(OSError):
+            if not own.search(Path(f"/proc/{pid}/cgroup").read_text()) and (started := cgroups.start_time(pid)):
+                escaped[pid] = started
+    return escaped

@@ -1,0 +1,104 @@
+"""What a service occupies in the kernel, and how to end it at its deadline [OWN-3].
+
+Nothing here needs systemd or the runner's memory. The imports are few, because `totemd-services kill` must start fast.
+"""
+
+import json
+import threading
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from ipaddress import ip_interface
+from typing import Final, NamedTuple
+
+from totemd.ha.host_files import ServiceFiles
+from totemd.ha.runner import cgroups, mounts
+from totemd.ha.runner.address_removal import remove_floating
+from totemd.ha.runner.units import mount_point
+
+UNMOUNT_RETRIES_S: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.6, 1.0)
+
+
+class Footprint(NamedTuple):
+    """The parts of one service that may be active on this host."""
+
+    name: str
+    units: Collection[str] = ()
+    ips: Collection[str] = ()
+    spared: Collection[str] = ()
+    """The units whose stop commands are not killed, because they end something outside the unit."""
+    escaped: Collection[tuple[int, int]] = ()
+    """The pids and start times of processes that have left their unit's cgroup."""
+
+    @property
+    def mounts(self) -> list[str]:
+        return [mount_point(name) for name in self.units if name.endswith(".mount")]
+
+    def escaped_pids(self) -> list[int]:
+        """Return the escaped processes that are still alive."""
+        return [pid for pid, started in self.escaped if cgroups.start_time(pid) == started]
+
+    def remains(self) -> str:
+        """Describe a process or mount that the kernel still shows, or return ""."""
+        for name in cgroups.populated(self.units):
+            return f"{name} still has processes"
+        for pid in self.escaped_pids():
+            return f"process {pid}, which has left its unit, is still running"
+        for path in mounts.mounted(self.mounts):
+            return f"{path} is still mounted"
+        return ""
+
+
+def load(name: str) -> Footprint:
+    """Return the footprint that a runner has recorded for a service. It is empty if the service is not active."""
+    with suppress(OSError, ValueError, KeyError, TypeError):
+        stored = json.loads(ServiceFiles(name).resources.read_bytes())
+        if "footprint" in stored:
+            return Footprint(**stored["footprint"])
+        # A runner of release 0.2.0 records only the definition.
+        ips = [str(ip_interface(text).ip) for text in stored["addresses"]]
+        return Footprint(name, stored["units"], ips, spared=stored["units"])
+    return Footprint(name)
+
+
+class Killer:
+    """Ends services at once. It takes a few system calls for each, and does whatever can block in threads."""
+
+    def __init__(self) -> None:
+        self._threads: dict[str, threading.Thread] = {}
+
+    def kill(self, footprints: Collection[Footprint]) -> None:
+        """Kill the services' processes, remove their addresses, and begin to unmount their file systems."""
+        for footprint in footprints:
+            ServiceFiles(footprint.name).owner.unlink(missing_ok=True)
+        for cgroup in cgroups.find({name for one in footprints for name in one.units if name not in one.spared}):
+            cgroups.kill(cgroup)
+        remove_floating([ip for footprint in footprints for ip in footprint.ips])
+        self._threads = {name: thread for name, thread in self._threads.items() if thread.is_alive()}
+        left = {*cgroups.populated({name for one in footprints for name in one.spared})}
+        left.update(mounts.mounted({path for one in footprints for path in one.mounts}))
+        for one in footprints:
+            if one.name not in self._threads and (
+                not left.isdisjoint((*one.spared, *one.mounts)) or one.escaped_pids()
+            ):
+                self._threads[one.name] = threading.Thread(target=_finish, args=(one,), daemon=True)
+                self._threads[one.name].start()
+
+    def is_busy(self, name: str) -> bool:
+        """Return whether a thread still works on this service. An unmount outlasts the entry in the mount table."""
+        return name in self._threads and self._threads[name].is_alive()
+
+
+def _finish(footprint: Footprint) -> None:
+    cgroups.kill_processes(footprint.escaped_pids())
+    for cgroup in cgroups.find(footprint.spared):
+        cgroups.kill_each(cgroup, spare_stop_commands=True)
+    for attempt, pause_s in enumerate(UNMOUNT_RETRIES_S):
+        for path in mounts.mounted(footprint.mounts):
+            mounts.unmount(path)
+        if not (busy := mounts.mounted(footprint.mounts)):
+            return
+        # At first, the service's own processes may still be exiting.
+        for path in busy if attempt >= 2 else ():
+            cgroups.kill_processes(mounts.users(path))
+        time.sleep(pause_s)

@@ -1,0 +1,310 @@
+"""Keeps each service's scope and guards up to date as services and unit files change."""
+
+import os
+import re
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Protocol
+
+import trio
+
+from totemd.ha import host_files
+from totemd.ha.core.model import Resources
+from totemd.ha.runner.scope import Request, Role, Scope, resolve
+from totemd.ha.runner.systemd import Systemd
+from totemd.ha.runner.units import Unit, is_manageable, template_of
+
+AUDIT_S: Final = 5.0
+"""How often to look for unit files that have changed without a `systemctl daemon-reload`."""
+RETRY_S: Final = 1.0
+NEW_UNITS_MAX: Final = 1000
+
+
+class Subscriber(Protocol):
+    """A service whose units the inventory follows."""
+
+    @property
+    def resources(self) -> Resources: ...
+
+    @property
+    def revision(self) -> int:
+        """The definition's revision. If two services want one unit, the lower revision wins on all nodes."""
+
+    @property
+    def started_units(self) -> Collection[str]: ...
+
+    def rescoped(self, scope: Scope) -> None:
+        """Take the service's current scope. Its units are guarded, unless it reports a problem."""
+
+
+class Inventory:
+    """The units of all services on this host."""
+
+    def __init__(self, changed: Callable[[], object], complain: Callable[[object], object]) -> None:
+        """`changed()` is called after each scan, and `complain(error)` after one that has failed."""
+        self.systemd = Systemd(self._forget_all, self._job_queued)
+        self._changed = changed
+        self._complain = complain
+        self._subscribers: dict[str, Subscriber] = {}
+        self._unreadable: Collection[str] | None = None
+        self._scopes: dict[str, Scope] = {}
+        self._units: dict[str, Unit] = {}
+        self._guards: dict[str, str] | None = None
+        self._directories: list[str] = []
+        self._aliases: dict[str, str] | None = None
+        self._stamps: dict[str, int] = {}
+        self._may_reload = True
+        self._must_reload = False
+        self._outdated, self._scanned = trio.Event(), trio.Event()
+        self._new_units = trio.open_memory_channel[str](NEW_UNITS_MAX)
+        self.is_settled = False
+        self.error = ""
+        """Why the last scan failed."""
+
+    async def run(self) -> None:
+        """Follow the host until cancelled."""
+        async with trio.open_nursery() as tasks:
+            for task in (self.systemd.run, self._audit, self._examine_new_units):
+                tasks.start_soon(task)
+            while True:
+                with trio.move_on_after(RETRY_S if self.error else float("inf")):
+                    await self._outdated.wait()
+                scanned, self._scanned, self._outdated = self._scanned, trio.Event(), trio.Event()
+                try:
+                    await self._scan()
+                    self.error = ""
+                except OSError as error:
+                    self.error = f"cannot examine the units: {error}"
+                    self._complain(self.error)
+                self.is_settled = not (self.error or self._outdated.is_set())
+                scanned.set()
+                self._changed()
+
+    # Requests
+
+    def subscribe(self, name: str, subscriber: Subscriber) -> None:
+        """Begin to guard and follow a service's units."""
+        self._subscribers[name] = subscriber
+        self.forget(subscriber.resources.units)
+
+    def unsubscribe(self, name: str) -> None:
+        """Release a service's units."""
+        del self._subscribers[name]
+        self.forget(())
+
+    def set_unreadable(self, names: Collection[str]) -> None:
+        """Keep the guards of services with an invalid definition, which may be running elsewhere.
+
+        Until the first call, the set of services is not known, and no guard is removed.
+        """
+        if names != self._unreadable:
+            self._unreadable = names
+            self.forget(())
+
+    def forget(self, units: Collection[str]) -> None:
+        """Scan again, and ask systemd anew about these units."""
+        for name in [name for name, unit in self._units.items() if name in units or unit.name in units]:
+            del self._units[name]
+        self.is_settled = False
+        self._outdated.set()
+
+    async def rescan(self, units: Collection[str]) -> None:
+        """Like `forget`, but wait for the scan. Raise OSError if it fails."""
+        self.forget(units)
+        await self._scanned.wait()
+        if self.error:
+            raise OSError(self.error)
+
+    async def preview(self, name: str, resources: Resources) -> tuple[Scope, list[str]]:
+        """Return the scope that a definition would have, and the conflicts that it would cause for other services."""
+        requests = [request for request in await self._requests() if request.name != name]
+        requests.append(Request(name, resources, (await self._guarded()).get(name, ())))
+        # Unit files are often installed just before a service is added, so only other services' units are cached.
+        taken = {unit for other, scope in self._scopes.items() if other != name for unit in scope.members}
+        self._units = {key: unit for key, unit in self._units.items() if unit.name in taken or unit.is_special}
+        self._aliases = None
+        scopes = await resolve(requests, self.describe)
+        known = {text for scope in self._scopes.values() for text in scope.conflicts}
+        proposed = scopes.pop(name)
+        return proposed, [text for scope in scopes.values() for text in scope.conflicts if text not in known]
+
+    async def describe(self, name: str) -> Unit:
+        """Return a unit's configuration, from the cache if possible."""
+        # If the cache is dropped meanwhile, the answer goes into the old one.
+        cache = self._units
+        if unit := cache.get(name):
+            return unit
+        unit = await self.systemd.describe(name)
+        if unit.load_state == "not-found" and (real := (await self._declared_aliases()).get(name)):
+            unit = await self.systemd.describe(real)
+        cache[name] = cache[unit.name] = unit
+        return unit
+
+    async def _declared_aliases(self) -> Mapping[str, str]:
+        """Map each Alias= to its unit. systemd knows these names only while the unit is enabled."""
+        if self._aliases is None:
+            self._directories = await self.systemd.get("", "Manager", "UnitPath")
+            self._aliases = await trio.to_thread.run_sync(_read_aliases, self._directories)
+        return self._aliases
+
+    # Events
+
+    def _forget_all(self) -> None:
+        self._units, self._aliases, self._guards = {}, None, None
+        self.forget(())
+
+    def _job_queued(self, name: str) -> None:
+        if is_manageable(name):
+            with suppress(trio.WouldBlock):
+                self._new_units[0].send_nowait(name)
+
+    async def _examine_new_units(self) -> None:
+        """Notice a unit that ties itself to a member. systemd does not know of the tie until it loads that unit."""
+        async for name in self._new_units[1]:
+            key = "Triggers" if name.endswith((".socket", ".timer", ".path", ".automount")) else "PartOf"
+            with suppress(OSError):
+                ties = await self.systemd.get(name, "Unit", key)
+                if any(tie in scope.members for tie in ties for scope in self._scopes.values()):
+                    self.forget([name, *ties])
+
+    async def _audit(self) -> None:
+        while True:
+            await trio.sleep(AUDIT_S)
+            before = self._stamps
+            now = await trio.to_thread.run_sync(_modification_times, before)
+            if before is self._stamps and now != before:
+                self._stamps, self._may_reload = now, True
+                self._forget_all()
+
+    # Scanning. Files in /etc are touched in a thread, because a slow disk must not make the runner miss a deadline.
+
+    async def _installed(self) -> dict[str, str]:
+        if self._guards is None:
+            self._guards = await trio.to_thread.run_sync(host_files.read_guards)
+        return self._guards
+
+    async def _guarded(self) -> dict[str, set[str]]:
+        found = defaultdict(set)
+        for unit, text in (await self._installed()).items():
+            found[host_files.guarded_service(text)].add(unit)
+        return found
+
+    async def _requests(self) -> list[Request]:
+        guarded = await self._guarded()
+        ranked = sorted(self._subscribers.items(), key=lambda item: (item[1].revision, item[0]))
+        return [Request(name, one.resources, guarded.get(name, ()), one.started_units) for name, one in ranked]
+
+    async def _scan(self) -> None:
+        if self._unreadable is None:
+            return
+        while True:
+            requests = await self._requests()
+            subscribers = dict(self._subscribers)
+            scopes = await resolve(requests, self.describe)
+            if await self._write_guards(scopes):
+                continue
+            is_stale = any(unit.outdated or not _is_guarded(name, unit) for name, unit in _loaded_units(scopes))
+            if not (self._must_reload or (is_stale and self._may_reload)):
+                break
+            await self.systemd.reload()
+            # If this has not helped, neither will another reload of the same files.
+            self._may_reload = self._must_reload = False
+            self._units = {}
+        self._may_reload |= not is_stale
+        for name, unit in _loaded_units(scopes):
+            if not _is_guarded(name, unit):
+                scopes[name].conflicts.append(
+                    f"the guard in {host_files.guard_path(unit.name)} has no effect: see systemctl cat {unit.name}"
+                )
+        self._scopes = scopes
+        for name, scope in scopes.items():
+            if self._subscribers.get(name) is subscribers[name]:
+                subscribers[name].rescoped(scope)
+        await self._note_files()
+
+    async def _write_guards(self, scopes: Mapping[str, Scope]) -> bool:
+        """Make the drop-ins match the scopes. Return whether any has changed."""
+        installed = await self._installed()
+        wanted = {unit: (name, text) for name, scope in scopes.items() for unit, text in _guards_for(name, scope)}
+        kept = {*(self._unreadable or ()), *self._subscribers} - scopes.keys()
+        changed = []
+        for unit, (name, text) in wanted.items():
+            if installed.get(unit) != text:
+                try:
+                    await trio.to_thread.run_sync(_install, unit, text)
+                    changed.append(unit)
+                except OSError as error:
+                    scopes[name].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
+        for unit in installed.keys() - wanted.keys():
+            if host_files.guarded_service(installed[unit]) not in kept:
+                try:
+                    await trio.to_thread.run_sync(host_files.remove_guard, unit)
+                    changed.append(unit)
+                    self._must_reload = True
+                except OSError as error:
+                    self._complain(f"cannot remove the systemd drop-in of {unit}, which is no longer managed: {error}")
+        if changed:
+            self._guards, self._may_reload = None, True
+            affected = (unit.name for unit in self._units.values() if template_of(unit.name) in changed)
+            self.forget([*changed, *affected])
+        return bool(changed)
+
+    async def _note_files(self) -> None:
+        self._directories = self._directories or await self.systemd.get("", "Manager", "UnitPath")
+        files = {file for _, unit in _loaded_units(self._scopes) for file in unit.files}
+        # systemd itself keeps writing transient and generated units.
+        paths = {*files, *map(os.path.dirname, files), *self._directories}
+        paths = {path for path in paths if not path.startswith(("/run/systemd/transient", "/run/systemd/generator"))}
+        if paths != self._stamps.keys():
+            now = await trio.to_thread.run_sync(_modification_times, paths)
+            self._stamps = {path: self._stamps.get(path, stamp) for path, stamp in now.items()}
+
+
+def _install(unit: str, text: str) -> None:
+    # After a power cut, a lost guard would let an enabled unit start at boot.
+    host_files.update(host_files.guard_path(unit), text, durably=True)
+
+
+def _loaded_units(scopes: Mapping[str, Scope]) -> Iterator[tuple[str, Unit]]:
+    for name, scope in scopes.items():
+        yield from ((name, member.unit) for member in scope.members.values() if member.unit.loaded)
+
+
+def _is_guarded(name: str, unit: Unit) -> bool:
+    return f"{host_files.RUN}/{name}.owner" in unit.conditions
+
+
+def _guards_for(name: str, scope: Scope) -> Iterator[tuple[str, str]]:
+    """Yield each unit that needs a drop-in, with its text."""
+    for template in scope.templates:
+        yield template, host_files.guard_text(name, template, watched=False)
+    started = [unit for unit in scope.start_order if unit in scope.listed]
+    previous = dict(zip(started[1:], started, strict=False))
+    for unit, member in scope.members.items():
+        if member.role >= Role.NEEDED or template_of(unit) not in scope.templates:
+            after = previous.get(unit, "")
+            if after and unit in scope.members[after].unit.after:
+                after = ""
+            yield unit, host_files.guard_text(name, unit, watched=member.role >= Role.NEEDED, after=after)
+
+
+def _modification_times(paths: Iterable[str]) -> dict[str, int]:
+    times = dict.fromkeys(paths, 0)
+    for path in times:
+        with suppress(OSError):
+            times[path] = os.stat(path).st_mtime_ns
+    return times
+
+
+def _read_aliases(directories: Iterable[str]) -> dict[str, str]:
+    declared = defaultdict(set)
+    for file in (file for directory in directories for file in Path(directory).glob("*.service")):
+        with suppress(OSError):
+            for names in (
+                () if file.is_symlink() else re.findall(rb"^\s*Alias\s*=(.*)", file.read_bytes(), re.MULTILINE)
+            ):
+                for name in os.fsdecode(names).split():
+                    declared[name].add(file.name)
+    return {name: units.pop() for name, units in declared.items() if len(units) == 1}

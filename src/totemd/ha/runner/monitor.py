@@ -1,0 +1,95 @@
+"""Decides from the states of a started service's units whether it runs, has been stopped on request, or has failed."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import trio
+
+from totemd.client._plans import clock
+from totemd.ha.core.model import Definition
+from totemd.ha.runner.checks import check
+from totemd.ha.runner.scope import Role, Scope
+from totemd.ha.runner.systemd import UnitState
+
+WORKED_S: Final = 5.0
+"""An optional unit that fails sooner than this has failed to start."""
+FIRST_RETRY_S: Final = 0.1
+
+
+class Findings:
+    """A service's watched units, by what has become of them."""
+
+    def __init__(self, scope: Scope, states: Mapping[str, UnitState]) -> None:
+        self.failed: list[str] = []
+        self.stopped: list[str] = []
+        """Stopped or stopping on someone's request."""
+        self.starting: list[str] = []
+        self.broken: list[str] = []
+        """Optional units that did not start."""
+        for name, state in states.items():
+            if (kind := self._classify(scope, states, name, state)) is not None:
+                kind.append(name)
+        # A unit that has failed by itself explains the others.
+        self.failed.sort(key=lambda name: states[name].active != "failed")
+
+    def _classify(self, scope: Scope, states: Mapping[str, UnitState], name: str, state: UnitState) -> list[str] | None:
+        unit, role = scope.members[name].unit, scope.members[name].role
+        if role is Role.ON_DEMAND or state.active == "unknown":
+            return None
+        has_crashed = (state.ran and state.active == "failed" and not state.requested) or bool(state.job_failure)
+        if role is Role.OPTIONAL:
+            if state.has_job or not has_crashed:
+                return None
+            return self.failed if state.ran and state.uptime_s >= WORKED_S else self.broken
+        if state.is_up:
+            # A unit made from an init script stays active when its daemon dies.
+            return self.failed if unit.type == "forking" and state.had_process and state.sub == "exited" else None
+        if unit.is_task and not scope.ends_by_itself(name):
+            return self.failed if has_crashed else None
+        if state.has_job or state.active == "activating":
+            return self.stopped if state.active == "deactivating" else self.starting
+        if has_crashed:
+            return self.failed
+        if not state.ran:
+            # A member may have been skipped by a condition of its own, or have been added after the start.
+            return self.failed if name in scope.listed else None
+        if any(one.endswith(".socket") and one in states and states[one].is_up for one in unit.triggered_by):
+            return None
+        if state.requested:
+            return self.stopped
+        return self.failed if role is Role.WORKER else None
+
+
+class HealthCheck:
+    """Runs a service's check, from a start or restart of its units until cancelled."""
+
+    def __init__(
+        self, definition: Callable[[], Definition], environment: Mapping[str, str], changed: Callable[[], object]
+    ) -> None:
+        self._definition = definition
+        self._environment = environment
+        self._changed = changed
+        self.cancel_scope = trio.CancelScope()
+        self.is_pending = bool(definition().resources.check or definition().supervision.check_command)
+        """Whether the service is within its start-up time, and has not passed yet."""
+        self.failure = ""
+
+    async def run(self) -> None:
+        """Check repeatedly, and call `changed` when `is_pending` or `failure` changes."""
+        if not self.is_pending:
+            return
+        began, failures = clock(), 0
+        with self.cancel_scope:
+            while True:
+                settings = self._definition().supervision
+                failure = await check(self._definition().resources.check, settings, self._environment)
+                if self.is_pending and failure and clock() < began + settings.startup_s:
+                    await trio.sleep(min(settings.check_interval_s, FIRST_RETRY_S + (clock() - began) / 4))
+                    continue
+                failures = failures + 1 if failure else 0
+                if not (self.is_pending or self.failure or failures >= settings.check_failures):
+                    failure = ""
+                if self.is_pending or failure != self.failure:
+                    self.is_pending, self.failure = False, failure
+                    self._changed()
+                await trio.sleep(settings.check_interval_s)

@@ -1,0 +1,87 @@
+"""Judges whether a service's units suit failover, and what a proposed definition would do to this host."""
+
+from collections.abc import Collection, Iterator
+
+from totemd.ha.core.model import ESCAPES, Assessment, Caveat, Definition
+from totemd.ha.runner import cgroups, escapes
+from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.units import Unit
+
+
+def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
+    """Yield all warnings about a service's units."""
+    yield from scope.caveats
+    for name, member in scope.members.items():
+        unit = member.unit
+        if scope.ends_by_itself(name):
+            text = f"{name} has Type=oneshot, so it counts as failed when its command ends: set RemainAfterExit=yes"
+            yield Caveat(f"oneshot:{name}", text)
+        if unit.kill_mode in ("none", "process"):
+            yield Caveat(
+                f"kill-mode:{name}",
+                f"{name} has KillMode={unit.kill_mode}, "
+                "but totemd-services will still kill any processes that remain after the unit stops",
+            )
+        if has_watchdog:
+            continue
+        if cause := escapes.predict(unit):
+            yield escapes.caveat(name, cause)
+        elif unit.kind == "mount":
+            yield Caveat(
+                f"mount:{name}",
+                f"{name} is a mount. If unmounting it hangs during a failover, it is active on two nodes: "
+                "use --watchdog for a shared disk",
+            )
+        elif unit.needs_stop_command:
+            yield Caveat(
+                f"stop-command:{name}",
+                f"{name} has RemainAfterExit=yes, so only its stop command may end it. If that is slow during a "
+                "failover, the unit is active on two nodes: use --watchdog",
+            )
+
+
+async def assess(inventory: Inventory, name: str, definition: Definition) -> Assessment:
+    """Work out what managing a definition's units would do here, without changing anything. Raises OSError."""
+    systemd, has_watchdog = inventory.systemd, bool(definition.terms.watchdog_s)
+    scope, objections = await inventory.preview(name, definition.resources)
+    members = [member.unit for member in scope.members.values() if not member.unit.is_template]
+    dependents = await _dependents(inventory, members)
+    states = await systemd.refresh(unit.name for unit in (*members, *dependents))
+    active = {key for key, state in states.items() if state not in ("inactive", "failed")}
+    dependents = [unit for unit in dependents if unit.name in active]
+    for unit in (*members, *dependents):
+        if vital := unit.vital or (unit.sets_up_network and "the network"):
+            objections.append(f"{vital} would stop, because the cluster would stop {unit.name}")
+    warnings = {caveat.id: caveat for caveat in caveats(scope, has_watchdog=has_watchdog)}
+    for unit in members:
+        if unit.name in active and not has_watchdog and await escapes.observe(systemd, unit):
+            caveat = escapes.caveat(unit.name, escapes.OBSERVED)
+            warnings.setdefault(caveat.id, caveat)
+    workers = [unit.name for unit in members if not unit.is_wrapper and not unit.kind.endswith("mount")]
+    # Without a worker of its own, the service consists of just the units that would be left running everywhere.
+    unsafe = (ESCAPES,) if workers or any(unit.has_stop_command for unit in members) else (ESCAPES, "unmanaged")
+    wrappers = [unit.name for unit in members if unit.kind == "service"]
+    return Assessment(
+        problem=next(iter(scope.problems), ""),
+        objections=(*scope.conflicts, *objections),
+        hazards=tuple(caveat.text for caveat in warnings.values() if caveat.id.partition(":")[0] in unsafe),
+        warnings=tuple(warnings.values()),
+        units=scope.managed,
+        active=tuple(unit.name for unit in members if unit.name in active),
+        dependents=tuple(unit.name for unit in dependents),
+        running=not active.isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),
+    )
+
+
+async def _dependents(inventory: Inventory, members: Collection[Unit]) -> list[Unit]:
+    """Return the other units that systemd stops when the members stop or start."""
+    names = [name for unit in members for name in (*unit.dependents, *unit.conflicts)]
+    # Nearly every unit conflicts with these two.
+    seen, found = {"shutdown.target", "umount.target", *(unit.name for unit in members)}, []
+    for name in names:
+        if name not in seen:
+            seen.add(name)
+            found.append(await inventory.describe(name))
+            names.extend(found[-1].dependents)
+    return found

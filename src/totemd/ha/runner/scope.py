@@ -1,0 +1,281 @@
+"""Works out which systemd units belong to each service: the listed ones, and all that they bring with them.
+
+docs/ha-units.md states the rules. This module does no IO of its own.
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from enum import IntEnum
+from typing import TypeAlias
+
+from totemd.ha.core.model import Caveat, ManagedUnit, Resources
+from totemd.ha.runner.units import Unit, is_manageable, template_of
+from totemd.record import record, replace
+
+Describe: TypeAlias = Callable[[str], Awaitable[Unit]]
+
+
+class Role(IntEnum):
+    """What the end of a unit means for its service."""
+
+    ON_DEMAND = 0
+    """Nothing: a timer, socket or path starts the unit when it is needed."""
+    OPTIONAL = 1
+    """The unit may fail to start or exit, but a crash after it has worked fails the service."""
+    NEEDED = 2
+    """The unit may exit, but not fail."""
+    WORKER = 3
+    """The unit must stay active."""
+
+
+@record
+class Member:
+    """A unit that belongs to a service. A template stands for the instances that a socket starts."""
+
+    unit: Unit
+    origin: str
+    role: Role = Role.ON_DEMAND
+
+
+@record
+class Request:
+    """A service whose units are to be found."""
+
+    name: str
+    resources: Resources
+    guarded: Collection[str] = ()
+    """The units that have the service's drop-in now."""
+    started: Collection[str] = ()
+    """The units that have belonged to the service since it became active on this host."""
+
+
+class Scope:
+    """The units of one service on this host."""
+
+    def __init__(self) -> None:
+        self.members: dict[str, Member] = {}
+        self.listed: list[str] = []
+        """The real names of the units in the definition."""
+        self.start_order: list[str] = []
+        """The units that the runner starts. systemd pulls in the rest."""
+        self.templates: dict[str, Unit] = {}
+        """Templates whose every instance would be a member. They are guarded in advance."""
+        self.conflicts: list[str] = []
+        """Units that this service cannot do without, but that another one has, as error messages."""
+        self.problems: list[str] = []
+        self.caveats: list[Caveat] = []
+        self.has_former_members = False
+
+    @property
+    def managed(self) -> tuple[ManagedUnit, ...]:
+        """The members, for reports."""
+        return tuple(ManagedUnit(name, member.origin) for name, member in self.members.items())
+
+    def ends_by_itself(self, name: str) -> bool:
+        """Return whether a member is a command that the runner starts, and that leaves nothing running."""
+        unit = self.members[name].unit
+        leads_on = any(other in self.members and not other.endswith(".mount") for other in unit.pulls)
+        return unit.is_task and name in self.listed and name in self.start_order and not leads_on
+
+    def stop_order(self) -> list[Unit]:
+        """Return the members in the order in which to stop them: the reverse of After= and of the definition."""
+        others = [name for name in self.members if name not in self.listed]
+        units = [self.members[name].unit for name in (*reversed(self.listed), *others)]
+        # Timers and paths go first, so that they do not keep triggering units that may no longer start.
+        order = [unit for unit in units if unit.kind in ("timer", "path")]
+        left = sorted((unit for unit in units if unit not in order), key=lambda unit: unit.kind.endswith("mount"))
+        while left:
+            in_use = {name for unit in left for name in unit.after}
+            order.append(next((unit for unit in left if unit.name not in in_use), left[0]))
+            left.remove(order[-1])
+        return order
+
+
+async def resolve(requests: Sequence[Request], describe: Describe) -> dict[str, Scope]:
+    """Return each service's scope. No unit is in two of them.
+
+    A listing wins over membership, and that over a dependency. Among equal claims, the earlier request wins.
+    """
+    owners: dict[str, Scope] = {}
+    names: dict[Scope, str] = {}
+    searches = [_Search(request, describe, owners, names) for request in requests]
+    for step in (_Search.add_listed, _Search.add_attached, _Search.add_pulled, _Search.finish):
+        for search in searches:
+            await step(search)
+    return {name: scope for scope, name in names.items()}
+
+
+class _Search:
+    """Builds one service's scope."""
+
+    def __init__(self, request: Request, describe: Describe, owners: dict[str, Scope], names: dict[Scope, str]) -> None:
+        self._request = request
+        self._describe = describe
+        self._owners = owners
+        self._names = names
+        self._scope = Scope()
+        self._members = self._scope.members
+        self._shared: set[str] = set()
+        self._to_attach: deque[Unit] = deque()
+        self._to_pull: deque[Unit] = deque()
+        names[self._scope] = request.name
+
+    def _add(self, unit: Unit, origin: str) -> None:
+        assert unit.name not in self._owners
+        self._owners[unit.name] = self._scope
+        self._members[unit.name] = Member(unit, origin)
+        self._to_attach.append(unit)
+        self._to_pull.append(unit)
+
+    async def _candidates(self, names: Collection[str]) -> list[Unit]:
+        """Return those of the named units that are not members yet, and do not belong to the host."""
+        units = [await self._describe(name) for name in names if is_manageable(name) and name not in self._members]
+        new = {unit.name: unit for unit in units if unit.name not in self._members and unit.name not in self._shared}
+        return [unit for unit in new.values() if not unit.is_infrastructure]
+
+    async def add_listed(self) -> None:
+        scope = self._scope
+        self._shared = {(await self._describe(name)).name for name in self._request.resources.shared}
+        for name in self._request.resources.units:
+            unit = await self._describe(name)
+            if unit.vital == "the cluster":
+                scope.problems.append(f"{name} is another name of {unit.name}, which must run on every node")
+            elif unit.name not in self._owners:
+                self._add(unit, "" if name == unit.name else f"the real name of {name}")
+                scope.listed.append(unit.name)
+            elif unit.name not in self._members:
+                scope.conflicts.append(f"{unit.name} already belongs to service {self._names[self._owners[unit.name]]}")
+
+    async def add_attached(self) -> None:
+        """Add the units that declare their tie to a member. They belong to the service even if they are enabled."""
+        while self._to_attach:
+            member = self._to_attach.popleft()
+            # systemd forgets inactive units that nothing refers to, so the drop-ins serve as our memory.
+            known = [unit for unit in await self._candidates(self._request.guarded) if not unit.is_template]
+            for tie, names in (
+                ("part of", [*member.parts, *(unit.name for unit in known if member.name in unit.part_of)]),
+                ("activated by", member.triggers),
+                ("activates", [*member.triggered_by, *(unit.name for unit in known if member.name in unit.triggers)]),
+            ):
+                for unit in await self._candidates(names):
+                    if unit.name in self._owners:
+                        self._note_overlap(member, unit)
+                    elif unit.loaded:
+                        self._add(unit, f"{tie} {member.name}")
+
+    async def add_pulled(self) -> None:
+        """Add the members' dependencies, unless the host starts them anyway."""
+        while self._to_pull:
+            member = self._to_pull.popleft()
+            for unit in await self._candidates((*member.pulls, *member.successors)):
+                if unit.name in self._members:
+                    continue
+                if unit.name in self._owners:
+                    self._note_overlap(member, unit)
+                elif not unit.loaded:
+                    if unit.name in member.requires and member.name in self._scope.listed:
+                        self._scope.problems.append(f"{unit.load_problem()}, and {member.name} requires it")
+                # A unit stays a member if it is enabled later. Otherwise it would then start on all nodes.
+                elif unit.name not in self._request.guarded and (starter := await self._started_at_boot_by(unit)):
+                    self._note_left_alone(member, unit, starter)
+                else:
+                    self._add(unit, f"needed by {member.name}")
+                    await self.add_attached()
+
+    async def _started_at_boot_by(self, unit: Unit) -> str:
+        """Return the unit through which the host starts `unit` without the help of any service, or ""."""
+        if unit.sets_up_network:
+            return "network.target"
+        first = sorted((*unit.pulled_by, *unit.triggered_by), key=lambda name: not name.endswith(".target"))
+        queue, seen = deque((name, name) for name in first), {unit.name}
+        while queue:
+            name, through = queue.popleft()
+            if name in seen or name in self._owners:
+                continue
+            seen.add(name)
+            other = await self._describe(name)
+            if other.is_special or other.vital or other.kind in ("device", "swap") or name in self._shared:
+                return through
+            queue.extend((above, through) for above in other.pulled_by)
+        return ""
+
+    def _note_left_alone(self, member: Unit, unit: Unit, starter: str) -> None:
+        is_doubtful = (
+            starter.endswith(".service") if unit.kind == "mount" else member.is_wrapper and unit.kind != "socket"
+        )
+        if is_doubtful:
+            text = (
+                f"{member.name} pulls in {unit.name}, which stays active on every node because {starter} starts it: "
+                "list it with --unit if it is part of the service, or with --shared if it is not"
+            )
+            self._scope.caveats.append(Caveat(f"unmanaged:{unit.name}", text))
+
+    def _note_overlap(self, member: Unit, unit: Unit) -> None:
+        other = self._owners[unit.name]
+        is_listed = unit.name in other.listed
+        text = f"{member.name} is tied to {unit.name}, which runs only where service {self._names[other]} runs: "
+        text += "make them one service" + ("" if is_listed else f", or give both --shared {unit.name}")
+        if unit.kind == "mount" or unit.name in member.triggers or (unit.name in member.requires and not is_listed):
+            self._scope.conflicts.append(text)
+        else:
+            self._scope.caveats.append(Caveat(f"other-service:{unit.name}", text))
+
+    async def finish(self) -> None:
+        scope, request = self._scope, self._request
+        missing = list(filter(None, (self._members[name].unit.load_problem() for name in scope.listed)))
+        scope.problems[:0] = missing
+        self._plan_start()
+        # A missing unit no longer tells what it brought with it, and that may still be installed or running.
+        for name in sorted({*request.started, *(request.guarded if missing else ())}):
+            unit = await self._describe(name)
+            if unit.is_template and name not in request.started:
+                scope.templates[name] = unit
+            elif unit.name not in self._owners and unit.name not in self._shared:
+                self._add(unit, "was part of the service")
+                scope.has_former_members = True
+                if missing and not unit.triggered_by:
+                    self._assign(unit.name, Role.WORKER)
+        templates = {template_of(name) for name, member in self._members.items() if member.unit.part_of}
+        for name in sorted(templates - {"", *self._owners, *map(template_of, self._shared)}):
+            template = await self._describe(name)
+            if not self._members.keys().isdisjoint(template.part_of):
+                scope.templates[name], self._owners[name] = template, scope
+        for name, member in self._members.items():
+            unit = member.unit
+            stops_with_others = not self._members.keys().isdisjoint((*unit.part_of, *unit.requires))
+            if (unit.refuses_start and name in scope.listed) or (unit.refuses_stop and not stops_with_others):
+                scope.problems.append(
+                    f"{name} refuses manual starts or stops: check its RefuseManualStart= and RefuseManualStop="
+                )
+
+    def _plan_start(self) -> None:
+        scope, members = self._scope, self._members
+        for name in scope.listed:
+            unit = members[name].unit
+            triggers = [one for one in scope.listed if name in members[one].unit.triggers]
+            if not triggers or (not unit.is_task and all(one.endswith(".socket") for one in triggers)):
+                scope.start_order.append(name)
+                self._assign(name, Role.WORKER)
+        # The guard keeps enabled members from starting at boot, so the owner starts them instead.
+        for name, member in list(members.items()):
+            unit = member.unit
+            if unit.enabled and members[name].role is Role.ON_DEMAND and not (unit.triggered_by or unit.is_template):
+                is_early = unit.kind in ("socket", "automount")
+                scope.start_order.insert(0 if is_early else len(scope.start_order), name)
+                self._assign(name, Role.OPTIONAL if unit.triggers else Role.WORKER)
+
+    def _assign(self, name: str, role: Role) -> None:
+        """Raise the role of a member, and of the members that it pulls in."""
+        member = self._members[name]
+        unit = member.unit
+        if role <= member.role:
+            return
+        self._members[name] = replace(member, role=role)
+        for other in (self._members[one].unit for one in unit.pulls if one in self._members):
+            is_required = other.name in unit.requires
+            if role is Role.OPTIONAL:
+                self._assign(other.name, role)
+            elif unit.is_wrapper or other.part_of or (is_required and other.kind != "service"):
+                self._assign(other.name, Role.WORKER)
+            else:
+                self._assign(other.name, Role.NEEDED if is_required else Role.OPTIONAL)

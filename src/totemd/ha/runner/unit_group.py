@@ -1,0 +1,211 @@
+"""The units of one service as systemd and the kernel show them, and the steps that start and stop them."""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+import trio
+
+from totemd.client._plans import clock
+from totemd.ha.runner import cgroups, escapes
+from totemd.ha.runner.bus import SILENT, Silent
+from totemd.ha.runner.monitor import Findings
+from totemd.ha.runner.scope import Role, Scope
+from totemd.ha.runner.systemd import Systemd, UnitState
+from totemd.ha.runner.units import Unit
+
+SILENCE_MAX_S: Final = 25.0
+"""How long a start or a planned stop waits for a silent systemd."""
+KILL_WAIT_S: Final = 3.0
+"""How long killed processes may take to end. After that, the stop has failed."""
+RECHECK_S: Final = 1.0
+_EXIT_POLL_S: Final = 0.05
+
+
+class UnitGroup:
+    """Follows and controls the units in a service's scope."""
+
+    def __init__(self, systemd: Systemd) -> None:
+        self._systemd = systemd
+        self.scope = Scope()
+        self.states: dict[str, UnitState] = {}
+        self.escaped: dict[str, dict[int, int]] = {}
+        """By unit, the processes that were last seen outside its cgroup, with their start times."""
+        self._woken = trio.Event()
+
+    def follow(self, scope: Scope) -> None:
+        """Replace the scope."""
+        names = [name for name, member in scope.members.items() if not member.unit.is_template]
+        for name in self.states.keys() - names:
+            self._systemd.unwatch(name, self.states[name])
+        self.scope = scope
+        self.states = {name: self.states.get(name) or self._systemd.watch(name, self.wake) for name in names}
+
+    def wake(self) -> None:
+        """End the current or next `wait`."""
+        self._woken.set()
+
+    async def wait(self, timeout_s: float = inf) -> None:
+        """Wait for a change."""
+        with trio.move_on_after(max(timeout_s, 0)):
+            await self._woken.wait()
+        self._woken = trio.Event()
+
+    async def refresh(self) -> bool:
+        """Confirm the units' states, including the effects of earlier requests. Return False if systemd is silent."""
+        try:
+            await self._systemd.refresh(self.states)
+        except Silent:
+            return False
+        return True
+
+    async def _wait_until(self, is_done: Callable[[], bool]) -> None:
+        while not (await self.refresh() and is_done()):
+            if self._systemd.silent_s > SILENCE_MAX_S:
+                raise Silent(SILENT)
+            await self.wait(RECHECK_S)
+
+    # Running
+
+    async def start(self) -> None:
+        """Start the units in order, until one fails. Raises OSError."""
+        await self._wait_until(lambda: True)
+        for state in self.states.values():
+            state.forget()
+        for name in self.scope.start_order:
+            # systemd refuses to start the socket of a service that is running already.
+            with suppress(Silent if name in self.scope.listed else OSError):
+                await self._systemd.start(name)
+            await self._wait_until(lambda: not any(self.states[one].has_job for one in self._watched()))
+            if name in self.scope.listed and self.states[name].job_failure:
+                return
+
+    def _watched(self) -> list[str]:
+        return [name for name in self.states if self.scope.members[name].role >= Role.NEEDED]
+
+    @property
+    def starts(self) -> int:
+        """A number that changes when a watched unit has restarted."""
+        return sum(self.states[name].starts for name in self._watched())
+
+    def without_processes(self) -> list[str]:
+        """Return the workers that the kernel shows as dead, although systemd last reported them as running."""
+        workers = {name for name, member in self.scope.members.items() if member.role is Role.WORKER}
+        running = {name for name, state in self.states.items() if state.sub == "running" and name.endswith(".service")}
+        expected = (workers & running) - self.escaped.keys()
+        return sorted(expected - set(cgroups.populated(expected)))
+
+    async def describe_failure(self, name: str) -> str:
+        """Return how a unit has failed."""
+        state, result = self.states[name], "success"
+        if state.is_up:
+            return f"{name} has no process left"
+        with suppress(OSError):
+            result = await self._systemd.get(name, name.rpartition(".")[2].capitalize(), "Result")
+        cause = state.job_failure if result == "success" else result
+        return f"{name} failed ({cause})" if cause else f"{name} is not active"
+
+    async def lost_binding(self, findings: Findings) -> str:
+        """Return why systemd, rather than a person, has requested a stop: a unit named in BindsTo= is gone."""
+        bound = {other: name for name in findings.stopped for other in self.scope.members[name].unit.binds_to}
+        for other, state in (await self._systemd.refresh(bound.keys() - self.states.keys())).items():
+            if state == "failed" or (state == "inactive" and other.endswith(".device")):
+                return f"{bound[other]} has stopped because {other} is {state}"
+        return ""
+
+    async def start_dependents(self, stopped: Iterable[str], returned: set[str]) -> None:
+        """Start the stopped units that need one of `returned`. systemd passes on a stop, but not the later start."""
+        units = [self.scope.members[name].unit for name in stopped if name in self.scope.start_order]
+        for unit in units:
+            needs = self.states.keys() & {*unit.requires, *unit.part_of}
+            if needs & returned and all(self.states[name].is_up for name in needs):
+                await self._systemd.start(unit.name)
+
+    async def track_escapes(self) -> None:
+        """Look for processes that have left their unit."""
+        for name, member in self.scope.members.items():
+            known = [pid for pid, started in self.escaped.get(name, {}).items() if cgroups.start_time(pid) == started]
+            is_active = name in self.states and not self.states[name].is_down
+            if (known or is_active) and (found := await escapes.observe(self._systemd, member.unit, known)):
+                self.escaped[name] = found
+
+    # Stopping
+
+    async def stop(self, limit_s: float) -> None:
+        """Stop the units in order, as their own settings say. Raises OSError."""
+        await self._wait_until(lambda: True)
+        for unit in self.scope.stop_order():
+            if unit.is_template:
+                for name in await self._systemd.instances(unit.name):
+                    self._systemd.stop(name)
+                await self._wait_for_exit(unit, KILL_WAIT_S)
+            elif (state := self.states.get(unit.name)) and (state.has_job or not state.is_down):
+                await self._stop_unit(unit, state, limit_s)
+            # Leftover processes could keep a later unit, such as a mount, from stopping.
+            if unit.kind == "service":
+                cgroups.kill_processes(
+                    pid
+                    for pid, started in self.escaped.get(unit.name, {}).items()
+                    if cgroups.start_time(pid) == started
+                )
+                for cgroup in cgroups.find([unit.name]):
+                    cgroups.kill(cgroup)
+                await self._wait_for_exit(unit, KILL_WAIT_S)
+
+    async def _stop_unit(self, unit: Unit, state: UnitState, limit_s: float) -> None:
+        if unit.needs_stop_command and state.active == "activating":
+            # systemd skips the stop command after an interrupted start.
+            with trio.move_on_after(limit_s):
+                await self._wait_until(lambda: state.active != "activating")
+        # At a host shutdown, the queued stop job of a mount or socket waits for the runner itself to exit.
+        shuts_down = state.has_job and await self._systemd.is_shutting_down()
+        self._systemd.stop(unit.name, "ignore-dependencies" if shuts_down else "replace")
+        until = clock() + limit_s
+
+        def is_over() -> bool:
+            times_itself = unit.has_stop_timeout and state.active == "deactivating"
+            return not state.has_job or (clock() >= until and not times_itself)
+
+        await self._wait_until(is_over)
+
+    async def _wait_for_exit(self, unit: Unit, limit_s: float) -> None:
+        with trio.move_on_after(limit_s):
+            while any(cgroups.populated([unit.name])):
+                await trio.sleep(_EXIT_POLL_S)
+
+    def stop_all(self) -> None:
+        """Ask systemd to stop all units at once, which also cancels their starts."""
+        for name in self.states:
+            self._systemd.stop(name)
+
+    def needing_stop_command(self) -> list[str]:
+        """Return the units that a kill may not end."""
+        units = (member.unit for member in self.scope.members.values())
+        return [unit.name for unit in units if unit.needs_stop_command or escapes.predict(unit)]
+
+    async def remains(self) -> str:
+        """Return why systemd's view does not allow calling the service stopped, or ""."""
+        unkillable = self.needing_stop_command()
+        if not await self.refresh():
+            # The kernel's view suffices, unless systemd has a stop command to run or a start to continue.
+            for name, state in self.states.items():
+                if state.active in ("activating", "unknown") or (name in unkillable and state.active != "inactive"):
+                    return f"{name} may still be active, and {SILENT}"
+            return ""
+        for name, state in self.states.items():
+            # A pending start does not matter, because the guard makes systemd skip it.
+            if not state.is_down:
+                return f"{name} is still {state.active}"
+            if name in unkillable and state.active == "failed" and await self._has_stopped_uncleanly(name):
+                return (
+                    f"{name} did not stop cleanly; stop by hand whatever the unit started, "
+                    f"then run: systemctl reset-failed {name}"
+                )
+        return ""
+
+    async def _has_stopped_uncleanly(self, name: str) -> bool:
+        found = await self._systemd.properties(name)
+        has_started = found["ActiveEnterTimestampMonotonic"] >= found["InactiveExitTimestampMonotonic"]
+        # A client such as `docker run` that exits by itself passes on the status of a payload that has ended.
+        return bool(has_started and (found["RemainAfterExit"] or found["Result"] != "exit-code"))

@@ -1,0 +1,120 @@
+"""What systemd says about a unit's configuration, and which units belong to the host."""
+
+import os
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+PROBE: Final = "totemdprobe"
+"""systemd cannot load a template, so this instance stands in for it."""
+
+_NO_TIMEOUT: Final = (0, 2**64 - 1)
+_MANAGEABLE: Final = (".service", ".mount", ".automount", ".socket", ".timer", ".path", ".target")
+_VITAL: Final = {
+    "the cluster": re.compile(r"(totemd|corosync)[.@-]"),
+    "ssh": re.compile(r"(sshd?|dropbear)[.@]"),
+    "the network": re.compile(
+        r"(networking|network|ifup|dhcpcd|wpa_supplicant|connman|wicked|openvswitch-switch|ovs-vswitchd)[.@]"
+        r"|(NetworkManager|ifupdown2?|systemd-networkd)[.@-]"
+    ),
+    "a part of the operating system": re.compile(r"(dbus|dbus-broker|systemd-(journald|udevd|logind|resolved))[.@]"),
+}
+# These start on demand, so the boot's dependencies do not reveal them. Instances such as systemd-fsck@ are missing on
+# purpose: they work on the service's own disk.
+_ON_DEMAND: Final = re.compile(
+    r"systemd-[^@]*$|(modprobe|user|user-runtime-dir|blockdev|systemd-journald[a-z-]*)@|lvm2-|(proc|sys|dev)-.*mount$"
+    r"|.*rpc_pipefs\.|(rpcbind|rpc-statd|rpc-gssd|iscsid|multipathd|dlm|polkit|docker|containerd|libvirtd)\."
+)
+
+
+def is_manageable(name: str) -> bool:
+    """Return whether a unit's type can be part of a service. Devices, slices, scopes and swap cannot."""
+    return name.endswith(_MANAGEABLE)
+
+
+def template_of(name: str) -> str:
+    """Return the template of an instance, or "" for a unit that has none."""
+    return f"{name.partition('@')[0]}@.{name.rpartition('.')[2]}" if "@" in name else ""
+
+
+def mount_point(name: str) -> str:
+    """Return the path that a mount unit's name encodes."""
+    escaped = name.removesuffix(".mount").replace("-", "/").encode()
+    return "/" + os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda match: bytes([int(match[1], 16)]), escaped))
+
+
+class Unit:
+    """The configuration of a unit or template."""
+
+    def __init__(self, properties: Mapping[str, Any]) -> None:
+        def names(*keys: str) -> tuple[str, ...]:
+            return tuple(sorted({name for key in keys for name in properties.get(key, ()) if PROBE not in name}))
+
+        self.name: str = properties["Id"].replace(f"@{PROBE}.", "@.")
+        self.kind = self.name.rpartition(".")[2]
+        self.is_template = self.name == template_of(self.name)
+        self.load_state: str = properties["LoadState"]
+        self.loaded = self.load_state == "loaded"
+        self.files: tuple[str, ...] = tuple(filter(None, (properties["FragmentPath"], *names("DropInPaths"))))
+        self.outdated = bool(properties.get("NeedDaemonReload"))
+        self.enabled = properties.get("UnitFileState") == "enabled"
+        self.refuses_stop = bool(properties.get("RefuseManualStop"))
+        self.refuses_start = bool(properties.get("RefuseManualStart"))
+        self.conditions = tuple(one[3] for one in properties.get("Conditions", ()) if not (one[1] or one[2]))
+
+        self.requires = names("Requires", "BindsTo")
+        self.binds_to = names("BindsTo")
+        self.pulls = names("Requires", "BindsTo", "Wants", "Upholds")
+        self.pulled_by = names("RequiredBy", "BoundBy", "WantedBy", "UpheldBy")
+        self.part_of = names("PartOf", "StopPropagatedFrom")
+        self.parts = names("ConsistsOf", "PropagatesStopTo")
+        self.dependents = names("RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf", "PropagatesStopTo")
+        self.conflicts = names("Conflicts", "ConflictedBy")
+        self.after = names("After")
+        self.successors = names("OnSuccess")
+        self.triggered_by = names("TriggeredBy")
+        self.triggers = names("Triggers")
+        if properties.get("Accept"):
+            self.triggers = (f"{self.name.removesuffix('.socket').partition('@')[0]}@.service",)
+
+        self.type: str = properties.get("Type", "") if self.kind == "service" else ""
+        self.remains = bool(properties.get("RemainAfterExit"))
+        self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
+        self.has_stop_timeout = properties.get("TimeoutStopUSec", properties.get("TimeoutUSec")) not in _NO_TIMEOUT
+        self.kill_mode: str = properties.get("KillMode", "")
+        self.commands = tuple(" ".join([one[0], *one[1][1:]]) for one in properties.get("ExecStart", ()))
+        self.delegates = bool(properties.get("Delegate"))
+        self.pam_name: str = properties.get("PAMName", "")
+
+        aliases = (self.name, *names("Names"))
+        self.vital = next((role for role, pattern in _VITAL.items() if any(map(pattern.match, aliases))), "")
+        """What the host loses without this unit; empty for ordinary units."""
+        self.sets_up_network = self.kind == "service" and "network.target" in names("Before")
+        self.is_special = self.kind == "target" and (
+            "default.target" in aliases or any(text.startswith("man:systemd") for text in names("Documentation"))
+        )
+        """Whether this is one of systemd's own targets, which together make up the host's boot."""
+        mounted_by_others = self.kind == "mount" and self.loaded and not properties["FragmentPath"]
+        self.is_infrastructure = bool(
+            self.vital or self.is_special or mounted_by_others or self.name == "-.mount" or _ON_DEMAND.match(self.name)
+        )
+
+    @property
+    def is_wrapper(self) -> bool:
+        """Whether the unit has no lasting process of its own, so that the units it pulls in do the work."""
+        return self.kind == "target" or self.type == "oneshot" or (self.remains and self.type != "forking")
+
+    @property
+    def is_task(self) -> bool:
+        """Whether the unit runs once and becomes inactive."""
+        return self.type == "oneshot" and not self.remains
+
+    @property
+    def needs_stop_command(self) -> bool:
+        """Whether the unit may control something that killing its processes does not end."""
+        return self.remains and self.has_stop_command
+
+    def load_problem(self) -> str:
+        """Return why systemd cannot use the unit's file, or ""."""
+        causes = {"not-found": "is not installed", "masked": "is masked"}
+        return "" if self.loaded else f"{self.name} {causes.get(self.load_state, 'has an invalid unit file')}"

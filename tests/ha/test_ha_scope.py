@@ -1,0 +1,74 @@
+"""Which units belong to a service, for generated dependency graphs."""
+
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+from unit_models import REVERSE, describer
+
+from totemd.ha.core.model import Resources
+from totemd.ha.runner.scope import Request, resolve
+
+OWN = [*(f"{letter}.service" for letter in "abcde"), "srv-a.mount", "srv-b.mount", "group.target"]
+HOST = ["multi-user.target", "ssh.service", "dbus.service", "systemd-networkd.service"]
+graphs = st.lists(
+    st.tuples(st.sampled_from(OWN + HOST), st.sampled_from(sorted(REVERSE)), st.sampled_from(OWN + HOST)), max_size=25
+)
+
+
+def scopes(edges, *listed, guarded=(), shared=()):
+    requests = [Request(name, Resources((name,), shared=shared), guarded) for name in listed]
+    return list(trio.run(resolve, requests, describer(edges)).values())
+
+
+def pulled(edges, roots, without=()):
+    found = list(roots)
+    for name in found:
+        others = {other for one, kind, other in edges if one == name and kind in ("Wants", "Requires")}
+        found.extend(others - {*found, *without})
+    return set(found)
+
+
+@given(graphs)
+def test_whatever_a_member_starts_is_a_member_or_is_started_by_the_host(edges):
+    (scope,) = scopes(edges, "a.service")
+    booted = pulled(edges, HOST, without=["a.service"])
+    booted |= {other for one, kind, other in edges if kind == "Triggers" and one in booted}
+    assert scope.members.keys().isdisjoint(HOST)
+    for one, kind, other in edges:
+        if kind == "PartOf" and other in scope.members:
+            assert one in (*scope.members, *HOST)
+        elif kind != "PartOf" and one in scope.members:
+            assert other in (*scope.members, *(HOST if kind == "Triggers" else booted))
+
+
+@given(graphs)
+def test_a_mere_dependency_that_the_host_starts_is_left_alone(edges):
+    edges = [edge for edge in edges if edge[1] in ("Wants", "Requires")]
+    booted = pulled(edges, HOST, without=["a.service"])
+    assert scopes(edges, "a.service")[0].members.keys() == pulled(edges, ["a.service"], without=booted)
+
+
+@given(graphs)
+def test_two_services_share_no_unit_and_a_common_mount_is_a_conflict(edges):
+    first, second = scopes(edges, "a.service", "b.service")
+    assert first.members.keys().isdisjoint(second.members)
+    for scope, rival in ((first, second), (second, first)):
+        needs = {other for one, kind, other in edges if one in scope.members and kind in ("Wants", "Requires")}
+        assert scope.conflicts or not any(name.endswith(".mount") for name in needs & rival.members.keys())
+
+
+@given(graphs, st.sampled_from(OWN[1:]))
+def test_enabling_a_member_does_not_release_it_but_sharing_does(edges, name):
+    members = scopes(edges, "a.service")[0].members.keys()
+    enabled = [*edges, ("multi-user.target", "Wants", name)]
+    assert scopes(enabled, "a.service", guarded=members)[0].members.keys() >= members
+    assert name not in scopes(edges, "a.service", guarded=members, shared=(name,))[0].members
+
+
+@given(st.permutations(OWN), st.sets(st.tuples(st.integers(0, len(OWN) - 1), st.integers(0, len(OWN) - 1))))
+def test_a_unit_stops_before_those_that_it_is_ordered_after(names, pairs):
+    ordered = [(names[later], "After", names[earlier]) for later, earlier in pairs if later > earlier]
+    (scope,) = scopes([*ordered, *(("a.service", "Wants", name) for name in OWN)], "a.service")
+    order = [unit.name for unit in scope.stop_order()]
+    assert sorted(order) == sorted(OWN)
+    assert all(order.index(later) < order.index(earlier) for later, _, earlier in ordered)
