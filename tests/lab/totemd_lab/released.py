@@ -18,16 +18,20 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from totemd_lab.places import SLOWNESS
+
 FIRST_RELEASE = "47938dfebbdd4cf5eff2210bbaf9a1d833879d1b"
 SECOND_RELEASE = "7ea02d03b6fd57cd515e70fd9e9323a81ccbcb1e"
 """Adds the file store, history, metrics and the web UI."""
+THIRD_RELEASE = "e84ac978aed8817412d0be8fd06543770da8a35f"
+"""Version 0.2.0. Adds highly available services, the HTTP API and the witness."""
 
-RELEASES = (FIRST_RELEASE, SECOND_RELEASE)
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE)
 """The commits that users run. Their clients, stored data and nodes must work with every later commit."""
 
 ROOT = Path(__file__).parents[3]
 INSTALL_TIMEOUT_S = 150.0
-SCRIPT_TIMEOUT_S = 100.0
+SCRIPT_TIMEOUT_S = 100.0 * SLOWNESS
 
 
 class NoHistoryError(Exception):
@@ -88,17 +92,17 @@ def install_released(commit: str, *, plain: bool = False) -> Installed:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not done.exists():
             with tempfile.TemporaryDirectory() as scratch:
-                _install(_source(commit, Path(scratch)), installed, plain=plain)
+                _install(extract_source(commit, Path(scratch)), installed, plain=plain)
             done.touch()
     return installed
 
 
-def _source(commit: str, scratch: Path) -> Path:
-    """Extract the commit's files below `scratch`, and return their directory."""
+def extract_source(commit: str, scratch: Path, *paths: str) -> Path:
+    """Extract the commit's files, or only `paths`, below `scratch`, and return their directory."""
     packed = scratch / "source.zip"
     # safe.directory allows a checkout owned by another user, as may be the case in CI.
     git = ["git", "-c", f"safe.directory={ROOT}", "-C", str(ROOT), "archive", f"--output={packed}", commit]
-    done = subprocess.run(git, capture_output=True, text=True, check=False)
+    done = subprocess.run([*git, *paths], capture_output=True, text=True, check=False)
     if done.returncode:
         raise NoHistoryError(
             f"needs the released commit {commit[:7]}, which is not in this clone: if it is a shallow one, "
