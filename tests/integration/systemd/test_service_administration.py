@@ -1,0 +1,206 @@
+"""Services on booted hosts meet administrators: mistakes, running units, requested stops and awkward units."""
+
+import json
+from contextlib import closing
+
+import pytest
+from test_service_runner import DROP_INS, RUNNER, eventually, sh
+
+from totemd_lab.booted import MachineRoom
+from totemd_lab.requirements import require
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd]
+
+DAEMON = "[Service]\nExecStart=sleep infinity\n"
+WRAPPER = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=true\n"
+INSTALL = "[Install]\nWantedBy=multi-user.target\n"
+UNITS = {
+    "ssh.service": f"{DAEMON}{INSTALL}Alias=login.service\n",
+    "agent.service": DAEMON + INSTALL,
+    "hollow.service": f"{WRAPPER}[Unit]\nWants=agent.service\n",
+    "plain.service": f"{DAEMON}{INSTALL}Alias=nick.service\n",
+    "front.service": f"{DAEMON}[Unit]\nRequires=plain.service\n",
+    "scoped.service": "[Service]\nExecStart=systemd-run --scope sleep infinity\n",
+    "sly.service": "[Service]\nEnvironment=TO=/sys/fs/cgroup/init.scope/cgroup.procs\n"
+    "ExecStart=sh -c '(echo 0 >$$TO; exec sleep 4321) & exec sleep infinity'\n",
+    "broken.service": "[Service]\nExecStart=sh -c 'echo bad line 7 in app.conf; sleep 0.3; exit 3'\nType=notify\n",
+    "slow.service": "[Service]\nRuntimeDirectory=slow\nExecStart=sh -c 'sleep 3; touch /run/slow/up; sleep infinity'\n",
+    "endless.service": f"{DAEMON}ExecStop=sleep infinity\nExecStopPost=sleep infinity\nTimeoutStopSec=0\n",
+    "srv-shop.mount": "[Mount]\nWhat=tmpfs\nType=tmpfs\n",
+    "shop.service": f"{DAEMON}WorkingDirectory=/srv/shop\n",
+    "till.service": f"{DAEMON}WorkingDirectory=/srv/shop\n",
+    "store.service": f"{WRAPPER}[Unit]\nWants=store@main.service\n",
+    "store@.service": f"{DAEMON}[Unit]\nPartOf=store.service\n",
+    "late.service": f"{DAEMON}[Unit]\nPartOf=store.service\n",
+    "each.socket": "[Socket]\nListenStream=127.0.0.1:7007\nAccept=yes\n",
+    "each@.service": "[Service]\nExecStart=sleep 4321\n",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(request):
+    require(request.node)
+    with closing(MachineRoom()) as room:
+        enabled = ["totemd.service", "totemd-files.service", "ssh.service", "agent.service"]
+        hosts = [room.power_on(number, 3, UNITS, enabled) for number in (1, 2, 3)]
+        for host in hosts:
+            sh(host, "totemctl files wait --no-mount --timeout 80")
+        # Keeps the runners from exiting between tests.
+        sh(hosts[0], f"totemctl service add idle --address {room.SETTINGS.network.format(99)}/24 --allow 3")
+        yield hosts
+
+
+@pytest.fixture
+def hosts(cluster):
+    yield cluster[:2]
+    sh(cluster[0], "totemctl service remove app")
+    for host in cluster:
+        eventually(host, lambda host=host: host.run("sh", "-c", DROP_INS)[0] != 0)
+        sh(host, "systemctl daemon-reload")
+        assert "Traceback" not in host.journal()
+
+
+def add(host, options):
+    return sh(host, f"totemctl service add app --prefer 1,2 {options}")
+
+
+def refused(host, command):
+    status, text = host.run("sh", "-c", f"totemctl service {command}", timeout_s=90)
+    assert status == 1, text
+    return text
+
+
+def status(host):
+    return json.loads(host.run("totemctl", "service", "status", "app", "--json")[1])["services"][0]
+
+
+def wait_for(host, state, nodeid):
+    eventually(host, lambda: ((found := status(host))["state"], found["nodeid"]) == (state, nodeid))
+
+
+def pid(host, unit):
+    return int(host.property(unit, "MainPID"))
+
+
+def has_marked_process(host):
+    return host.run("pgrep", "-fx", "sleep 4321")[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ("--unit login.service", "ssh would stop"),
+        ("--unit agent --address 198.51.100.7/24", "no network interface"),
+        ("--unit agent --unit agnet", "agnet.service is not installed"),
+        ("--unit scoped", "escapes its cgroup"),
+        ("--unit hollow", "agent.service, which stays active on every node"),
+    ],
+)
+def test_a_harmful_definition_is_refused_and_changes_nothing(hosts, options, cause):
+    before = [pid(host, unit) for host in hosts for unit in ("ssh", "agent")]
+    assert cause in refused(hosts[0], f"add app {options}")
+    assert [pid(host, unit) for host in hosts for unit in ("ssh", "agent")] == before
+    assert "app" not in sh(hosts[0], "totemctl service list")
+
+
+def test_a_running_unit_is_adopted_by_a_disabled_alias_and_outlasts_planned_restarts(hosts):
+    first, second = hosts
+    sh(second, "systemctl start plain")
+    before = pid(second, "plain")
+    assert "plain.service" in add(first, "--unit nick --grace 2 --dry-run")
+    assert second.run("sh", "-c", DROP_INS)[0] != 0
+    add(first, "--unit nick --grace 2")
+    slow = "/etc/systemd/system/totemd.service.d"
+    sh(second, rf"mkdir {slow}; printf '[Service]\nExecStartPre=sleep 7\n' >{slow}/slow.conf; systemctl daemon-reexec")
+    sh(second, f"systemctl restart totemd; rm -r {slow}; totemctl files wait --no-mount --timeout 80")
+    wait_for(first, "running", 2)
+    assert pid(second, "plain") == before, second.journal()
+    sh(first, "totemctl service restart app")
+    assert pid(second, "plain") not in (0, before)
+
+
+def test_a_requested_stop_is_awaited_for_a_bounded_time(hosts):
+    first, second = hosts
+    add(first, "--unit plain --unit front")
+    sh(first, "systemctl stop plain")
+    wait_for(second, "waiting", 1)
+    assert not pid(first, "plain")
+    sh(first, "systemctl start plain")
+    wait_for(second, "running", 1)
+    assert pid(first, "front")
+    assert not any(node["failures"] for node in status(second)["nodes"])
+    sh(first, "totemctl service set app --restart-wait 1; systemctl stop front")
+    wait_for(second, "running", 2)
+
+
+def test_a_restart_gets_the_start_up_time_again_and_a_failing_command_check_restarts(hosts):
+    first, _ = hosts
+    add(first, "--unit slow --check-command 'test -e /run/slow/up' --check-interval 0.3 --check-failures 2")
+    sh(first, "systemctl restart slow")
+    before = pid(first, "slow")
+    eventually(first, lambda: first.run("test", "-e", "/run/slow/up")[0] == 0)
+    wait_for(first, "running", 1)
+    assert pid(first, "slow") == before
+    sh(first, "rm /run/slow/up")
+    eventually(first, lambda: pid(first, "slow") not in (0, before))
+
+
+def test_a_failed_start_shows_the_log(hosts):
+    text = refused(hosts[0], "add app --unit broken --allow 1")
+    assert "broken.service failed (exit-code)" in text
+    assert "bad line 7 in app.conf" in text
+
+
+def test_a_unit_without_a_stop_timeout_does_not_block_a_drain(hosts):
+    first, second = hosts
+    add(first, "--unit endless --stop-limit 2")
+    sh(first, "totemctl cluster drain 1 --timeout 60; totemctl cluster undrain 1")
+    assert (pid(first, "endless"), bool(pid(second, "endless"))) == (0, True)
+
+
+def test_a_busy_mount_blocks_a_move_but_not_the_kill_and_is_not_shared(hosts):
+    first, second = hosts
+    add(first, "--unit shop")
+    assert "--shared srv-shop.mount" in refused(first, "add other --unit till")
+    visit = "systemd-run --unit visitor sh -c 'cd /srv/shop; exec sleep 4321'"
+    sh(first, visit)
+    assert "/srv/shop is used by sleep" in refused(first, "move app 2")
+    assert has_marked_process(first)
+    assert second.run("mountpoint", "/srv/shop")[0]
+    sh(first, "systemctl stop visitor")
+    wait_for(first, "running", 2)
+    sh(second, visit)
+    eventually(second, lambda: has_marked_process(second))
+    sh(second, f"touch /srv/shop/old; systemctl kill --signal=KILL {RUNNER}")
+    eventually(second, lambda: not has_marked_process(second) and second.run("test", "-e", "/srv/shop/old")[0])
+
+
+def test_members_that_appear_later_do_not_stay_on_a_standby(hosts):
+    first, second = hosts
+    add(first, "--unit store")
+    sh(second, "systemctl start store@new")
+    assert not pid(second, "store@new")
+    sh(second, "systemctl start late")
+    eventually(second, lambda: "late.service" in status(first)["nodes"][1]["warning"] and not pid(second, "late"))
+    sh(second, "systemctl start late")
+    assert not pid(second, "late")
+    sh(second, "rm -r /etc/systemd/system/store.service.d")
+    eventually(second, lambda: "store.service.d" in sh(second, DROP_INS))
+
+
+def test_the_instances_of_a_socket_end_with_its_service(hosts):
+    first, _ = hosts
+    add(first, "--unit each.socket")
+    sh(first, "bash -c ': >/dev/tcp/127.0.0.1/7007'")
+    eventually(first, lambda: has_marked_process(first))
+    sh(first, "totemctl service move app 2")
+    assert not has_marked_process(first)
+
+
+def test_a_process_that_leaves_its_unit_is_reported_and_killed(hosts):
+    first, _ = hosts
+    add(first, "--unit sly")
+    eventually(first, lambda: "escapes" in status(first)["nodes"][0]["warning"] and status(first)["no_takeover"])
+    assert has_marked_process(first)
+    sh(first, "totemctl service move app 2")
+    assert not has_marked_process(first)
