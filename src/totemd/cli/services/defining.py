@@ -44,7 +44,8 @@ def _given(arguments: Namespace, view: View) -> Iterator[tuple[str, Any]]:
         if key in ("units", "shared"):
             value = [unit if "." in unit else f"{unit}.service" for unit in value]
         elif key in ("prefer", "allow"):
-            nodeids = dict.fromkeys(find_node(view.nodes, word.strip()).nodeid for word in ",".join(value).split(","))
+            words = (word.strip() for one in value for word in one.split(","))
+            nodeids = dict.fromkeys(find_node(view.nodes, word).nodeid for word in words)
             value = sorted(nodeids) if key == "allow" else list(nodeids)
         yield key, tuple(value) if isinstance(value, list) else value
 

@@ -102,6 +102,7 @@ def add_commands(commands: Commands) -> None:
         handler="defining:add",
     )
     _add_settings(add)
+    add.set_defaults(units=[], addresses=[], prefer=[], allow=[], interface="", check="", failback=False, watchdog_s=0)
     add.add_argument(
         "--replace", action="store_true", help="replace all settings of an existing service; omitted ones are reset"
     )
