@@ -6,10 +6,10 @@ All times are those of `clock`, which keeps running while the host is suspended.
 """
 
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import PurePosixPath
-from typing import Final, NoReturn, TypeAlias
+from typing import Final, NoReturn, TypeAlias, TypeVar
 
 import anyio
 from anyio.abc import TaskGroup
@@ -25,9 +25,12 @@ from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20
 """The largest shared file that `Follower` reads. To limit memory use, it reports larger files as empty."""
-WRITES_MAX: Final = 32
-"""Concurrent writes of a `Follower`. The store takes 64 requests of a client at once, and reads must get through."""
+CONCURRENT_MAX: Final = 32
+"""The limit for concurrent reads, and that for writes. The store takes 64 requests of one client at a time."""
+GROUP_CHANGES_MAX: Final = 16
+"""How many groups are joined or left between two polls, so that the next one is not late."""
 
+T = TypeVar("T")
 Socket: TypeAlias = str | os.PathLike[str] | None
 Failed: TypeAlias = Callable[[TotemdClientError], object]
 """A callback for each error that is followed by a retry. It may raise an exception to give up."""
@@ -68,7 +71,7 @@ async def poll_lease(
                     lease = await client.persist(requests.lease_poll(prefix, instance, timeout_s))
                     polled(lease, sent_at, clock())
                     next_at = clock() + (interval() if lease.present is not None else min(interval(), RETRY_S))
-                    await _change_groups(client, joined, {prefix + one.encode() for one in signals()}, next_at)
+                    await _change_groups(client, joined, {prefix + one.encode() for one in signals()})
                     await anyio.sleep(max(0.0, next_at - clock()))
         except TotemdClientError as error:
             polled(LeaseState(), clock(), clock())
@@ -76,15 +79,39 @@ async def poll_lease(
         await anyio.sleep(RETRY_S)
 
 
-async def _change_groups(client: BaseClient, joined: set[bytes], wanted: set[bytes], until: float) -> None:
-    """Join and leave groups, and update `joined`. What is refused, or not reached by `until`, is left for later."""
-    # Joins go first, so that there is no gap when one signal replaces another.
-    for group in (*(wanted - joined), *(joined - wanted)):
-        with suppress(Refused):
-            await client.call(requests.cpg_join(group) if group in wanted else requests.cpg_leave(group))
-            joined ^= {group}
-        if clock() >= until:
-            return
+async def _for_each(items: Sequence[T], request: Callable[[T], Awaitable[None]]) -> None:
+    """Make a request for each item, several at a time, because round trips are slow on a busy host.
+
+    Raise the first error, once the other requests have ended.
+    """
+    remaining = iter(items)
+    errors: list[TotemdClientError] = []
+
+    async def work() -> None:
+        try:
+            for item in remaining:
+                await request(item)
+        except TotemdClientError as error:
+            errors.append(error)
+
+    if items:
+        async with anyio.create_task_group() as tasks:
+            for _ in items[:CONCURRENT_MAX]:
+                tasks.start_soon(work)
+    if errors:
+        raise errors[0]
+
+
+async def _change_groups(client: BaseClient, joined: set[bytes], wanted: set[bytes]) -> None:
+    """Join and leave some groups to bring `joined` closer to `wanted`. What is refused is left for the next call."""
+
+    async def change(group: bytes) -> None:
+        await client.call(requests.cpg_join(group) if group in wanted else requests.cpg_leave(group))
+        joined.symmetric_difference_update({group})
+
+    # Sorting keeps a signal next to the one that it replaces.
+    with suppress(Refused):
+        await _for_each(sorted(wanted ^ joined)[:GROUP_CHANGES_MAX], change)
 
 
 class Follower:
@@ -119,7 +146,7 @@ class Follower:
         self._store: AsyncFiles | None = None
         self._tasks: TaskGroup | None = None
         self._outdated = anyio.Event()
-        self._writers = anyio.Semaphore(WRITES_MAX)
+        self._writers = anyio.Semaphore(CONCURRENT_MAX)
         self._cache: dict[str, FileEntry] = {}
 
     async def run(self) -> None:
@@ -170,16 +197,18 @@ class Follower:
         if entries[0].kind == "directory":
             entries += await store.list(self._path, whole=True)
         found = {entry.path: (entry.version, b"") for entry in entries if entry.kind != "directory"}
-        cache = {}
-        for entry in self._trusted(entries):
-            if entry.kind == "file" and entry.size <= STATE_FILE_BYTES_MAX:
-                known = self._cache.get(entry.path)
-                if known is None or (known.ident, known.version) != (entry.ident, entry.version):
-                    known = await store.get(entry.path)
-                cache[entry.path] = known
-                found[entry.path] = known.version, known.data or b""
-        self._cache = cache
-        return found
+        files = [one for one in self._trusted(entries) if one.kind == "file" and one.size <= STATE_FILE_BYTES_MAX]
+        self._cache = {
+            entry.path: known
+            for entry in files
+            if (known := self._cache.get(entry.path)) and (known.ident, known.version) == (entry.ident, entry.version)
+        }
+
+        async def fetch(path: str) -> None:
+            self._cache[path] = await store.get(path)
+
+        await _for_each([entry.path for entry in files if entry.path not in self._cache], fetch)
+        return found | {path: (entry.version, entry.data or b"") for path, entry in self._cache.items()}
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         """Start writing a shared file in the background, and call `done` when the write ends.

@@ -26,7 +26,7 @@ class Workload:
     detail = "details"
     problem = unconfirmed = ""
     warnings = units = ()
-    abandoned = is_slow = False
+    abandoned = is_slow = killed = False
     condition = Condition.STOPPED
     deadline = inf
     token = 0
@@ -49,6 +49,9 @@ class Workload:
 
     def stop(self):
         self.condition = Condition.STOPPING if self.is_slow else Condition.STOPPED
+
+    def kill(self):
+        self.killed = True
 
     def expire_at(self, deadline):
         self.deadline = deadline
@@ -319,6 +322,20 @@ def test_a_copy_on_a_standby_is_stopped_and_reported_for_a_while_except_after_ad
     assert cluster.placement.fitness[2].warnings == ()
 
 
+@pytest.mark.parametrize("condition", [Condition.STOPPING, Condition.BLOCKED])
+def test_a_slow_stop_ends_with_a_kill_at_the_deadline_and_beside_an_owner(condition):
+    cluster, owner = running()
+    standby = cluster.nodes[2]
+    owner.is_slow = standby.is_slow = True
+    standby.condition, owner.term = Condition.STRAY, ""
+    for node in (standby, owner):
+        cluster.run(2)
+        node.condition = condition
+        assert not node.killed
+        cluster.run(0.48)
+        assert node.killed
+
+
 @pytest.mark.parametrize("text", ["x" * 20, "x" * 2000, "\U0001f41f" * 300], ids=["short", "long", "escaped"])
 def test_a_report_is_bounded(text):
     cluster, owner = running(SERVICES_MAX)
@@ -421,6 +438,7 @@ def test_the_adopter_keeps_its_units_once_and_nobody_overtakes_it(terms, late_s)
     assert (cluster.run(late_s), cluster.nodes[1].condition) == ([], Condition.STOPPED)
     adopter.has_runner = True
     assert (cluster.run(2 * ADOPT_S), adopter.condition, cluster.record.terms.mode) == ([], Condition.STRAY, MANUAL)
+    assert not cluster.nodes[3].killed
     cluster.nodes[3].condition = Condition.STOPPED
     assert (cluster.run(), adopter.condition, cluster.record.terms) == ([], Condition.RUNNING, terms)
     adopter.restart()

@@ -90,7 +90,7 @@ class Workload(Protocol):
         """
 
     def kill(self) -> None:
-        """Force a STOPPING service to stop at once: remove its IP addresses and kill all its processes.
+        """Force a STOPPING or BLOCKED service to stop at once: remove its IP addresses and kill all its processes.
 
         Repeated calls have no effect.
         """

@@ -105,12 +105,14 @@ class Service:
         """The last restart request that needs no further action."""
         self._requested_at = -inf
         self._quorate_since = self._claimable_since = self._outranked_since = inf
-        self._adopting_since = self._idle_since = inf
+        self._adopting_since = self._idle_since = self._copy_found_at = inf
         self.place(placement)
 
     def _write(self, new: OwnerRecord, done: Done) -> None:
         def finished(version: int, now: float) -> None:
             done(version, now)
+            if version:
+                self._idle_since = inf
             self.wake()
 
         # OWN-7: the write may shorten the deadline, and this process may hang right after it.
@@ -263,7 +265,8 @@ class Service:
         )
         if self.stopped:
             self.ownership.stopped()
-            self._was_stopped, self._adopting_since, self._inherited_state = True, inf, Condition.STARTING.value
+            self._was_stopped, self._inherited_state = True, Condition.STARTING.value
+            self._adopting_since = self._copy_found_at = inf
             if self._is_outdated():
                 self.workload.close()
                 self.workload, self._was_stopped = self._host.workload(self.name, self.definition), False
@@ -280,8 +283,6 @@ class Service:
                 if ownership.token
                 else "the service is no longer assigned to this node"
             )
-            if timer.reached(ownership.stopped_by - KILL_LEAD_S) and self.workload.condition is Condition.STOPPING:
-                self.workload.kill()
         elif ownership.token and not self._in_maintenance(situation):
             self._operate(situation, now)
         overdue = now >= ownership.stop_at
@@ -295,8 +296,7 @@ class Service:
         for moment in ownership.moments():
             timer.reached(moment)
         if overdue:
-            # The write above may have shortened the deadline.
-            timer.reached(ownership.stopped_by - KILL_LEAD_S)
+            self._kill_at(ownership.stopped_by - KILL_LEAD_S)
         self.due_at = timer.next_at if overdue else min(timer.next_at, ownership.stop_at)
 
     def _note_condition(self) -> None:
@@ -316,6 +316,10 @@ class Service:
             self._stop_reason = reason
             self.workload.stop()
             self.wake()
+
+    def _kill_at(self, moment: float) -> None:
+        if self.workload.condition in (Condition.STOPPING, Condition.BLOCKED) and self._timer.reached(moment):
+            self.workload.kill()
 
     def _fail(self, cause: str, *, abandoned: bool = False) -> None:
         if abandoned:
@@ -461,7 +465,7 @@ class Service:
             self._inherit(found, situation, now)
             return
         if not self._in_maintenance(situation):
-            self._stop_copy()
+            self._stop_copy(now)
         if not self.definition.started and found is not None and found.owner.instance:
             # No node will claim a stopped service, so the end of a lost owner is recorded here.
             self._claimable_since = inf
@@ -472,15 +476,20 @@ class Service:
             state, request = Condition.STARTING.value, self.definition.request
             ownership.hold(self._record(self._terms(situation), state, self._placed_reason, request), now)
 
-    def _stop_copy(self) -> None:
+    def _stop_copy(self, now: float) -> None:
+        found = self.ownership.record
         if self.workload.condition is not Condition.STRAY:
             self._stop("the service is no longer assigned to this node")
-        elif self._was_stopped or was_examined(self.definition, self.ownership.record):
+        elif self._was_stopped or was_examined(self.definition, found):
+            self._copy_found_at = now
             reason = f"the service was started outside the cluster's control ({self.workload.detail})"
             self._incidents.warn(Caveat(f"stray:{self.name}", f"a copy had to be stopped, because {reason}"))
             self._stop(reason)
         else:
             self._stop("from now on the cluster decides where the service runs")
+        if found is not None and found.owner.instance:
+            # Beside the owner's copy, a slow stop does more harm than a kill.
+            self._kill_at(self._copy_found_at + self.definition.terms.stop_s)
 
     def _inherit(self, found: OwnerRecord, situation: Situation, now: float) -> None:
         """Take over a record that names this host. The write tells other nodes that it is alive and cleans up."""
