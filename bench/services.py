@@ -3,6 +3,9 @@
 Needs root and Debian's nginx; the columns for comparison also need keepalived, corosync, pacemaker, crmsh and dbus.
 TOTEMD_LAB_PYTHON selects the build of totemd. The row "series" repeats the owner's failures in the column "fastest".
 Exits with 1 if a run fails, or if totemd misses a target or has two owners at once.
+
+--against COMMIT compares the outages of that commit and of the work tree instead, both as plain Python.
+--many N measures N slow-stopping services instead: their adds, their idle cost, and a failover with all CPUs busy.
 """
 
 import argparse
@@ -16,20 +19,28 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import cycle, islice
 from math import inf
+from operator import sub
 from pathlib import Path
 from statistics import median
 from subprocess import TimeoutExpired
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
+from totemd_lab.builds import snapshot
+from totemd_lab.failover import scale
 from totemd_lab.failover.clusters import Cluster, Keepalived, Pacemaker, Totemd
 from totemd_lab.failover.events import EVENTS, run_event
+from totemd_lab.failover.graphs import crowd
+from totemd_lab.failover.judge import Violation
 from totemd_lab.failover.observer import Outcome
+from totemd_lab.failover.rounds import judged
 from totemd_lab.places import LabError
 
 FASTEST = "--grace 0.5 --stop-timeout 0.5"
 SERIES = "series"
 COMPARED = ("drain", "reboot", "power-off", "cut-off")
+REPEATED = ("move", "power-off", "cut-off")
+IDLE_CPU_PERCENT, IDLE_MIB = 2, 60
 
 
 @dataclass(frozen=True)
@@ -117,6 +128,62 @@ def print_results(runs: dict[str, Run]) -> None:
         )
 
 
+def compare(release: str, repeats: int, journals: Path | None) -> list[str]:
+    """Print the outages of a release and of the work tree, which run side by side. Return the failures."""
+    with ExitStack() as stack, ProcessPoolExecutor(2) as pool:
+        images = {release: snapshot(stack, release), "present": snapshot(stack, plain=True)}
+        columns = {name: Column(partial(Totemd, image=image), inf) for name, image in images.items()}
+        started = [pool.submit(measure, *column, REPEATED * repeats, journals) for column in columns.items()]
+        runs = [future.result() for future in started]
+    print(f"| outage, s: median (range) | {' | '.join(images)} |\n|---|---|---|")
+    for row in REPEATED:
+        outages = [[seen.outage_s for each, seen in run.outcomes if each == row] for run in runs]
+        cells = [f"{median(each):.2f} ({min(each):.2f} to {max(each):.2f})" if each else "" for each in outages]
+        print(f"| {EVENTS[row].title} | {' | '.join(cells)} |")
+    return [failure for run in runs for failure in run.failures]
+
+
+def measure_many(count: int, idle_s: float, release: str, journals: Path | None, *, addresses: bool) -> list[str]:
+    """Print what `count` services on one node cost, and how they fail over. Return the failures."""
+    title, failures = f"{count} services {'with' if addresses else 'without'} addresses", []
+    services = crowd(count, addresses=addresses)
+    try:
+        with ExitStack() as stack, judged(snapshot(stack, release), evidence=journals and journals / title) as judge:
+            baseline = scale.idle_costs(judge.cluster, idle_s)
+            began = time.monotonic()
+            judge.add(services)
+            print(f"\n{title} were added in {time.monotonic() - began:.1f} s.\n", flush=True)
+            judge.settle()
+            print("| services on the node | baseline CPU, % | added CPU, % | in PID 1 | in the runner ", end="")
+            print(f"| baseline MiB | added MiB |\n|{'---|' * 7}")
+            for node, cost in scale.idle_costs(judge.cluster, idle_s).items():
+                base = baseline[node]
+                added = scale.Cost(*map(sub, cost, base))
+                print(
+                    f"| {sum(judge.owner(service) == node for service in services)} | {base.cpu:.2f} | {added.cpu:.2f} "
+                    f"| {added.init_cpu:.2f} | {added.runner_cpu:.2f} | {base.mib:.1f} | {added.mib:.1f} |",
+                    flush=True,
+                )
+                if added.cpu > IDLE_CPU_PERCENT or added.mib > IDLE_MIB:
+                    failures.append(f"{title}: {added.cpu:.2f} % of a CPU and {added.mib:.1f} MiB on {node}")
+            cut = scale.busy_failover(judge)
+            print(
+                f"\nAfter a cut with all CPUs busy, {cut.overlaps} of the owner's {len(cut.margins_s)} services ran "
+                f"twice.\nThe smallest margin was {min(cut.margins_s):.2f} s, and the median "
+                f"{median(cut.margins_s):.2f} s. All ran again after {cut.outage_s:.1f} s."
+            )
+            judge.check()
+    except (Violation, LabError, TimeoutExpired) as error:
+        failures.append(f"{title}: {error}")
+    return failures
+
+
+def exit_status(failures: Sequence[str]) -> int:
+    for failure in failures:
+        print(f"FAILED: {failure}", file=sys.stderr)
+    return int(bool(failures))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     for flag, names in (("--row", [*EVENTS, SERIES]), ("--column", [*COLUMNS])):
@@ -126,11 +193,24 @@ def main() -> int:
     parser.add_argument("--failovers", type=int, default=50, help="length of the series (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=2, help="clusters at a time (default: %(default)s)")
     parser.add_argument("--journals", type=Path, metavar="DIRECTORY", help="save the hosts' latest journals there")
+    instead = parser.add_mutually_exclusive_group()
+    instead.add_argument("--against", metavar="COMMIT", help="compare the outages with those of this commit")
+    instead.add_argument("--many", type=int, choices=range(1, 101), metavar="N", help="measure 1 to 100 services")
+    parser.add_argument("--repeats", type=int, default=5, help="of each event of --against (default: %(default)s)")
+    parser.add_argument("--idle", type=int, default=30, help="seconds per idle cost of --many (default: %(default)s)")
+    parser.add_argument("--release", default="", metavar="COMMIT", help="run --many on this commit")
     arguments = parser.parse_args()
-    if min(arguments.jobs, arguments.failovers) < 1:
-        parser.error("--jobs and --failovers must be at least 1")
+    if min(arguments.jobs, arguments.failovers, arguments.repeats, arguments.idle) < 1:
+        parser.error("--jobs, --failovers, --repeats and --idle must be at least 1")
+    if arguments.release and not arguments.many:
+        parser.error("--release needs --many")
     if os.geteuid() != 0:
         parser.error("needs root")
+    if arguments.against:
+        return exit_status(compare(arguments.against, arguments.repeats, arguments.journals))
+    if arguments.many:
+        many = partial(measure_many, arguments.many, arguments.idle, arguments.release, arguments.journals)
+        return exit_status(many(addresses=False) + many(addresses=True))
     plans = {}
     if SERIES in arguments.row and "fastest" in arguments.column:
         faults = cycle(row for row, event in EVENTS.items() if event.kind == "failure")
@@ -145,10 +225,7 @@ def main() -> int:
         started = {name: pool.submit(measure, name, *plan, arguments.journals) for name, plan in plans.items()}
         runs = {name: future.result() for name, future in started.items()}
     print_results(runs)
-    failures = [failure for run in runs.values() for failure in run.failures]
-    for failure in failures:
-        print(f"FAILED: {failure}", file=sys.stderr)
-    return int(bool(failures))
+    return exit_status([failure for run in runs.values() for failure in run.failures])
 
 
 if __name__ == "__main__":

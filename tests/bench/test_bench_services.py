@@ -2,7 +2,8 @@
 
 import pytest
 
-from totemd_lab.failover.observer import Outcome, summarize
+from totemd_lab.failover.observer import Outcome, Sample, summarize
+from totemd_lab.failover.scale import margin_s
 
 ANSWERED = [[1, True], [2, True], [3, True]]
 PARTS = {"nginx", "address"}
@@ -27,3 +28,13 @@ def test_any_two_parts_on_different_hosts_overlap(old, new):
     move = [[{old}, set()], [set(), PARTS]]
     assert summarize(0, 4, [ANSWERED], move) == Outcome(1, disturbed=True, overlap=False)
     assert summarize(0, 4, [ANSWERED], [move[0], [{old}, {new}], move[1]]).overlap
+
+
+@pytest.mark.parametrize("ends", range(1, 4))
+@pytest.mark.parametrize("starts", range(1, 4))
+def test_the_margin_is_negative_in_an_overlap(ends, starts):
+    samples = [
+        Sample(at, {"old": {"nginx" if at < ends else "other"}, "new": {"address" if at >= starts else "other"}})
+        for at in range(5)
+    ]
+    assert margin_s(samples, PARTS, "old") == starts - ends

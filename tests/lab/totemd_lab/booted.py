@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
@@ -110,6 +111,7 @@ exec unshare --cgroup sh -ec '
     done
     systemd-sysusers /lab/source/packaging/sysusers.d/totemd.conf
     export SYSTEMD_UNIT_PATH=/etc/systemd/system:/usr/local/lib/systemd/system:/lab/units
+    eval "$PREPARE"
     [ -z "$ENABLED" ] || systemctl enable $ENABLED
     exec env -i container=lab PATH=/lab/bin:/usr/sbin:/usr/bin:/sbin:/bin "SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH" \\
         /lib/systemd/systemd --unit=multi-user.target --log-target=journal --show-status=no'
@@ -124,11 +126,34 @@ exec /lab/python/bin/python3 -m {module} "$@"
 """
 
 
+@dataclass(frozen=True)
+class Image:
+    """The software that a host boots."""
+
+    source: Path = ROOT
+    """A tree with totemd's src, protocol and packaging."""
+    installed: Path = Path(INSTALLED)
+    """Python packages that take precedence over `source`."""
+    prepare: str = ""
+    """Shell commands that run inside the host at each boot, just before systemd."""
+
+
+WORK_TREE = Image()
+
+
 class BootedMachine:
     """A booted host, usable as a `Place`. The directory `out` is mounted in it as /lab/out."""
 
     def __init__(
-        self, name: str, bridge: Bridge, address: str, corosync_conf: str, units: dict[str, str], enabled: Sequence[str]
+        self,
+        name: str,
+        bridge: Bridge,
+        address: str,
+        corosync_conf: str,
+        units: dict[str, str],
+        enabled: Sequence[str],
+        *,
+        image: Image = WORK_TREE,
     ) -> None:
         """Boot the host, attached to `bridge`, and wait until systemd responds.
 
@@ -139,6 +164,7 @@ class BootedMachine:
         self.cgroup = _unified_hierarchy() / f"totemd-lab-{os.getpid()}-{name}"
         self._popen: subprocess.Popen[bytes] | None = None
         self.pid = 0
+        self.image = image
         self.out = self._directory / "out"
         self.out.mkdir()
         self.out.chmod(0o1777)
@@ -204,8 +230,9 @@ class BootedMachine:
                 "GIVEN": str(self._directory / "given"),
                 "OUT": str(self.out),
                 "PYTHON": sys.base_prefix,
-                "SOURCE": str(ROOT),
-                "INSTALLED": str(INSTALLED),
+                "SOURCE": str(self.image.source),
+                "INSTALLED": str(self.image.installed),
+                "PREPARE": self.image.prepare,
                 "PACKAGES": site.getsitepackages()[0],
             },
         )
@@ -287,7 +314,8 @@ class MachineRoom:
 
     SETTINGS = RingSettings(transport="udpu", token_ms=1000, token_coefficient_ms=0)
 
-    def __init__(self) -> None:
+    def __init__(self, image: Image = WORK_TREE) -> None:
+        self._image = image
         self._opened = ExitStack()
         self.bridge = self._opened.enter_context(closing(Bridge()))
 
@@ -298,7 +326,7 @@ class MachineRoom:
         members = [Member(nodeid, self.SETTINGS.network.format(nodeid)) for nodeid in range(1, count + 1)]
         conf = corosync_conf(members, self.SETTINGS, "/var/lib/totemd", "/tmp/unused.log") + more if members else ""
         address = f"{self.SETTINGS.network.format(number)}/24"
-        machine = BootedMachine(f"n{number}", self.bridge, address, conf, units, enabled)
+        machine = BootedMachine(f"n{number}", self.bridge, address, conf, units, enabled, image=self._image)
         return self._opened.enter_context(closing(machine))
 
     def close(self) -> None:

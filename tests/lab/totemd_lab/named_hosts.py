@@ -41,7 +41,8 @@ class NamedHosts:
     def create_cluster(self, nodes: Sequence[str], failure_timeout_s: float) -> None:
         """Create a managed cluster whose nodes start totemd at boot."""
         first, *others = nodes
-        self.shell(first, "totemctl cluster create sea")
+        address = MachineRoom.SETTINGS.network.format(NAMES.index(first) + 1)
+        self.shell(first, f"totemctl cluster create sea --address {address}")
         silence = f"/^totem {{/a silence: {failure_timeout_s * 1000:.0f}"
         self.shell(first, f"sed -i '{silence}' /etc/corosync/corosync.conf && systemctl enable --now totemd")
         join = "totemctl cluster join && systemctl enable totemd && totemctl files wait --no-mount"
@@ -71,6 +72,13 @@ class NamedHosts:
             return bool(witness and witness["state"] == "ready" and witness["covers_files"])
 
         self.wait(f"the witness is ready for {node}", is_ready)
+
+    def readmit(self, node: str, peer: str) -> int:
+        """End a node's quarantine, which repeated faults would extend to minutes. Return the size of `peer`'s ring."""
+        status = json.loads(self.shell(peer, "totemctl status --json 2>/dev/null", check=False))
+        if status.get("quarantined"):
+            self.shell(peer, f"totemctl cluster readmit {node}", check=False)
+        return len(status.get("members", ()))
 
     def save_journals(self, directory: Path) -> None:
         """Save each host's journal since its last boot."""

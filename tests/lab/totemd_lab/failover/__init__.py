@@ -1,1 +1,1 @@
-"""nginx with a floating address on booted hosts, for bench/services.py and the test of the tutorial."""
+"""Highly available services on booted hosts: nginx for outage times, and generated unit graphs with their judge."""

@@ -1,6 +1,5 @@
 """Three ways to keep Debian's nginx available at a floating address: totemd, keepalived and pacemaker."""
 
-import json
 import shlex
 import shutil
 import time
@@ -8,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from totemd_lab.booted import MachineRoom
+from totemd_lab.booted import WORK_TREE, Image, MachineRoom
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.failover.observer import Observer
 from totemd_lab.failover.probes import IPV4, IPV6
@@ -32,11 +31,11 @@ class WebCluster(NamedHosts):
     """Hosts with nginx installed, and an observer. `stack` removes them."""
 
     nodes: tuple[str, ...] = NAMES
-    parts: tuple[str, ...] = ("nginx", IPV4)
+    parts: tuple[str, ...] = ("nginx.service", IPV4)
     debian_units: tuple[str, ...] = ()
 
-    def __init__(self, stack: ExitStack) -> None:
-        room = stack.enter_context(closing(MachineRoom()))
+    def __init__(self, stack: ExitStack, image: Image = WORK_TREE) -> None:
+        room = stack.enter_context(closing(MachineRoom(image)))
         units = {name: Path("/lib/systemd/system", name).read_text() for name in ("nginx.service", *self.debian_units)}
         super().__init__(room, {"subnet@.service": _SUBNET, **units})
         self.observer = Observer(stack, room.bridge, [host.cgroup for host in self.hosts.values()], self.parts)
@@ -71,12 +70,12 @@ class WebCluster(NamedHosts):
 class Totemd(WebCluster):
     """A service of totemd with an IPv4 and an IPv6 address. `options` are for `totemctl service add`."""
 
-    parts = ("nginx", IPV4, IPV6)
+    parts = ("nginx.service", IPV4, IPV6)
     move = "totemctl service move web {target}"
     drain, undrain = "totemctl cluster drain {node}", "totemctl cluster undrain {node}"
 
-    def __init__(self, stack: ExitStack, options: str = "", *, witness: bool = False) -> None:
-        super().__init__(stack)
+    def __init__(self, stack: ExitStack, options: str = "", *, witness: bool = False, image: Image = WORK_TREE) -> None:
+        super().__init__(stack, image)
         self._options, self._witness = options, witness
         self.nodes = NAMES[:2] if witness else NAMES
 
@@ -94,20 +93,12 @@ class Totemd(WebCluster):
     def wait_for_standby(self, node: str) -> None:
         """Wait until `node` could take over."""
         self.hosts[node].wait_active("totemd")
-        self.wait(f"{node} is in the ring", lambda: self._readmit(node))
+        self.wait(f"{node} is in the ring", lambda: self.readmit(node, self.next_node(node)) == len(self.nodes))
         self.shell(node, "totemctl files wait --timeout 150")
         self.hosts[node].wait_active("totemd-services")
         if self._witness:
             for each in self.nodes:
                 self.wait_for_witness(each)
-
-    def _readmit(self, node: str) -> bool:
-        """End a node's quarantine, which repeated faults would extend to minutes. Return whether it is a member."""
-        peer = self.next_node(node)
-        status = json.loads(self.shell(peer, "totemctl status --json 2>/dev/null", check=False))
-        if status.get("quarantined"):
-            self.shell(peer, f"totemctl cluster readmit {node}", check=False)
-        return len(status.get("members", ())) == len(self.nodes)
 
 
 _KEEPALIVED = f"""\

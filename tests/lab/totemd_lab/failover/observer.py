@@ -1,5 +1,6 @@
 """Run the probes on a client host, and compute outages and overlaps from their reports."""
 
+import json
 import sys
 import tempfile
 import time
@@ -8,11 +9,11 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from totemd_lab.failover import probes
 from totemd_lab.named_hosts import NAMES, read_reports
-from totemd_lab.places import Bridge, LabError, Namespace, Process, run
+from totemd_lab.places import Bridge, LabError, Machine, Namespace, Process, run
 
 
 @dataclass(frozen=True)
@@ -37,8 +38,36 @@ def summarize(start: float, end: float, requests: list[list[list[Any]]], changes
     )
 
 
+class Sample(NamedTuple):
+    """Each host's parts from the time `at` on: mount points, IP addresses, and units with processes."""
+
+    at: float
+    held: dict[str, set[str]]
+
+
+class Holders:
+    """Records the parts of the booted hosts with these control groups."""
+
+    def __init__(self, stack: ExitStack, cgroups: Sequence[Path]) -> None:
+        output = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-probes-")), "holders")
+        argv = [sys.executable, "-P", probes.__file__, "holders", *map(str, cgroups)]
+        self._probe = stack.enter_context(closing(Process(Machine(), argv, output)))
+        self._file = stack.enter_context(output.open())
+        self._partial_line = ""
+        self._samples = [Sample(0, {name: set() for name in NAMES})]
+
+    def samples(self) -> list[Sample]:
+        """Return all samples so far; there is at least one."""
+        if not self._probe.running():
+            raise LabError(f"the probe has ended: {self._probe.output.read_text()[-2000:]}")
+        *lines, self._partial_line = (self._partial_line + self._file.read()).split("\n")
+        for at, held in map(json.loads, lines):
+            self._samples.append(Sample(at, dict(zip(NAMES, map(set, held), strict=True))))
+        return self._samples
+
+
 class Observer:
-    """Watches `parts`, which only one host may have: floating addresses, and "nginx" for that unit's processes."""
+    """Watches `parts`, which only one host may have: floating addresses, and nginx.service."""
 
     def __init__(self, stack: ExitStack, bridge: Bridge, cgroups: Sequence[Path], parts: Sequence[str]) -> None:
         self._parts = set(parts)
@@ -49,11 +78,11 @@ class Observer:
         bridge.attach(self._client, "192.0.2.99/24")
         run(self._client, ["ip", "address", "add", "2001:db8::99/64", "dev", "eth0", "nodad"])
         self._probes: dict[str, Process] = {}
-        self._start("holders", ["holders", *map(str, cgroups)])
+        self._holders = Holders(stack, cgroups)
 
     def start_requests(self) -> None:
         """Start measuring outages. Overlaps are observed from the beginning."""
-        self._addresses = self._parts - {"nginx"}
+        self._addresses = self._parts - {"nginx.service"}
         for address in self._addresses:
             self._start(address, ["request", address])
 
@@ -69,8 +98,7 @@ class Observer:
 
     def owners(self) -> set[str]:
         """Return the hosts that now have all parts."""
-        latest = self._reports("holders", 0)[-1:]
-        return {NAMES[index] for _, held in latest for index, parts in enumerate(held) if self._parts <= set(parts)}
+        return {name for name, parts in self._holders.samples()[-1].held.items() if self._parts <= parts}
 
     def answered(self, since: float) -> bool:
         """Return whether each address has answered a request after the time `since`."""
@@ -80,5 +108,6 @@ class Observer:
         """Summarize the period from `since` until now."""
         now = time.monotonic()
         requests = [self._reports(address, since) for address in self._addresses]
-        changes = [[self._parts & set(parts) for parts in held] for _, held in self._reports("holders", since)]
+        seen = [(at, [self._parts & parts for parts in held.values()]) for at, held in self._holders.samples()]
+        changes = [held for (_, before), (at, held) in pairwise(seen) if at > since and held != before]
         return summarize(since, now, requests, changes)

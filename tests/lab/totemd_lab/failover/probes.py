@@ -1,15 +1,18 @@
-"""Observe a service from outside the cluster every 10 ms: `probes.py request ADDRESS` or `probes.py holders CGROUP...`.
+"""Observe services from outside the cluster every 10 ms: `probes.py request ADDRESS` or `probes.py holders CGROUP...`.
 
 Each prints JSON arrays that start with the monotonic time, and runs until it is killed.
 """
 
 import asyncio
 import json
+import os
+import re
 import socket
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import closing, suppress
-from pathlib import Path
+from functools import lru_cache
 
 IPV4 = "192.0.2.10"
 IPV6 = "2001:db8::10"
@@ -41,34 +44,68 @@ async def request(address: str) -> None:
             await asyncio.sleep(INTERVAL_S - time.monotonic() % INTERVAL_S)
 
 
-def _parts(cgroup: Path) -> list[str]:
-    """Ask the kernel which parts of the service the booted host with this control group has."""
-    parts = []
+def _read(path: str) -> bytes:
+    """Return a file's content, or nothing if its process or control group is gone."""
+    try:
+        with open(path, "rb", buffering=0) as file:
+            return file.read()
+    except OSError:
+        return b""
+
+
+def _units(cgroup: str) -> Iterator[str]:
+    """Yield the units below a slice that have processes."""
     with suppress(OSError):
-        if (cgroup / "system.slice/nginx.service/cgroup.procs").read_text():
-            parts.append("nginx")
-    with suppress(OSError, IndexError):
-        network = Path("/proc", (cgroup / "init.scope/cgroup.procs").read_text().split()[0], "net")
-        if f" {IPV4}\n" in (network / "fib_trie").read_text():
-            parts.append(IPV4)
-        if socket.inet_pton(socket.AF_INET6, IPV6).hex() in (network / "if_inet6").read_text():
-            parts.append(IPV6)
-    return parts
+        for name in os.listdir(cgroup):
+            if name.endswith(".slice"):
+                yield from _units(f"{cgroup}/{name}")
+            elif name.endswith(".service") and b"populated 1" in _read(f"{cgroup}/{name}/cgroup.events"):
+                yield name
 
 
-def holders(cgroups: list[Path]) -> None:
-    """Report each host's parts of the service whenever they change."""
+def _read_table(path: str) -> bytes:
+    """Read a kernel table until two reads agree: a change between two of its pages can hide an unrelated row."""
+    table = _read(path)
+    for _ in range(10):
+        if table == (table := _read(path)):
+            break
+    return table
+
+
+@lru_cache(maxsize=16)
+def _parse(mounts: bytes, ipv4: bytes, ipv6: bytes) -> frozenset[str]:
+    return frozenset().union(
+        (line.split()[1] for line in mounts.decode().splitlines()),
+        re.findall(r"(\S+)\n(?: +/.*\n)*? +/32 host LOCAL", ipv4.decode()),
+        (socket.inet_ntop(socket.AF_INET6, bytes.fromhex(line[:32])) for line in ipv6.decode().splitlines()),
+    )
+
+
+def _parts(cgroup: str) -> frozenset[str]:
+    """Ask the kernel for a booted host's mount points, IP addresses, and units with processes."""
+    if not (init := _read(f"{cgroup}/init.scope/cgroup.procs").split()):
+        return frozenset()
+    tables = (_read_table(f"/proc/{int(init[0])}/{name}") for name in ("mounts", "net/fib_trie", "net/if_inet6"))
+    return _parse(*tables).union(_units(f"{cgroup}/system.slice"))
+
+
+def holders(cgroups: list[str]) -> None:
+    """Report each host's parts whenever they change. With many parts, slow down to use a tenth of a CPU."""
+    os.setpriority(os.PRIO_PROCESS, 0, -20)
     reported = None
     while True:
+        began = time.process_time()
         seen = [*map(_parts, cgroups)]
-        # One pass is not atomic: it could see the old owner before a move and the new owner after it.
-        if seen != reported and seen == [*map(_parts, cgroups)]:
-            _report(reported := seen)
-        time.sleep(INTERVAL_S)
+        cost_s = time.process_time() - began
+        if seen != reported:
+            # One pass is not atomic: it could see the old owner before a move and the new owner after it.
+            reported = [parts & _parts(cgroup) for parts, cgroup in zip(seen, cgroups, strict=True)]
+            _report([sorted(parts) for parts in reported])
+        time.sleep(max(INTERVAL_S, 9 * cost_s))
 
 
 if __name__ == "__main__":
     if sys.argv[1] == "request":
         asyncio.run(request(sys.argv[2]))
     else:
-        holders([*map(Path, sys.argv[2:])])
+        holders(sys.argv[2:])

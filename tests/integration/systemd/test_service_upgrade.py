@@ -1,0 +1,48 @@
+"""Services that release 0.2.0 has stored and started, through a node-by-node upgrade with the package's postinst."""
+
+from contextlib import ExitStack
+from random import Random
+
+import pytest
+
+from totemd_lab.builds import snapshot
+from totemd_lab.failover.debian import IPV4, IPV6
+from totemd_lab.failover.graphs import draw_service
+from totemd_lab.failover.rounds import judged
+from totemd_lab.failover.steps import apply
+from totemd_lab.named_hosts import NAMES
+from totemd_lab.released import THIRD_RELEASE, NoHistoryError
+from totemd_lab.requirements import refuse
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd]
+
+# The events that release 0.2.0 does not survive with each shape.
+EVENTS = {"wrapper": ("reboot-standby", "crash"), "alias": ("disable",), "mount": ("move", "restart-network")}
+
+
+@pytest.mark.parametrize("order", [NAMES, NAMES[::-1]], ids=["owner-first", "owner-last"])
+def test_stored_services_run_once_during_the_upgrade_and_are_protected_after_it(tmp_path, order):
+    random = Random(0)
+    services = [draw_service(random, number, [shape]) for number, shape in enumerate(EVENTS)]
+    for number, service in enumerate(services, 50):
+        service.enabled = service.enabled or service.listed
+        service.addresses = [f"{IPV4.format(number)}/24", f"{IPV6.format(number)}/64"]
+        service.running_on, service.options = (), "--prefer hake"
+    with ExitStack() as stack:
+        try:
+            released = snapshot(stack, THIRD_RELEASE)
+        except NoHistoryError as error:
+            refuse(str(error))
+        present = snapshot(stack, plain=True)
+        judge = stack.enter_context(judged(released, ["ifupdown"] * 3, tmp_path))
+        judge.add(services)
+        judge.settle()
+        for node in order:
+            print(f"upgrading {node}")
+            judge.cluster.upgrade(node, present)
+            judge.cluster.wait_for_member(node)
+            for each in NAMES:
+                judge.settle(ask=each)
+        for service, events in zip(services, EVENTS.values(), strict=True):
+            for event in events:
+                apply(judge, event, service, random)

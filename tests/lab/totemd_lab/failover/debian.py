@@ -1,0 +1,160 @@
+"""A cluster of booted hosts that are set up like Debian servers: network manager, dbus, fstab and packages."""
+
+import shutil
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from pathlib import Path
+
+from totemd_lab.booted import ROOT, Image, MachineRoom
+from totemd_lab.named_hosts import NAMES, NamedHosts
+from totemd_lab.places import Machine, run
+
+IPV4 = MachineRoom.SETTINGS.network
+IPV6 = "2001:db8::{}"
+FOREIGN = "198.51.100.{}"
+"""A subnet in which no host has an address of its own."""
+BOOT_MOUNT = "/srv/common"
+INFRASTRUCTURE = ("dbus.service", "systemd-journald.service", "agent.service")
+"""Units that run on every host, although services depend on them."""
+MANAGERS = ("ifupdown", "networkd")
+
+_STANDARD_UNITS = (
+    "dbus.service",
+    "dbus.socket",
+    "systemd-networkd.service",
+    "systemd-networkd.socket",
+    "local-fs.target",
+    "network-pre.target",
+    "nss-lookup.target",
+)
+_UNITS = {
+    "agent.service": "[Service]\nExecStart=sleep infinity\n",
+    "multi-user.target.d/host.conf": "[Unit]\nWants=dbus.service agent.service\n",
+}
+
+# Packages need the vendor and generator directories, which must first lose what belongs to the real host.
+_PREPARE = f"""\
+if [ ! -e /etc/lab-prepared ]; then
+    rm -rf /lib/systemd/system/* /lib/systemd/network /usr/sbin/policy-rc.d /etc/network/interfaces.d/*
+    find /lib/systemd/system-generators ! -type d ! -name systemd-fstab-generator -delete
+    echo "tmpfs {BOOT_MOUNT} tmpfs defaults" >/etc/fstab
+    echo "127.0.0.1 localhost {" ".join(NAMES)}" >/etc/hosts
+    rm -f /etc/resolv.conf
+    touch /etc/resolv.conf /etc/lab-prepared
+fi
+mount --make-rshared /
+cat /proc/sys/kernel/random/uuid >/run/boot-id
+mount --bind /run/boot-id /proc/sys/kernel/random/boot_id
+mkdir -p /run/lock
+ln -s /proc/self/fd /dev/fd
+ip -4 address flush dev eth0
+# The kernel default, whatever the real host has set.
+sysctl -q net.ipv4.conf.all.promote_secondaries=0 net.ipv4.conf.eth0.promote_secondaries=0
+SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system:/run/systemd/generator
+SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/usr/local/lib/systemd/system:/lab/units:/lib/systemd/system
+systemd-tmpfiles --create --prefix=/run || true
+"""
+_INTERFACES = """\
+auto eth0
+iface eth0 inet static
+    address {ipv4}/24
+    gateway {gateway}
+    up ip route add 203.0.113.0/24 via {gateway} src {ipv4}
+iface eth0 inet6 static
+    address {ipv6}/64
+    dad-attempts 0
+"""
+_NETWORK = """\
+[Match]
+Name=eth0
+[Network]
+Address={ipv4}/24
+Gateway={gateway}
+IPv6AcceptRA=no
+[Address]
+Address={ipv6}/64
+DuplicateAddressDetection=none
+[Route]
+Destination=203.0.113.0/24
+Gateway={gateway}
+PreferredSource={ipv4}
+"""
+_UPGRADE = """\
+set -e
+mount --bind /lab/out/upgrade /lab/source
+mount --bind /lab/out/upgrade/src /lab/installed
+cd /lab/source/packaging
+cp -r systemd/. /usr/local/lib/systemd/system
+cp -r sysusers.d tmpfiles.d /usr/lib
+cp -r tmpfiles.d /etc
+sh deb/totemd/postinst configure 0.2.0
+"""
+
+
+def own_addresses(node: str) -> tuple[str, str]:
+    """Return a host's IPv4 and IPv6 address."""
+    number = NAMES.index(node) + 1
+    return IPV4.format(number), IPV6.format(number)
+
+
+def others(node: str) -> list[str]:
+    return [name for name in NAMES if name != node]
+
+
+class DebianCluster(NamedHosts):
+    """Three nodes without services, whose networks `managers` configure. `stack` removes them."""
+
+    def __init__(self, stack: ExitStack, image: Image, managers: Sequence[str]) -> None:
+        room = stack.enter_context(closing(MachineRoom(replace(image, prepare=_PREPARE))))
+        units = {name: Path("/lib/systemd/system", name).read_text() for name in _STANDARD_UNITS}
+        super().__init__(room, units | _UNITS)
+        self.managers = dict(zip(NAMES, managers, strict=True))
+        for node, host in self.hosts.items():
+            host.add_fuse()
+            self._configure_network(node)
+        self.create_cluster(NAMES, failure_timeout_s=1)
+
+    def _configure_network(self, node: str) -> None:
+        ipv4, ipv6 = own_addresses(node)
+        values = {"ipv4": ipv4, "ipv6": ipv6, "gateway": IPV4.format(254)}
+        if self.managers[node] == "ifupdown":
+            self.shell(node, f"dpkg --install --no-triggers {self.provide(node, 'network')}/*.deb")
+            self.write(node, "/etc/network/interfaces", _INTERFACES.format(**values))
+            self.shell(node, "systemctl enable networking && systemctl restart networking")
+        else:
+            self.write(node, "/etc/systemd/network/eth0.network", _NETWORK.format(**values))
+            self.shell(node, "systemctl enable --now systemd-networkd")
+        self.wait(f"{node} has its routes", lambda: "203.0.113.0" in self.shell(node, "ip route"))
+
+    def provide(self, node: str, packages: str) -> str:
+        """Copy a set of tests/lab/fetch-debs to a host, and return its directory there."""
+        run(Machine(), [str(ROOT / "tests/lab/fetch-debs"), packages], timeout_s=100)
+        shutil.copytree(ROOT / "build/debs" / packages, self.hosts[node].out / packages)
+        return f"/lab/out/{packages}"
+
+    def path(self, node: str, path: str) -> Path:
+        """Return a host's file as seen from outside. `path` must not contain symbolic links."""
+        return Path(f"/proc/{self.hosts[node].pid}/root{path}")
+
+    def write(self, node: str, path: str, text: str) -> None:
+        self.path(node, path).parent.mkdir(parents=True, exist_ok=True)
+        self.path(node, path).write_text(text)
+
+    def install_units(self, files: dict[str, str]) -> None:
+        """Put unit files on all hosts, where packages put them."""
+        for node in NAMES:
+            for name, text in files.items():
+                self.write(node, f"/usr/lib/systemd/system/{name}", text)
+            self.shell(node, "systemctl daemon-reload")
+
+    def wait_for_member(self, node: str) -> None:
+        """Wait until a node is back in the ring."""
+        self.wait(f"{node} is in the ring", lambda: self.readmit(node, others(node)[0]) == len(NAMES))
+
+    def upgrade(self, node: str, image: Image) -> None:
+        """Replace totemd on a running host with a plain build, and run the package's postinst."""
+        host = self.hosts[node]
+        host.image = replace(image, prepare=_PREPARE)
+        shutil.copytree(image.source, host.out / "upgrade")
+        self.shell(node, _UPGRADE)

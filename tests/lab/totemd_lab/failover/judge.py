@@ -1,0 +1,251 @@
+"""Judges services by what the kernel shows of the hosts' control groups, mounts, addresses and routes.
+
+Every sample of the probe is checked for two copies and for missing parts of the hosts themselves. Routes, sockets and
+`service status` are checked after each event. An overlap that is shorter than the probe's interval can go unseen.
+"""
+
+import json
+import socket
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any, Literal
+
+from totemd_lab.failover.debian import (
+    BOOT_MOUNT,
+    FOREIGN,
+    INFRASTRUCTURE,
+    IPV4,
+    IPV6,
+    DebianCluster,
+    others,
+    own_addresses,
+)
+from totemd_lab.failover.graphs import Service
+from totemd_lab.failover.observer import Holders, Sample
+from totemd_lab.named_hosts import NAMES
+from totemd_lab.ring import wait_until
+
+Kind = Literal["two copies", "host harmed", "not running", "false status", "disturbed", "command failed"]
+
+PATIENCE_S = 30.0
+STATUS_LAG_S = 15.0
+"""How long `service status` may claim that a service runs where it does not."""
+_STATUS_INTERVAL_S = 5.0
+
+
+class Violation(Exception):
+    """totemd has broken a promise."""
+
+    def __init__(self, kind: Kind, detail: str) -> None:
+        super().__init__(f"{kind}: {detail}")
+        self.kind = kind
+
+
+def copies(sample: Sample, parts: set[str]) -> dict[str, list[str]]:
+    """Return the hosts that have any of `parts`, and which."""
+    return {node: sorted(parts & held) for node, held in sample.held.items() if parts & held}
+
+
+class Judge:
+    """Watches a cluster from before its first service. Any method may raise Violation."""
+
+    def __init__(self, stack: ExitStack, cluster: DebianCluster) -> None:
+        self.cluster = cluster
+        self.services: list[Service] = []
+        self.holders = Holders(stack, [host.cgroup for host in cluster.hosts.values()])
+        self._own = {node: {*own_addresses(node), BOOT_MOUNT, *INFRASTRUCTURE} for node in NAMES}
+        cluster.wait("the hosts are up", lambda: all(self._own[node] <= self.held(node) for node in NAMES))
+        self._judged = len(self.holders.samples()) - 1
+        self._networks = {node: self._network(node) for node in NAMES}
+        self._processes = {node: self._infrastructure(node) for node in NAMES}
+
+    def add(self, services: Sequence[Service]) -> None:
+        """Install and add services. One that ran on several hosts is judged from the end of `service add`."""
+        self.cluster.install_units({name: text for service in services for name, text in service.files.items()})
+        if enabled := [unit for service in services for unit in service.enabled]:
+            for node in NAMES:
+                self.cluster.shell(node, f"systemctl enable {' '.join(enabled)}")
+        for service in services:
+            for node in service.running_on:
+                self.cluster.shell(node, f"systemctl start {' '.join(set(service.listed) - set(service.jobs))}")
+            if len(service.running_on) < 2:
+                self.services.append(service)
+            self.command(NAMES[0], service.add_command)
+            if service not in self.services:
+                self.services.append(service)
+
+    def command(self, node: str, command: str, kind: Kind = "command failed") -> None:
+        """Run a command that must succeed."""
+        status, output = self.cluster.hosts[node].run("sh", "-ec", command, timeout_s=60)
+        self.check()
+        if status:
+            raise Violation(kind, f"{node}# {command}: status {status}: {output[-3000:]}")
+
+    def held(self, node: str) -> set[str]:
+        return self.holders.samples()[-1].held[node]
+
+    def owner(self, service: Service) -> str:
+        """Return the host that has parts of a service, after waiting for one."""
+        found: dict[str, list[str]] = {}
+
+        def missing() -> str:
+            found.update(copies(self.holders.samples()[-1], service.parts))
+            if not found:
+                self._listeners(service, NAMES)
+            return "" if found else f"{service.name} is on no host"
+
+        self.wait("not running", missing)
+        return next(iter(found))
+
+    def check(self) -> None:
+        """Judge the latest sample, and all others since the last call."""
+        samples = self.holders.samples()
+        for sample in samples[self._judged :]:
+            for service in self.services:
+                if len(found := copies(sample, service.parts)) > 1:
+                    raise Violation("two copies", f"{service.name} at {sample.at:.3f}: {found}")
+            for node, held in sample.held.items():
+                if lost := self._own[node] - held:
+                    raise Violation("host harmed", f"{node} lost {sorted(lost)} at {sample.at:.3f}")
+        self._judged = len(samples) - 1
+
+    def wait(self, kind: Kind, complaint: Callable[[], str], timeout_s: float = PATIENCE_S) -> None:
+        """Keep judging until `complaint` returns nothing."""
+        latest = ""
+
+        def is_over() -> bool:
+            nonlocal latest
+            latest = complaint()
+            self.check()
+            return not latest
+
+        if not wait_until(is_over, timeout_s, 0.25):
+            raise Violation(kind, latest)
+
+    @contextmanager
+    def excused(self, node: str, *, boots: bool) -> Iterator[None]:
+        """Let a host lack its addresses during a network restart, or all its own parts if it `boots`."""
+        self.check()
+        own = self._own[node]
+        self._own[node] = set() if boots else own - set(own_addresses(node))
+        yield
+        self.wait("host harmed", lambda: self._network_changes(node), 5)
+        self.wait("host harmed", lambda: "; ".join(f"{node} lacks {part}" for part in own - self.held(node)), 5)
+        self._own[node] = own
+        if boots:
+            self._processes[node] = self._infrastructure(node)
+
+    def status(self, node: str) -> dict[str, Any]:
+        """Return what totemd on `node` says about each service; nothing if it cannot answer."""
+        text = self.cluster.shell(node, "totemctl service status --json 2>/dev/null", check=False)
+        return {each["name"]: each for each in json.loads(text or "{}").get("services", ())}
+
+    def wait_running(self, nodes: Sequence[str] = NAMES, ask: str = "") -> dict[str, Any]:
+        """Wait until each service runs on one of `nodes`, and `service status` names that node. Return the status."""
+        asked_at = time.monotonic()
+        status: dict[str, Any] = {}
+        false_since: dict[tuple[str, str], float] = {}
+
+        def complaint() -> str:
+            nonlocal asked_at, status, false_since
+            owners = {service.name: self._complete_on(service, nodes) for service in self.services}
+            if all(owners.values()) or time.monotonic() > asked_at + _STATUS_INTERVAL_S:
+                inactive = self._inactive(owners)
+                owners |= dict.fromkeys(inactive, "")
+                status, asked_at = self.status(ask or nodes[0]), time.monotonic()
+                claims = {(name, each["node"]) for name, each in status.items() if each["state"] == "running"}
+                if claims == owners.items():
+                    return ""
+                false_since = {claim: false_since.get(claim, asked_at) for claim in claims - owners.items()}
+                for (name, node), since in false_since.items():
+                    if asked_at - since > STATUS_LAG_S:
+                        raise Violation("false status", f"not running on {node}: {self._describe(name, status)}")
+                owners = {name: node if (name, node) in claims else "" for name, node in owners.items()}
+            return "; ".join(self._describe(name, status) for name, node in owners.items() if not node) or str(status)
+
+        self.wait("not running", complaint)
+        return status
+
+    def settle(self, ask: str = NAMES[0]) -> None:
+        """Wait until all services run and every node could take them over, and compare the hosts with their start."""
+
+        def unfit() -> str:
+            problems = []
+            for name, each in self.wait_running(ask=ask).items():
+                problems += [
+                    f"{name} on {node['name']}: {node['problem']}" for node in each["nodes"] if node["problem"]
+                ]
+                if any(node["failures"] and node["problem"] for node in each["nodes"]):
+                    # The service would avoid that node for ten minutes.
+                    self.command(ask, f"totemctl service start {name}")
+            return "; ".join(problems)
+
+        self.wait("not running", unfit)
+        for service in self.services:
+            if service.sockets and (stray := self._listeners(service, others(self.owner(service)))):
+                raise Violation("two copies", f"{service.name} also listens on {stray}")
+        for node in NAMES:
+            if changes := self._network_changes(node):
+                raise Violation("host harmed", changes)
+            if restarted := self._processes[node] - self._infrastructure(node):
+                raise Violation("host harmed", f"{node} restarted {restarted}")
+
+    def _describe(self, name: str, status: dict[str, Any]) -> str:
+        parts = next(service.parts for service in self.services if service.name == name)
+        said = [status.get(name, {}).get(key) for key in ("state", "node", "reason")]
+        return f"{name} needs {sorted(parts)}, has {copies(self.holders.samples()[-1], parts)}, status {said}"
+
+    def _complete_on(self, service: Service, nodes: Sequence[str]) -> str:
+        """Return the host that has all parts of a service, jobs included, or ""."""
+        for node in nodes:
+            if service.parts <= self.held(node):
+                return node
+        self._listeners(service, nodes)
+        return ""
+
+    def _inactive(self, owners: dict[str, str]) -> list[str]:
+        """Return the services with a worker whose processes are only leftovers, or start or stop commands."""
+        names = []
+        for node in NAMES:
+            if units := {
+                unit: each.name for each in self.services if owners[each.name] == node for unit in each.workers
+            }:
+                states = self.cluster.hosts[node].systemctl("is-active", *units)[1].split()
+                names += [name for name, state in zip(units.values(), states, strict=True) if state != "active"]
+        return names
+
+    def _listeners(self, service: Service, nodes: Sequence[str]) -> list[str]:
+        """Connect to a service's sockets, which starts their jobs. Return the hosts that listen."""
+        found = []
+        for node in nodes:
+            for path in service.sockets:
+                with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
+                    if client.connect_ex(str(self.cluster.path(node, path))) == 0:
+                        found.append(node)
+        return found
+
+    def _infrastructure(self, node: str) -> set[tuple[str, int]]:
+        """Identify the shared units' control groups. A restart creates a new one."""
+        units = self.cluster.hosts[node].cgroup / "system.slice"
+        return {(unit.name, unit.stat().st_ino) for unit in units.iterdir() if unit.name in INFRASTRUCTURE}
+
+    def _network(self, node: str) -> set[str]:
+        """Describe a host's addresses, routes and choice of source addresses, without those of the services."""
+        queries = [
+            "address show dev eth0",
+            "route",
+            "-6 route",
+            *(f"route get {ip.format(254)}" for ip in (IPV4, IPV6)),
+        ]
+        script = "; ".join(f"ip -json {query} 2>/dev/null || echo []" for query in queries)
+        (link,), *tables = map(json.loads, self.cluster.shell(node, script).splitlines())
+        ignored = {f"{FOREIGN.format(0)}/24", "fe80::/64"}.union(*(service.ips for service in self.services))
+        rows = [row for row in link["addr_info"] if row["local"] not in ignored and row["scope"] != "link"]
+        rows += [row for table in tables for row in table if row["dst"] not in ignored]
+        keys = ("local", "prefixlen", "secondary", "dynamic", "deprecated", "dst", "gateway", "prefsrc", "metric")
+        return {" ".join(f"{key} {row[key]}" for key in keys if key in row) for row in rows}
+
+    def _network_changes(self, node: str) -> str:
+        before, now = self._networks[node], self._network(node)
+        return "" if now == before else f"{node} lost {sorted(before - now)} and gained {sorted(now - before)}"

@@ -1,0 +1,87 @@
+"""Measures a cluster with many services from outside, for bench/services.py."""
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from totemd_lab.failover.debian import DebianCluster, others
+from totemd_lab.failover.judge import Judge, copies
+from totemd_lab.failover.observer import Sample
+from totemd_lab.failover.steps import busy_cpus
+
+_CALM_S = 10
+"""Lets the work that follows a change end, such as the announcements of addresses."""
+_CGROUPS = (".", "init.scope", "system.slice/totemd-services.service")
+
+
+class Cost(NamedTuple):
+    """CPU time in percent of one core: of all processes of a host, of PID 1, and of the runner's unit."""
+
+    cpu: float
+    init_cpu: float
+    runner_cpu: float
+    mib: float
+    """The proportional set size of PID 1 and all of totemd's processes."""
+
+
+class Failover(NamedTuple):
+    overlaps: int
+    margins_s: list[float]
+    outage_s: float
+
+
+def _field(file: Path, key: str) -> int:
+    """Return a number from a kernel file, or 0 if its process or control group does not exist."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        words = file.read_text().split()
+        return int(words[words.index(key) + 1])
+    return 0
+
+
+def _mib(host: Path) -> float:
+    files = [host / "init.scope/cgroup.procs", *host.glob("system.slice/totemd*/**/cgroup.procs")]
+    pids = [pid for file in files for pid in file.read_text().split()]
+    return sum(_field(Path("/proc", pid, "smaps_rollup"), "Pss:") for pid in pids) / 1024
+
+
+def idle_costs(cluster: DebianCluster, seconds: float) -> dict[str, Cost]:
+    """Measure each host for `seconds`."""
+    cgroups = [host.cgroup / name for host in cluster.hosts.values() for name in _CGROUPS]
+    time.sleep(_CALM_S)
+    before = {cgroup: _field(cgroup / "cpu.stat", "usage_usec") for cgroup in cgroups}
+    time.sleep(seconds)
+    used = {cgroup: _field(cgroup / "cpu.stat", "usage_usec") - before[cgroup] for cgroup in cgroups}
+    return {
+        node: Cost._make([*(used[host.cgroup / name] / seconds / 1e4 for name in _CGROUPS), _mib(host.cgroup)])
+        for node, host in cluster.hosts.items()
+    }
+
+
+def margin_s(samples: Sequence[Sample], parts: set[str], old_owner: str) -> float:
+    """Return the time from the last part's end on `old_owner` to the first start elsewhere; negative in an overlap."""
+    ended = max(after.at for before, after in pairwise(samples) if parts & before.held[old_owner])
+    return min(sample.at for sample in samples if copies(sample, parts).keys() - {old_owner}) - ended
+
+
+def busy_failover(judge: Judge) -> Failover:
+    """Cut off the first service's owner while all CPUs are busy. Overlaps are counted, not raised."""
+    owner = judge.owner(judge.services[0])
+    moving = [service.parts for service in judge.services if judge.owner(service) == owner]
+    parts = set().union(*moving)
+
+    def has_moved(sample: Sample) -> bool:
+        return not parts & sample.held[owner] and not parts.difference(*(sample.held[node] for node in others(owner)))
+
+    first = len(judge.holders.samples()) - 1
+    with busy_cpus(), judge.cluster.cut_off(owner):
+        began = time.monotonic()
+        judge.cluster.wait("all services have moved", lambda: has_moved(judge.holders.samples()[-1]))
+        samples = judge.holders.samples()[first:]
+    return Failover(
+        sum(any(len(copies(sample, each)) > 1 for sample in samples) for each in moving),
+        [margin_s(samples, each, owner) for each in moving],
+        next(filter(has_moved, samples)).at - began,
+    )
