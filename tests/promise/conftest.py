@@ -7,7 +7,15 @@ from collections.abc import Iterator
 
 import pytest
 
-from totemd_lab.released import FIRST_RELEASE, RELEASES, SECOND_RELEASE, Installed, NoHistoryError, install_released
+from totemd_lab.released import (
+    FIRST_RELEASE,
+    RELEASES,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    Installed,
+    NoHistoryError,
+    install_released,
+)
 from totemd_lab.requirements import refuse, require
 
 
@@ -31,10 +39,20 @@ def install(commit: str) -> Installed:
         refuse(str(error))
 
 
+# Every change is tested against the last release, and the full tier adds the earlier ones.
+EACH_RELEASE = (*RELEASES[:-1], pytest.param(RELEASES[-1], marks=pytest.mark.gate))
+
+
 # Module scope: with a wider one pytest would interleave the files, and set up their clusters more than once.
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda commit: commit[:7])
+@pytest.fixture(scope="module", params=EACH_RELEASE, ids=lambda commit: commit[:7])
 def released(request: pytest.FixtureRequest) -> Installed:
     """Each release in turn."""
+    return install(request.param)
+
+
+@pytest.fixture(scope="module", params=EACH_RELEASE[1:], ids=lambda commit: commit[:7])
+def release_with_files(request: pytest.FixtureRequest) -> Installed:
+    """Each release that has the file store, in turn."""
     return install(request.param)
 
 
@@ -46,3 +64,8 @@ def first_release() -> Installed:
 @pytest.fixture(scope="session")
 def second_release() -> Installed:
     return install(SECOND_RELEASE)
+
+
+@pytest.fixture(scope="session")
+def third_release() -> Installed:
+    return install(THIRD_RELEASE)

@@ -1,4 +1,4 @@
-"""Clients of the second release's additions get the same answers from the present code: files, metrics, web routes.
+"""Released clients of the files, the metrics and the web UI get the same answers from the present code.
 
 The reference is what the released client is told by a released managed cluster. The present client asks the same
 cluster; then the cluster is upgraded and both clients ask again.
@@ -150,10 +150,10 @@ class Recorded:
 
 
 @pytest.fixture(scope="module")
-def recorded(second_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Recorded:
-    versions = {"released": second_release, "present": PRESENT}
+def recorded(release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory) -> Recorded:
+    versions = {"released": release_with_files, "present": PRESENT}
     found = Recorded({}, {})
-    with cluster_with_files(tmp_path_factory.mktemp("a"), second_release, "hake", "ling") as cluster:
+    with cluster_with_files(tmp_path_factory.mktemp("a"), release_with_files, "hake", "ling") as cluster:
         for name, installed in versions.items():
             if installed == PRESENT:
                 cluster.stop()

@@ -1,4 +1,4 @@
-"""A managed cluster with files is upgraded from the second release and downgraded again, node by node, under load."""
+"""A managed cluster with files is upgraded from a release and downgraded again, node by node, under load."""
 
 import pytest
 from replicas import check_equal, wait_writable
@@ -30,11 +30,13 @@ def restart_under_load(cluster: Cluster, index: int, installed: Installed) -> No
     check_equal(cluster.replicas)
 
 
-def test_upgrade_and_downgrade_under_load(second_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_upgrade_and_downgrade_under_load(
+    release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     """While the cluster is mixed, nodes of both versions change the configuration and the key."""
-    with cluster_with_files(tmp_path_factory.mktemp("g"), second_release, "hake", "ling", "tope") as cluster:
+    with cluster_with_files(tmp_path_factory.mktemp("g"), release_with_files, "hake", "ling", "tope") as cluster:
         hake, _, tope = cluster.nodes
-        for installed in (PRESENT, second_release):
+        for installed in (PRESENT, release_with_files):
             restart_under_load(cluster, 0, installed)
             change(tope, cluster.nodes)
             restart_under_load(cluster, 1, installed)

@@ -19,11 +19,11 @@ pytestmark = pytest.mark.root
 
 @pytest.fixture(params=["open-released", "sealed-present"])
 def lab(
-    request: pytest.FixtureRequest, second_release: Installed, tmp_path_factory: pytest.TempPathFactory
+    request: pytest.FixtureRequest, release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Lab]:
     """Node 1 is released and node 2 present. The parameter gives the settings and the failing node 3's version."""
     settings, version = request.param.split("-")
-    versions = second_release, PRESENT, second_release if version == "released" else PRESENT
+    versions = release_with_files, PRESENT, release_with_files if version == "released" else PRESENT
     directory = tmp_path_factory.mktemp("f")
     with closing(Lab(directory, "TTT", ring_settings(settings, directory))) as lab:
         for node, installed in zip(lab.nodes, versions, strict=True):

@@ -1,8 +1,8 @@
 """Programs and command lines written for a released totemd get the same answers from the current one.
 
 No expected output is stored. The released client and totemctl query a ring of released daemons. Then both the released
-and the current programs query the same ring running current daemons. The current programs also query daemons of the
-second release.
+and the current programs query the same ring running current daemons. The current programs also query daemons of all
+releases but the first.
 """
 
 import json
@@ -19,7 +19,7 @@ from by_hand import run_by, wait_quorate
 from kept_answers import MEASURED, Kept, blurred, changed_json, missing_lines
 from totemd_lab.configuration import RingSettings
 from totemd_lab.network.reservations import reserve_port
-from totemd_lab.released import FIRST_RELEASE, PRESENT, SECOND_RELEASE, Ended, Installed
+from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Ended, Installed
 from totemd_lab.ring import Lab
 
 FREE = (
@@ -35,6 +35,8 @@ FREE = (
     "Membership.reason",
     "Membership.cause",
     "warnings",
+    "vitals",
+    "health",
 )
 GROWING = ("features", "entries")
 
@@ -162,23 +164,22 @@ def said(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Install
         yield cache(lambda daemons, by: Said.ask(ring_of(daemons), by))
 
 
-@pytest.fixture(
-    scope="module",
-    params=[
-        pytest.param((FIRST_RELEASE, "released on present"), id="47938df-released-on-present"),
-        pytest.param((FIRST_RELEASE, "present on present"), id="47938df-present-on-present"),
-        pytest.param((SECOND_RELEASE, "present on released"), id="7ea02d0-present-on-released"),
-        pytest.param((SECOND_RELEASE, "released on present"), id="7ea02d0-released-on-present"),
-        pytest.param((SECOND_RELEASE, "present on present"), id="7ea02d0-present-on-present"),
+pytestmark = pytest.mark.parametrize(
+    ("released", "pair"),
+    [
+        pytest.param(commit, pair, id=f"{commit[:7]}-{pair}", marks=pytest.mark.gate if commit == RELEASES[-1] else ())
+        for commit in RELEASES
+        for pair in ("present-on-released", "released-on-present", "present-on-present")
+        if (commit, pair) != (FIRST_RELEASE, "present-on-released")
     ],
+    indirect=["released"],
 )
-def compared(
-    request: pytest.FixtureRequest, said: Callable[[Installed, Installed], Said], first_release, second_release
-) -> tuple[Said, Said]:
+
+
+@pytest.fixture
+def compared(said: Callable[[Installed, Installed], Said], released: Installed, pair: str) -> tuple[Said, Said]:
     """What a release tells its own programs, and the answers of another pair of programs and daemons."""
-    commit, pair = request.param
-    released = first_release if commit == FIRST_RELEASE else second_release
-    by, daemons = (released if version == "released" else PRESENT for version in pair.split(" on "))
+    by, daemons = (released if version == "released" else PRESENT for version in pair.split("-on-"))
     return said(released, released), said(daemons, by)
 
 

@@ -12,13 +12,13 @@ from traffic import traffic
 
 from totemd_lab.clients import connect
 from totemd_lab.nodes import Node, TotemdNode
-from totemd_lab.released import FIRST_RELEASE, PRESENT, SECOND_RELEASE, Installed
+from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Installed
 from totemd_lab.ring import Lab, wait_until
 
 pytestmark = pytest.mark.parametrize(
     ("released", "settings"),
-    # The managed upgrade covers encrypted rings of the second release.
-    [(FIRST_RELEASE, "open"), (FIRST_RELEASE, "sealed"), (SECOND_RELEASE, "open")],
+    # The managed upgrade covers encrypted rings of the later releases.
+    [(FIRST_RELEASE, "sealed"), *((commit, "open") for commit in RELEASES)],
     indirect=["released"],
     ids=lambda value: value[:7],
 )

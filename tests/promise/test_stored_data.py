@@ -1,4 +1,4 @@
-"""Everything that a managed cluster of the second release has stored opens in the present code, and the reverse.
+"""Everything that a managed cluster of a release has stored opens in the present code, and the reverse.
 
 All nodes are stopped before the version changes, so no node can make up for lost data by asking another.
 """
@@ -24,8 +24,8 @@ LARGE = bytes(range(256)) * 1200
 
 
 @pytest.fixture
-def cluster(second_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster_with_files(tmp_path_factory.mktemp("s"), second_release, "hake", "ling") as cluster:
+def cluster(release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster_with_files(tmp_path_factory.mktemp("s"), release_with_files, "hake", "ling") as cluster:
         yield cluster
 
 
@@ -143,14 +143,14 @@ def archived(replica: Replica) -> list[FileEntry]:
 
 
 def test_stored_data_survives_an_upgrade_and_a_downgrade(
-    cluster: Cluster, second_release: Installed, tmp_path: Path
+    cluster: Cluster, release_with_files: Installed, tmp_path: Path
 ) -> None:
     replica, archive = cluster.replicas[0], str(tmp_path / "files.tar.gz")
     write_files(replica, "/saved")
-    run_files(second_release, replica, "backup", archive)
+    run_files(release_with_files, replica, "backup", archive)
     saved = archived(replica)
 
-    switch_version(cluster, second_release, PRESENT, "up")
+    switch_version(cluster, release_with_files, PRESENT, "up")
 
     with open_files(replica.socket) as files:
         for entry in files.list():
@@ -159,4 +159,4 @@ def test_stored_data_survives_an_upgrade_and_a_downgrade(
     run_files(PRESENT, replica, "import", archive)
     assert archived(replica) == saved
 
-    switch_version(cluster, PRESENT, second_release, "down")
+    switch_version(cluster, PRESENT, release_with_files, "down")

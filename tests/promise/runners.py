@@ -1,0 +1,117 @@
+"""A cluster with service runners, in which each node's version of totemd can change."""
+
+import json
+import os
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+from replicas import wait_writable
+
+from managed import Cluster, cluster_with_files, left
+from totemd.client import blocking, open_files
+from totemd.ha.admin import Admin
+from totemd_lab.machines import settled, wait_until
+from totemd_lab.places import Machine, Process
+from totemd_lab.released import PRESENT, ROOT, THIRD_RELEASE, Ended, Installed, extract_source
+
+
+class Site:
+    """Daemons, stores and the runners' cores are real; units and addresses exist only in memory."""
+
+    def __init__(self, cluster: Cluster, directory: Path) -> None:
+        self.cluster = cluster
+        self._released_source = extract_source(THIRD_RELEASE, directory, "tests/lab")
+        self._journal = directory / "journal"
+        self._journal.touch()
+        self._runners: dict[int, Process] = {}
+
+    def start_runners(self, installed: Installed, indexes: Iterable[int] = range(3)) -> None:
+        lab = (ROOT if installed == PRESENT else self._released_source) / "tests/lab"
+        for index in indexes:
+            node, store = self.cluster.nodes[index], self.cluster.replicas[index]
+            words = ROOT / "tests/lab/probes/service_runner.py", index + 1, node.name, node.socket, store.socket
+            command = [installed.python, *map(str, words), str(self._journal)]
+            self._runners[index] = Process(Machine(), command, node.directory / "runner.log", {"PYTHONPATH": str(lab)})
+        wait_until(lambda: self.connected() == len(self._runners), 60, "all runners are connected")
+
+    def connected(self) -> int:
+        """Return the number of runners that the first node sees."""
+        for runner in self._runners.values():
+            assert runner.running(), runner.output.read_text()
+        with (
+            blocking.connect(self.cluster.nodes[0].socket) as daemon,
+            open_files(self.cluster.replicas[0].socket) as files,
+        ):
+            view = Admin(daemon, files).view()
+        return len(view.present or ())
+
+    def kill_runner(self, index: int) -> None:
+        """End a runner and its units without telling the other nodes."""
+        self._runners.pop(index).close()
+        with self._journal.open("a") as journal:
+            print(self.cluster.nodes[index].name, "stop *", file=journal)
+
+    def close(self) -> None:
+        """Kill all runners."""
+        for index in list(self._runners):
+            self.kill_runner(index)
+
+    def restart(self, index: int, installed: Installed) -> None:
+        """Restart a node's runner, store and daemon with another version."""
+        node, replica = self.cluster.nodes[index], self.cluster.replicas[index]
+        self.kill_runner(index)
+        replica.stop()
+        node.stop()
+        left([other for other in self.cluster.nodes if other is not node])
+        node.python = installed.python
+        node.start()
+        replica.start(installed)
+        settled(self.cluster.nodes)
+        wait_writable(self.cluster.replicas)
+        self.start_runners(installed, [index])
+
+    def run(self, by: Installed, *lines: str) -> list[Ended]:
+        """Run `totemctl --json` command lines of version `by` on the first node."""
+        sockets = {
+            "TOTEMD_SOCKET": self.cluster.nodes[0].socket,
+            "TOTEMD_FILES_SOCKET": self.cluster.replicas[0].socket,
+        }
+        with patch.dict(os.environ, {name: str(path) for name, path in sockets.items()}):
+            return by.run("totemctl", [["--json", *line.split()] for line in lines])
+
+    def ask(self, by: Installed, *lines: str) -> list[Any]:
+        """Like `run`, for commands that must succeed. Return their parsed output."""
+        results = self.run(by, *lines)
+        assert [(line, ended) for line, ended in zip(lines, results, strict=True) if ended.status] == []
+        return [json.loads(ended.out) for ended in results]
+
+    def starts(self, name: str) -> list[str]:
+        """Return the nodes that have started a service, in order. Check for overlaps and falling fencing tokens."""
+        text, nodes, active, highest = self._journal.read_text(), [], None, 0
+        for node, action, service, *token in map(str.split, text.splitlines()):
+            if (action, service) == ("start", name):
+                assert active is None, text
+                assert int(token[0]) > highest or (int(token[0]), node) == (highest, nodes[-1]), text
+                active, highest = node, int(token[0])
+                nodes.append(node)
+            elif service in (name, "*") and node == active:
+                active = None
+        return nodes
+
+
+@contextmanager
+def released_site(directory: Path, third_release: Installed) -> Iterator[Site]:
+    """Create the nodes hake, ling and tope with the release's code."""
+    with (
+        cluster_with_files(directory, third_release, "hake", "ling", "tope") as cluster,
+        closing(Site(cluster, directory)) as site,
+    ):
+        with blocking.connect(cluster.nodes[0].socket) as client:
+            # A busy test host must not cause evictions.
+            assert client.config_propose(re.sub(r"\btoken: \d+", "token: 5000", client.config_show().text)).accepted
+        site.start_runners(third_release)
+        yield site

@@ -1,0 +1,131 @@
+"""Services, API tokens and a witness of the third release survive an upgrade and a downgrade."""
+
+import json
+from collections.abc import Iterator
+
+import pytest
+from replicas import check_equal, wait_writable
+from runners import Site, released_site
+
+from kept_answers import Kept
+from managed import cluster_with_files
+from managed_nodes import wait
+from totemd.client import open_files
+from totemd_lab.machines import wait_until
+from totemd_lab.released import PRESENT, Installed
+from totemd_lab.witness import Witness, wait_for_state
+
+EVERY_SETTING = (
+    "--unit srv-db.mount --unit db@main.service --unit db.socket --unit db.timer --unit db.path "
+    "--address 192.0.2.11/24 --address 2001:db8::11/64 --interface eth1 --check tcp://127.0.0.1:5432 "
+    "--prefer ling,hake --allow hake,ling --failback --grace 60 --stop-timeout 4.5 --watchdog 10"
+)
+
+
+@pytest.fixture
+def site(third_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with released_site(tmp_path_factory.mktemp("v"), third_release) as site:
+        yield site
+
+
+@pytest.mark.gate
+def test_services_and_tokens_open_in_the_other_version(site: Site, third_release: Installed) -> None:
+    """All nodes are stopped before the version changes, so that everything comes from their disks."""
+    cluster, listings = site.cluster, ("service list", "token list")
+    for old, new, label in ((third_release, PRESENT, "up"), (PRESENT, third_release, "down")):
+        site.ask(
+            old,
+            f"token create {label} --role operator --ttl 90d",
+            f"token create {label}-revoked --role admin",
+            f"token revoke {label}-revoked",
+            f"service add db-{label} {EVERY_SETTING}",
+            f"service add idle-{label} --unit {label} --allow hake --grace 60",
+            f"service stop idle-{label}",
+            "cluster drain tope",
+            "service maintenance on",
+        )
+        site.close()
+        wait_until(lambda: site.connected() == 0, 20, "the runners are gone")
+        before = site.ask(old, *listings)
+        db = before[0]["services"][0]
+        assert (db["node"], before[0]["drained"], before[0]["maintenance"]) == ("ling", [3], True)
+        cluster.stop()
+
+        cluster.start_daemons(new)
+        cluster.start_stores(new)
+        wait_writable(cluster.replicas)
+        now = site.ask(new, *listings)
+        released, present = (before, now) if new == PRESENT else (now, before)
+        assert Kept(free=("reason", "no_takeover", "problem")).missing(released, present) == []
+        assert now[0]["invalid"] == {}
+
+        site.start_runners(new)
+        site.ask(new, "service maintenance off")
+        wait_until(lambda name=db["name"]: site.starts(name) == ["ling", "ling"], 30, "the owner starts it again")
+        assert site.starts(f"idle-{label}") == ["hake"]
+        site.ask(new, f"service start idle-{label}", f"service remove idle-{label}", f"service remove db-{label}")
+        assert site.starts(f"idle-{label}") == ["hake", "hake"]
+        site.ask(new, "cluster undrain tope")
+
+
+@pytest.mark.gate
+def test_a_service_has_one_owner_during_a_rolling_upgrade_and_downgrade(site: Site, third_release: Installed) -> None:
+    """Each node is drained, restarted and given the service back, so that owners of both versions follow each other."""
+    site.ask(third_release, "service add web --unit nginx --prefer hake,ling,tope --grace 60")
+    for old, new in ((third_release, PRESENT), (PRESENT, third_release)):
+        for index, node in enumerate(site.cluster.nodes):
+            site.ask(old, f"service move web {node.name}", f"cluster drain {node.name}")
+            before = site.starts("web")
+            assert before[-2] == node.name != before[-1]
+            site.restart(index, new)
+            site.ask(new, f"cluster undrain {node.name}", f"service move web {node.name}")
+            assert site.starts("web") == [*before, node.name]
+
+
+@pytest.mark.parametrize("owner", ["released", "present"])
+def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(
+    site: Site, third_release: Installed, owner: str
+) -> None:
+    site.restart(1 if owner == "present" else 2, PRESENT)
+    site.ask(third_release, "service add web --unit nginx --allow ling,tope --prefer ling --grace 5")
+    site.kill_runner(1)
+    wait_until(lambda: site.starts("web") == ["ling", "tope"], 60, "the takeover")
+
+
+@pytest.mark.gate
+def test_a_witness_remembers_which_node_is_stale(
+    third_release: Installed, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    directory = tmp_path_factory.mktemp("w")
+    with (
+        cluster_with_files(directory, third_release, "hake", "ling") as cluster,
+        Witness(directory, python=third_release.python) as witness,
+    ):
+        hake, ling = cluster.nodes
+        witness.enrol(hake.socket, ling.socket)
+        for new, path in ((PRESENT, "/up"), (third_release, "/down")):
+            wait(lambda: all(one.status()["witness"] == "ready" for one in cluster.replicas), "the files are covered")
+            cluster.replicas[1].stop()
+            ling.stop()
+            with open_files(cluster.replicas[0].socket) as files:
+                wait(lambda path=path: files.put(path, b"alone"), "hake writes with the witness's vote")
+            cluster.stop()
+            before = json.loads(witness.ctl("status", "--json"))
+            (record,) = before["clusters"]
+            assert {node["name"]: node["current"] for node in record["nodes"]} == {"hake": True, "ling": False}
+            witness.kill()
+
+            witness.python = hake.python = ling.python = new.python
+            witness.start()
+            now = json.loads(witness.ctl("status", "--json"))
+            released, present = (before, now) if new == PRESENT else (now, before)
+            assert Kept(free=("version",), optional=("connected_from",)).missing(released, present) == []
+            ling.start()
+            wait_for_state("stale", ling.socket)
+            assert not ling.status()["quorate"]
+            hake.start()
+            cluster.start_stores(new)
+            wait_for_state("ready", hake.socket, ling.socket)
+            check_equal(cluster.replicas)
+            with open_files(cluster.replicas[1].socket) as files:
+                assert files.get(path).data == b"alone"
