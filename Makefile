@@ -4,7 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
-# The default is 4, and 5 for test-system. Two CPUs are enough: tests with daemons mostly wait (tests/lab/lanes.py).
+# The default is 4, and 5 with system tests. Two CPUs are enough: tests with daemons mostly wait (tests/lab/lanes.py).
 WORKERS ?=
 SECONDS ?= 60
 MIXED ?=
@@ -12,12 +12,14 @@ SEED ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
 
-.PHONY: help demo test test-system test-bytecode before-tests quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
+.PHONY: help demo test test-gate test-system test-all test-bytecode before-tests quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
 	@echo "make test    run lint and the basic tests of every package, with real daemons on loopback (no root, 5 minutes)"
 	@echo "make test-system  run all other tests: booted hosts, packages, real corosync, chaos, long simulations (root)"
+	@echo "make test-gate    run the part of test-system that CI runs for every change (root)"
+	@echo "make test-all     run basic and system tests together, for example PYTEST_ARGS=tests/witness (root)"
 	@echo "make quick   run lint and the fast tests that start no daemon (about a minute)"
 	@echo "make lint    run ruff, mypy and import-linter"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
@@ -70,8 +72,11 @@ test: before-tests
 	$(BIN)/pytest -n $(or $(WORKERS),4) --suite basic $(PYTEST_ARGS)
 
 # These tests start daemons from the compiled build; everything else is tested from source.
-test-system: .venv-compiled/installed test-bytecode
-	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(or $(WORKERS),5) --suite system $(PYTEST_ARGS)
+test-gate: SELECTION := --suite system -m gate
+test-system: SELECTION := --suite system
+test-all: SELECTION :=
+test-gate test-system test-all: .venv-compiled/installed test-bytecode
+	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(or $(WORKERS),5) $(SELECTION) $(PYTEST_ARGS)
 
 fuzz: $(VENV)/fuzz-installed
 	$(BIN)/python tests/fuzz/run_fuzz.py --seconds $(SECONDS)

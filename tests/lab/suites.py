@@ -2,6 +2,8 @@
 
 The basic suite needs neither root nor system packages, and ends within five minutes on two CPUs. Mark a test `slow` if
 it takes more than about two seconds and another test covers the same code in the basic suite.
+
+`make test-gate` runs the system tests that are marked `gate`; see "The two tiers" in CONTRIBUTING.md.
 """
 
 from typing import Final

@@ -8,6 +8,8 @@ from totemd.sim.schedules.faults import preset
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.fixture
 def worlds(monkeypatch):

@@ -20,8 +20,14 @@ SEEDS = {
     "announced": (0, 2),
     "machines,partitions,crashes": (0, 2),
 }
+GATED = ("everything", "services")
+RUNS = [
+    pytest.param(faults, seed, marks=pytest.mark.gate if faults in GATED and seed in seeds[:2] else ())
+    for faults, seeds in SEEDS.items()
+    for seed in seeds
+]
 
 
-@pytest.mark.parametrize(("faults", "seed"), [(faults, seed) for faults, seeds in SEEDS.items() for seed in seeds])
+@pytest.mark.parametrize(("faults", "seed"), RUNS)
 def test_a_long_run_breaks_no_promise(faults, seed):
     assert run_seed(seed, nodes=(3, 5), faults=preset(faults)).violations == []

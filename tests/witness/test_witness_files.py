@@ -82,6 +82,7 @@ def site(tmp_path_factory):
             yield found
 
 
+@pytest.mark.gate
 def test_writes_and_a_lock_survive_the_loss_of_each_machine(site):
     acknowledged = set()
     with site.writer(0, acknowledged), site.writer(1, acknowledged):

@@ -112,7 +112,7 @@ def reloads(node: TotemdNode) -> int:
     return node.log_text().count("the configuration was reloaded")
 
 
-@pytest.mark.parametrize("kinds", ["TTT", "CTC"])
+@pytest.mark.parametrize("kinds", ["TTT", pytest.param("CTC", marks=pytest.mark.gate)])
 @again_when_a_real_node_aborts
 def test_messages_keep_their_order_while_a_link_is_cut_and_packets_are_lost(
     make_lab: LabMaker, libcpg_program: Path, key: Path, kinds: str

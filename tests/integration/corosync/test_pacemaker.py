@@ -14,6 +14,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.corosync,
     pytest.mark.slow,
+    pytest.mark.gate,
     pytest.mark.skipif(not INSTALLED, reason="needs Debian's pacemaker and pacemaker-cli-utils"),
 ]
 

@@ -1,0 +1,76 @@
+"""`.ci/run --full` runs every test once, and `.ci/run` runs the basic suite and the main system tests."""
+
+import os
+import shlex
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from totemd_lab.released import RELEASES
+
+ROOT = Path(__file__).parents[1]
+
+GATED = {
+    "ordering": "tests/integration/test_one_order.py",
+    "lease": "tests/totem/detector/test_quorum_lease.py",
+    "files": "tests/files/",
+    "services": "tests/integration/systemd/test_service_runner.py",
+    "corosync": "tests/integration/corosync/",
+    "upgrade": f"test_upgrade_and_downgrade_under_load[{RELEASES[-1][:7]}]",
+}
+"""For each area that every change must pass, a part of the id of one of its system tests."""
+
+
+def run(*command):
+    # The make and the pytest that run this test must not pass on their settings.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "PYTEST_"))}
+    return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+
+
+def pytest_arguments(*words):
+    """Return the arguments of each pytest command that `.ci/run WORDS` runs."""
+    done = run("bash", ".ci/run", "--dry-run", *words)
+    assert done.returncode == 0, done.stderr
+    return [shlex.split(line.split("/pytest ")[1]) for line in done.stdout.splitlines()]
+
+
+@cache
+def collected(*arguments):
+    done = run(sys.executable, "-m", "pytest", "--collect-only", "-q", *arguments)
+    assert done.returncode == 0, done.stdout[-4000:] + done.stderr
+    return [line for line in done.stdout.splitlines() if line.startswith("tests/") and "::" in line]
+
+
+@pytest.mark.slow
+@pytest.mark.gate
+def test_the_full_tier_runs_every_test_once():
+    tests = [test for arguments in pytest_arguments("--full") for test in collected(*arguments)]
+    assert sorted(tests) == sorted(collected())
+    assert {ROOT / test.partition("::")[0] for test in tests} == set(ROOT.glob("tests/**/test_*.py"))
+
+
+@pytest.mark.slow
+@pytest.mark.gate
+def test_the_short_tier_has_the_basic_suite_and_system_tests_of_each_main_area():
+    (basic, gate), (full_basic, system) = pytest_arguments(), pytest_arguments("--full")
+    assert basic == full_basic
+    assert set(collected(*gate)) < set(collected(*system))
+    assert [area for area, part in GATED.items() if not any(part in test for test in collected(*gate))] == []
+
+
+def test_paths_select_their_tests_of_both_suites():
+    (arguments,) = pytest_arguments("--full", "./tests/witness/", __file__)
+    assert arguments[-2:] == ["tests/witness", "tests/test_tiers.py"]
+    assert not {"--suite", "-m"} & set(arguments)
+
+
+@pytest.mark.parametrize(
+    "line", ["--ful", "full", "''", "tests/wire", "--full -k", "--full tests/none", "--full src", "--full tests/.."]
+)
+def test_wrong_arguments_are_refused(line):
+    done = run("bash", ".ci/run", "--dry-run", *shlex.split(line))
+    assert (done.returncode, done.stdout) == (64, "")
+    assert "usage:" in done.stderr
