@@ -7,6 +7,7 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
+from totemd.ha.core.daemon_restart import RESTART_GRACE_S
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.signals import SIGNAL_AFTER_S
 from totemd.ids import NodeId
@@ -108,7 +109,10 @@ class ServiceRun:
         how = random.choice((*failures, "runner_leave", "unit_fail", "move", "drain", "erase"))
         within_s = HANDOVER_S * (1 + (how == "unit_fail"))
         if how in (*failures, "erase"):
-            within_s = terms.takeover_s + DETECTION_S + self._base.has_witness
+            # OWN-9: without a record, the longest terms so far apply.
+            was_extended = how == "erase" and any(action.verb == "runner_expect" for action in self._actions)
+            awaited = replace(terms, grace_s=RESTART_GRACE_S) if was_extended else terms
+            within_s = awaited.takeover_s + DETECTION_S + self._base.has_witness
             self._add("unit_slow", owner, random.choice((0.05, 10.0)))
         if how in ("drain", "erase"):
             self._add("service_policy", 0, 0, owner)
