@@ -60,7 +60,16 @@ class Kept:
         return [] if free or before == now else [f"{at}: was {before!r}, now {now!r}"]
 
 
-MEASURED = ("hearing", "latency_ms", "lost_from_percent", "lost_to_percent", "heard_ago_s")
+MEASURED = (
+    "hearing",
+    "latency_ms",
+    "lost_from_percent",
+    "lost_to_percent",
+    "heard_ago_s",
+    "loss_percent",
+    "clock_offset_s",
+    "clock_error_s",
+)
 """Link measurements, for `Kept.optional`."""
 
 

@@ -12,8 +12,7 @@ from unittest.mock import patch
 from replicas import wait_writable
 
 from managed import Cluster, cluster_with_files, left
-from totemd.client import blocking, open_files
-from totemd.ha.admin import Admin
+from totemd.client import blocking
 from totemd_lab.machines import settled, wait_until
 from totemd_lab.places import Machine, Process
 from totemd_lab.released import PRESENT, ROOT, THIRD_RELEASE, Ended, Installed, extract_source
@@ -42,12 +41,8 @@ class Site:
         """Return the number of runners that the first node sees."""
         for runner in self._runners.values():
             assert runner.running(), runner.output.read_text()
-        with (
-            blocking.connect(self.cluster.nodes[0].socket) as daemon,
-            open_files(self.cluster.replicas[0].socket) as files,
-        ):
-            view = Admin(daemon, files).view()
-        return len(view.present or ())
+        with blocking.connect(self.cluster.nodes[0].socket) as daemon:
+            return len(daemon.status().service_runners or ())
 
     def kill_runner(self, index: int) -> None:
         """End a runner and its units without telling the other nodes."""

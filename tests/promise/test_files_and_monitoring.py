@@ -23,7 +23,7 @@ from totemd_lab.machines import wait_until
 from totemd_lab.places import SLOWNESS, Machine, Process
 from totemd_lab.released import PRESENT, Ended, Installed
 
-FREE = ("version", "ident", "mtime_ns", "until_ns", "time_ns", "token", "digest", "status")
+FREE = ("version", "ident", "mtime_ns", "ctime_ns", "until_ns", "time_ns", "token", "digest", "status")
 
 STORE_COMMANDS = (
     "files mkdir -p /cli/d",

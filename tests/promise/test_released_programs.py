@@ -36,6 +36,8 @@ FREE = (
     "Membership.cause",
     "warnings",
     "vitals",
+    "lease",
+    "paths",
     "health",
 )
 GROWING = ("features", "entries")

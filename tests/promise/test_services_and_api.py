@@ -17,6 +17,8 @@ from web_service import web_service
 
 KEPT = Kept(free=("reason", "no_takeover", "problem", "error", "token", "revision", "request"))
 """Texts for people and serial numbers may differ. States, owners, settings and error codes may not."""
+SHAPE = Kept(optional=MEASURED, opaque=("service_runners",))
+"""The keys of `service_runners` are random."""
 
 ADD = "service add web --unit nginx --address 192.0.2.10/24 --prefer hake,ling --grace 60"
 COMMANDS = (
@@ -164,7 +166,7 @@ def test_released_tokens_and_requests_get_the_same_replies(said: Said, pair: str
         if request in EXACT_REQUESTS:
             broken += KEPT.missing(old.body, new.body, words)
         else:
-            broken += Kept(optional=MEASURED).missing(old.body, new.body, words, free=True)
+            broken += SHAPE.missing(old.body, new.body, words, free=True)
     assert not broken, "\n".join(broken)
 
 
