@@ -45,7 +45,6 @@ def collected(*arguments):
 
 
 @pytest.mark.slow
-@pytest.mark.gate
 def test_the_full_tier_runs_every_test_once():
     tests = [test for arguments in pytest_arguments("--full") for test in collected(*arguments)]
     assert sorted(tests) == sorted(collected())

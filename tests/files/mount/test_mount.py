@@ -30,8 +30,6 @@ from totemd.client.files import set_limits
 from totemd_lab.requirements import refuse, require_mounts
 from totemd_lab.ring import wait_until
 
-pytestmark = pytest.mark.gate
-
 PROGRAM = (sys.executable, "-m", "totemd.cli.files_daemon")
 
 

@@ -32,6 +32,8 @@ from totemd.files.store.interface import REQUESTS
 from totemd.ipc.native.arguments import BadRequest
 from totemd.node.reporting.status import _protection
 
+pytestmark = pytest.mark.gate
+
 CHAPTER = (Path(__file__).parents[3] / "protocol" / "20-files.md").read_text()
 
 USER = Caller("alice", ("alice", "web"))
