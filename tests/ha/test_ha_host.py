@@ -4,6 +4,7 @@ import os
 import subprocess
 
 import pytest
+import trio
 from unit_models import make_unit
 
 from totemd.client.files import FileEntry
@@ -47,15 +48,19 @@ def test_a_mount_units_name_gives_its_path(name, path):
         ("/usr/bin/podman run --cgroups=split nginx", ""),
         ("/usr/bin/docker-registry serve /etc/docker/registry/config.yml", ""),
         ("/usr/bin/pg_ctlcluster --skip-systemctl-redirect 15-main start", ""),
+        ("systemctl start --wait other.service", "systemctl"),
+        ('systemctl start "$APACHE_SYSTEMD_SERVICE"', ""),
         ("systemctl set-environment A=1; mariadbd start", ""),
     ],
 )
-def test_commands_that_hand_their_payload_over_are_recognized(tmp_path, form, command, tool):
+def test_commands_that_hand_their_payload_over_are_recognized(tmp_path, monkeypatch, form, command, tool):
     script = tmp_path / "launch"
     script.write_text(f"#!/bin/sh\n# formerly: docker run x\nexec {command}\n")
     words = {"direct": command.split(), "shell": ["/bin/sh", "-c", command], "script": [str(script)]}[form]
     unit = make_unit("app.service", ExecStart=[(words[0], words)])
-    assert escapes.predict(unit) == (tool and f"it is started with {tool}")
+    monkeypatch.setattr(escapes, "READ_TIMEOUT_S", 60)
+    trio.run(escapes.examine, [unit])
+    assert unit.handover == (tool and f"it is started with {tool}")
 
 
 @pytest.mark.root

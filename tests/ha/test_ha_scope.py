@@ -1,5 +1,7 @@
 """Which units belong to a service, for generated dependency graphs."""
 
+from itertools import pairwise
+
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
@@ -34,11 +36,12 @@ def test_whatever_a_member_starts_is_a_member_or_is_started_by_the_host(edges):
     booted = pulled(edges, HOST, without=["a.service"])
     booted |= {other for one, kind, other in edges if kind == "Triggers" and one in booted}
     assert scope.members.keys().isdisjoint(HOST)
+    relied_on = {other for one, kind, other in edges if one in HOST[1:] and kind in ("Requires", "PartOf")}
     for one, kind, other in edges:
         if kind == "PartOf" and other in scope.members:
-            assert one in (*scope.members, *HOST)
+            assert one in (*scope.members, *HOST, *relied_on)
         elif kind != "PartOf" and one in scope.members:
-            assert other in (*scope.members, *(HOST if kind == "Triggers" else booted))
+            assert other in (*scope.members, *({*HOST, *relied_on} if kind == "Triggers" else booted))
 
 
 @given(graphs)
@@ -63,6 +66,18 @@ def test_enabling_a_member_does_not_release_it_but_sharing_does(edges, name):
     enabled = [*edges, ("multi-user.target", "Wants", name)]
     assert scopes(enabled, "a.service", guarded=members)[0].members.keys() >= members
     assert name not in scopes(edges, "a.service", guarded=members, shared=(name,))[0].members
+
+
+def test_an_encrypted_disk_is_closed_with_its_mount():
+    chain = ["a.service", "srv-a.mount", "dev-mapper-a.device", "systemd-cryptsetup@a.service"]
+    (scope,) = scopes([(one, "Requires", other) for one, other in pairwise(chain)], "a.service")
+    assert [unit.name for unit in scope.stop_order()] == [name for name in chain if not name.endswith(".device")]
+
+
+def test_a_mount_that_the_host_automounts_is_reported():
+    edges = [("multi-user.target", "Wants", "srv-a.automount"), ("srv-a.automount", "Triggers", "srv-a.mount")]
+    (scope,) = scopes([*edges, ("a.service", "Requires", "srv-a.mount")], "a.service")
+    assert [caveat.id for caveat in scope.caveats] == ["unmanaged-mount:srv-a.mount"]
 
 
 @given(st.permutations(OWN), st.sets(st.tuples(st.integers(0, len(OWN) - 1), st.integers(0, len(OWN) - 1))))

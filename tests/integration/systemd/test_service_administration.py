@@ -1,6 +1,8 @@
 """Services on booted hosts meet administrators: mistakes, running units, requested stops and awkward units."""
 
 import json
+import os
+import subprocess
 from contextlib import closing
 
 import pytest
@@ -29,6 +31,8 @@ UNITS = {
     "srv-shop.mount": "[Mount]\nWhat=tmpfs\nType=tmpfs\n",
     "shop.service": f"{DAEMON}WorkingDirectory=/srv/shop\n",
     "till.service": f"{DAEMON}WorkingDirectory=/srv/shop\n",
+    "till.timer": "[Timer]\nOnActiveSec=1d\n",
+    "srv-disk.mount": "[Mount]\nWhat=/run/disk\nType=ext4\n",
     "store.service": f"{WRAPPER}[Unit]\nWants=store@main.service\n",
     "store@.service": f"{DAEMON}[Unit]\nPartOf=store.service\n",
     "late.service": f"{DAEMON}[Unit]\nPartOf=store.service\n",
@@ -141,6 +145,7 @@ def test_a_restart_gets_the_start_up_time_again_and_a_failing_command_check_rest
     eventually(first, lambda: first.run("test", "-e", "/run/slow/up")[0] == 0)
     wait_for(first, "running", 1)
     assert pid(first, "slow") == before
+    assert "would fail" in refused(first, "set app --check tcp://127.0.0.1:9")
     sh(first, "rm /run/slow/up")
     eventually(first, lambda: pid(first, "slow") not in (0, before))
 
@@ -160,7 +165,10 @@ def test_a_unit_without_a_stop_timeout_does_not_block_a_drain(hosts):
 
 def test_a_busy_mount_blocks_a_move_but_not_the_kill_and_is_not_shared(hosts):
     first, second = hosts
+    sh(second, "systemctl start till.timer")
     add(first, "--unit shop")
+    sh(second, "systemctl start till; systemctl stop till.timer")
+    assert second.property("till", "ActiveState") == "inactive"
     assert "--shared srv-shop.mount" in refused(first, "add other --unit till")
     visit = "systemd-run --unit visitor sh -c 'cd /srv/shop; exec sleep 4321'"
     sh(first, visit)
@@ -173,6 +181,25 @@ def test_a_busy_mount_blocks_a_move_but_not_the_kill_and_is_not_shared(hosts):
     eventually(second, lambda: has_marked_process(second))
     sh(second, f"touch /srv/shop/old; systemctl kill --signal=KILL {RUNNER}")
     eventually(second, lambda: not has_marked_process(second) and second.run("test", "-e", "/srv/shop/old")[0])
+
+
+def test_a_disk_that_is_still_mounted_elsewhere_is_not_stopped(hosts, tmp_path):
+    first, _ = hosts
+    subprocess.run(["mkfs.ext4", "-q", tmp_path / "disk", "8M"], check=True)
+    loop = subprocess.check_output(["losetup", "--find", "--show", tmp_path / "disk"], text=True).strip()
+    try:
+        number = os.stat(loop).st_rdev
+        sh(first, f"mknod /run/disk b {os.major(number)} {os.minor(number)}; mkdir -p /srv/bound")
+        add(first, "--unit srv-disk.mount")
+        sh(first, "systemd-run --unit container unshare --mount sleep 4321; mount --bind /srv/disk /srv/bound")
+        eventually(first, lambda: has_marked_process(first))
+        assert "/srv/bound is still mounted" in refused(first, "stop app")
+        sh(first, "umount /srv/bound")
+        eventually(first, lambda: "still in use" in status(first)["reason"])
+        sh(first, "systemctl stop container")
+        wait_for(first, "stopped", None)
+    finally:
+        subprocess.run(["losetup", "--detach", loop], check=True)
 
 
 def test_members_that_appear_later_do_not_stay_on_a_standby(hosts):

@@ -61,10 +61,11 @@ def same_parts(old: Definition, new: Definition) -> bool:
 
 
 def needs_inquiry(old: Definition | None, new: Definition) -> bool:
-    """Return whether the change affects what is managed, or which nodes can run it."""
+    """Return whether the change affects what is managed or checked, or which nodes can run it."""
     return (
         old is None
         or not same_parts(old, new)
+        or new.resources.check not in ("", old.resources.check)
         or (old.allow, old.terms.watchdog_s) != (new.allow, new.terms.watchdog_s)
     )
 

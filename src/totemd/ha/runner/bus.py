@@ -20,6 +20,8 @@ SILENT: Final = "systemd does not respond"
 
 PING_S: Final = 1.0
 MISSED_PINGS_MAX: Final = 5
+SILENCE_MAX_S: Final = 25.0
+"""How long a start or a planned stop waits for a silent systemd."""
 RECONNECT_S: Final = 0.1
 _READ_BYTES: Final = 16384
 """Small, so that a burst of signals does not delay the runner's other tasks."""

@@ -96,7 +96,8 @@ def kill_processes(pids: Iterable[int]) -> None:
 def _is_stop_command(pid: int) -> bool:
     with suppress(OSError):
         # Between systemd's fork and exec it is too early to tell, so the next kill decides.
-        if Path(f"/proc/{pid}/comm").read_bytes().startswith(b"("):
+        is_executor = "/systemd-executor" in os.readlink(f"/proc/{pid}/exe")
+        if is_executor or Path(f"/proc/{pid}/comm").read_bytes().startswith(b"("):
             return True
         # Each command of a unit leads a session, and systemd gives $SERVICE_RESULT only to stop commands.
         environments = (Path(f"/proc/{one}/environ").read_bytes() for one in (pid, os.getsid(pid)))

@@ -1,9 +1,8 @@
 """Detects units whose payload runs outside their cgroup, where killing the unit does not reach it."""
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -15,16 +14,20 @@ from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit
 
 SCRIPT_BYTES_MAX: Final = 65536
+READ_TIMEOUT_S: Final = 1.0
 OBSERVED: Final = "some of its processes are in another one"
 
 _ONE_THREAD: Final = trio.CapacityLimiter(1)
+_READERS: Final = trio.CapacityLimiter(4)
 
 _COMMAND: Final = r"(?<![\w.-])"
 _WORDS: Final = r" +(?:[^\s;&|]+ +){0,12}?"
 _HANDS_OVER: Final = re.compile(
     rf"""{_COMMAND}(?:(docker|docker-compose|podman-compose|nerdctl|ctr){_WORDS}(?:run|start|up|exec)(?!\S)"""
     rf"""|(podman)(?!.*--cgroups[= ](?:split|disabled)){_WORDS}(?:run|start|play)(?!\S)"""
-    rf"""|(virsh|xl|machinectl|lxc|incus|qm|pct|systemctl){_WORDS}(?:start|create|launch)(?!\S)"""
+    rf"""|(virsh|xl|machinectl|lxc|incus|qm|pct){_WORDS}(?:start|create|launch)(?!\S)"""
+    # Scripts such as apachectl start their own unit, through a variable, when they run outside systemd.
+    rf"""|(systemctl){_WORDS}start +(?:--\S+ +)*\w"""
     r"""|(systemd-nspawn) (?!.*--keep-unit)|(systemd-run|lxc-start|cgexec) )"""
 )
 _LOGS_IN: Final = re.compile(rf"{_COMMAND}(su|runuser (?:-l?|--login)) ")
@@ -39,12 +42,24 @@ def caveat(name: str, cause: str) -> Caveat:
     )
 
 
-@lru_cache(maxsize=1024)
-def predict(unit: Unit) -> str:
-    """Return how a unit's start commands hand its payload to another cgroup, or "" if they are not known to."""
+async def examine(units: Iterable[Unit]) -> None:
+    """Set `handover` of those units that lack it. Their scripts may be on a file system that hangs."""
+    if new := [unit for unit in units if unit.handover is None]:
+        for unit in new:
+            unit.handover = predict(unit, unit.commands)
+        with trio.move_on_after(READ_TIMEOUT_S):
+            causes = await trio.to_thread.run_sync(
+                lambda: [predict(unit, _lines(unit)) for unit in new], limiter=_READERS, abandon_on_cancel=True
+            )
+            for unit, cause in zip(new, causes, strict=True):
+                unit.handover = cause
+
+
+def predict(unit: Unit, lines: Iterable[str]) -> str:
+    """Return how these command lines hand a unit's payload to another cgroup, or "" if they are not known to."""
     if unit.pam_name and _has_login_sessions():
         return "PAMName= opens a login session"
-    for line in _lines(unit):
+    for line in lines:
         match = _HANDS_OVER.search(line)
         if match or ((match := _LOGS_IN.search(line)) and _has_login_sessions()):
             return f"it is started with {next(filter(None, match.groups()))}"

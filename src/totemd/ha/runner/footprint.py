@@ -29,10 +29,15 @@ class Footprint(NamedTuple):
     """The units whose stop commands are not killed, because they end something outside the unit."""
     escaped: Collection[tuple[int, int]] = ()
     """The pids and start times of processes that have left their unit's cgroup."""
+    disks: Collection[str] = ()
 
     @property
     def mounts(self) -> list[str]:
         return [mount_point(name) for name in self.units if name.endswith(".mount")]
+
+    def mounted(self) -> list[str]:
+        """Return where the service's file systems are mounted now."""
+        return list(dict.fromkeys(mounts.mounted(self.mounts) + mounts.of_disks(self.disks)))
 
     def escaped_pids(self) -> list[int]:
         """Return the escaped processes that are still alive."""
@@ -44,8 +49,10 @@ class Footprint(NamedTuple):
             return f"{name} still has processes"
         for pid in self.escaped_pids():
             return f"process {pid}, which has left its unit, is still running"
-        for path in mounts.mounted(self.mounts):
+        for path in self.mounted():
             return f"{path} is still mounted"
+        for name in mounts.in_use(self.disks):
+            return f"the file system on {name} is still in use, by a container or after a lazy unmount"
         return ""
 
 
@@ -79,7 +86,7 @@ class Killer:
         left.update(mounts.mounted({path for one in footprints for path in one.mounts}))
         for one in footprints:
             if one.name not in self._threads and (
-                not left.isdisjoint((*one.spared, *one.mounts)) or one.escaped_pids()
+                not left.isdisjoint((*one.spared, *one.mounts)) or one.escaped_pids() or mounts.of_disks(one.disks)
             ):
                 self._threads[one.name] = threading.Thread(target=_finish, args=(one,), daemon=True)
                 self._threads[one.name].start()
@@ -94,9 +101,9 @@ def _finish(footprint: Footprint) -> None:
     for cgroup in cgroups.find(footprint.spared):
         cgroups.kill_each(cgroup, spare_stop_commands=True)
     for attempt, pause_s in enumerate(UNMOUNT_RETRIES_S):
-        for path in mounts.mounted(footprint.mounts):
+        for path in footprint.mounted():
             mounts.unmount(path)
-        if not (busy := mounts.mounted(footprint.mounts)):
+        if not (busy := footprint.mounted()):
             return
         # At first, the service's own processes may still be exiting.
         for path in busy if attempt >= 2 else ():

@@ -12,6 +12,8 @@ import trio
 
 from totemd.ha import host_files
 from totemd.ha.core.model import Resources
+from totemd.ha.runner import escapes
+from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, is_manageable, template_of
@@ -56,7 +58,7 @@ class Inventory:
         self._aliases: dict[str, str] | None = None
         self._stamps: dict[str, int] = {}
         self._may_reload = True
-        self._must_reload = False
+        self._must_reload = self._reload_refused = False
         self._outdated, self._scanned = trio.Event(), trio.Event()
         self._new_units = trio.open_memory_channel[str](NEW_UNITS_MAX)
         self.is_settled = False
@@ -114,6 +116,8 @@ class Inventory:
         """Like `forget`, but wait for the scan. Raise OSError if it fails."""
         self.forget(units)
         await self._scanned.wait()
+        while self.error and 0 < self.systemd.silent_s < SILENCE_MAX_S:
+            await self._scanned.wait()
         if self.error:
             raise OSError(self.error)
 
@@ -125,7 +129,7 @@ class Inventory:
         taken = {unit for other, scope in self._scopes.items() if other != name for unit in scope.members}
         self._units = {key: unit for key, unit in self._units.items() if unit.name in taken or unit.is_special}
         self._aliases = None
-        scopes = await resolve(requests, self.describe)
+        scopes = await self._resolve(requests)
         known = {text for scope in self._scopes.values() for text in scope.conflicts}
         proposed = scopes.pop(name)
         return proposed, [text for scope in scopes.values() for text in scope.conflicts if text not in known]
@@ -174,7 +178,8 @@ class Inventory:
             await trio.sleep(AUDIT_S)
             before = self._stamps
             now = await trio.to_thread.run_sync(_modification_times, before)
-            if before is self._stamps and now != before:
+            if before is self._stamps and (now != before or self._reload_refused):
+                self._must_reload |= self._reload_refused
                 self._stamps, self._may_reload = now, True
                 self._forget_all()
 
@@ -196,26 +201,40 @@ class Inventory:
         ranked = sorted(self._subscribers.items(), key=lambda item: (item[1].revision, item[0]))
         return [Request(name, one.resources, guarded.get(name, ()), one.started_units) for name, one in ranked]
 
+    async def _resolve(self, requests: list[Request]) -> dict[str, Scope]:
+        scopes = await resolve(requests, self.describe)
+        await escapes.examine(member.unit for scope in scopes.values() for member in scope.members.values())
+        return scopes
+
+    async def _reload(self) -> None:
+        # If this reload does not help, neither will another one of the same files.
+        self._may_reload = self._must_reload = self._reload_refused = False
+        try:
+            await self.systemd.reload()
+        except Silent:
+            raise
+        except OSError as error:
+            self._reload_refused = True
+            self._complain(f"systemd refuses to reload: {error}")
+        self._units = {}
+
     async def _scan(self) -> None:
         if self._unreadable is None:
             return
         while True:
             requests = await self._requests()
             subscribers = dict(self._subscribers)
-            scopes = await resolve(requests, self.describe)
+            scopes = await self._resolve(requests)
             if await self._write_guards(scopes):
                 continue
             is_stale = any(unit.outdated or not _is_guarded(name, unit) for name, unit in _loaded_units(scopes))
             if not (self._must_reload or (is_stale and self._may_reload)):
                 break
-            await self.systemd.reload()
-            # If this has not helped, neither will another reload of the same files.
-            self._may_reload = self._must_reload = False
-            self._units = {}
+            await self._reload()
         self._may_reload |= not is_stale
         for name, unit in _loaded_units(scopes):
             if not _is_guarded(name, unit):
-                scopes[name].conflicts.append(
+                scopes[name].problems.append(
                     f"the guard in {host_files.guard_path(unit.name)} has no effect: see systemctl cat {unit.name}"
                 )
         self._scopes = scopes
@@ -269,7 +288,8 @@ def _install(unit: str, text: str) -> None:
 
 def _loaded_units(scopes: Mapping[str, Scope]) -> Iterator[tuple[str, Unit]]:
     for name, scope in scopes.items():
-        yield from ((name, member.unit) for member in scope.members.values() if member.unit.loaded)
+        units = (*(member.unit for member in scope.members.values()), *scope.also_guarded.values())
+        yield from ((name, unit) for unit in units if unit.loaded)
 
 
 def _is_guarded(name: str, unit: Unit) -> bool:
@@ -278,12 +298,12 @@ def _is_guarded(name: str, unit: Unit) -> bool:
 
 def _guards_for(name: str, scope: Scope) -> Iterator[tuple[str, str]]:
     """Yield each unit that needs a drop-in, with its text."""
-    for template in scope.templates:
-        yield template, host_files.guard_text(name, template, watched=False)
+    for unit in scope.also_guarded:
+        yield unit, host_files.guard_text(name, unit, watched=False)
     started = [unit for unit in scope.start_order if unit in scope.listed]
     previous = dict(zip(started[1:], started, strict=False))
     for unit, member in scope.members.items():
-        if member.role >= Role.NEEDED or template_of(unit) not in scope.templates:
+        if member.role >= Role.NEEDED or template_of(unit) not in scope.also_guarded:
             after = previous.get(unit, "")
             if after and unit in scope.members[after].unit.after:
                 after = ""

@@ -12,14 +12,14 @@ from totemd.host.portability import system_call
 _CLUSTER_CGROUP: Final = re.compile(rb"/(totemd|corosync)[a-z-]*\.service$", re.MULTILINE)
 
 
-def _table(pid: int | str = "self") -> list[tuple[str, bytes]]:
+def _table(pid: int | str = "self") -> list[tuple[str, str]]:
     """Return the path and device of each mount that a process sees."""
     found = []
     for line in Path(f"/proc/{pid}/mountinfo").read_bytes().split(b"\n")[:-1]:
         if b" - autofs " not in line:
             _, _, device, _, escaped, _ = line.split(b" ", 5)
             path = re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), escaped)
-            found.append((os.fsdecode(path), device))
+            found.append((os.fsdecode(path), device.decode()))
     return found
 
 
@@ -30,6 +30,35 @@ def _is_below(path: str, directory: str) -> bool:
 def mounted(paths: Collection[str]) -> list[str]:
     """Return those of the paths that are mount points."""
     return [path for path, _ in _table() if path in paths] if paths else []
+
+
+def disks(paths: Collection[str]) -> set[str]:
+    """Return the block devices that are mounted at these paths, unless the host had mounted them elsewhere before."""
+    first_paths = {device: path for path, device in reversed(_table())} if paths else {}
+    return {_identify(device) for device, path in first_paths.items() if path in paths and not device.startswith("0:")}
+
+
+def _identify(device: str) -> str:
+    # The kernel reuses the numbers of loop and device-mapper devices, but not their sequence numbers.
+    with suppress(OSError):
+        return f"{device}/{int(Path(f'/sys/dev/block/{device}/diskseq').read_text())}"
+    return device
+
+
+def _unchanged(known: Collection[str]) -> list[str]:
+    return [device for device in (disk.partition("/")[0] for disk in known) if _identify(device) in known]
+
+
+def of_disks(known: Collection[str]) -> list[str]:
+    """Return all paths at which these results of `disks` are mounted, bind mounts included."""
+    devices = _unchanged(known)
+    return [path for path, device in _table() if device in devices] if devices else []
+
+
+def in_use(known: Collection[str]) -> list[str]:
+    """Name the disks whose file system is live, even if only in another mount namespace or after a lazy unmount."""
+    names = (Path(f"/sys/dev/block/{device}").resolve().name for device in _unchanged(known))
+    return [name for name in names if any(Path("/sys/fs", kind, name).exists() for kind in ("ext4", "xfs", "f2fs"))]
 
 
 def unmount(directory: str) -> None:

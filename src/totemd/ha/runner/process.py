@@ -251,10 +251,13 @@ class RunnerProcess:
             units = Assessment(problem=f"cannot examine the units: {error}")
         addresses = await self._network.assess(resources.addresses, resources.interface, known)
         watchdog = self._watchdog.problem() if definition.terms.watchdog_s else ""
+        objections = units.objections + addresses.objections
+        if name in self._workloads and (failure := await self._workloads[name].try_check(definition)):
+            objections += (f"the running service would fail, because {failure}",)
         return replace(
             units,
             problem=units.problem or addresses.problem or watchdog,
-            objections=units.objections + addresses.objections,
+            objections=objections,
             warnings=units.warnings + addresses.warnings,
         )
 

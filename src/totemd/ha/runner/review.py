@@ -25,8 +25,8 @@ def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
             )
         if has_watchdog:
             continue
-        if cause := escapes.predict(unit):
-            yield escapes.caveat(name, cause)
+        if unit.handover:
+            yield escapes.caveat(name, unit.handover)
         elif unit.kind == "mount":
             yield Caveat(
                 f"mount:{name}",
@@ -60,7 +60,8 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
             warnings.setdefault(caveat.id, caveat)
     workers = [unit.name for unit in members if not unit.is_wrapper and not unit.kind.endswith("mount")]
     # Without a worker of its own, the service consists of just the units that would be left running everywhere.
-    unsafe = (ESCAPES,) if workers or any(unit.has_stop_command for unit in members) else (ESCAPES, "unmanaged")
+    is_hollow = not (workers or any(unit.has_stop_command for unit in members))
+    unsafe = (ESCAPES, "unmanaged-mount", *(("unmanaged-service", "unmanaged-target") if is_hollow else ()))
     wrappers = [unit.name for unit in members if unit.kind == "service"]
     return Assessment(
         problem=next(iter(scope.problems), ""),

@@ -58,8 +58,8 @@ class Scope:
         """The real names of the units in the definition."""
         self.start_order: list[str] = []
         """The units that the runner starts. systemd pulls in the rest."""
-        self.templates: dict[str, Unit] = {}
-        """Templates whose every instance would be a member. They are guarded in advance."""
+        self.also_guarded: dict[str, Unit] = {}
+        """Templates whose every instance would be a member, and other units that require a member's mount."""
         self.conflicts: list[str] = []
         """Units that this service cannot do without, but that another one has, as error messages."""
         self.problems: list[str] = []
@@ -83,7 +83,8 @@ class Scope:
         units = [self.members[name].unit for name in (*reversed(self.listed), *others)]
         # Timers and paths go first, so that they do not keep triggering units that may no longer start.
         order = [unit for unit in units if unit.kind in ("timer", "path")]
-        left = sorted((unit for unit in units if unit not in order), key=lambda unit: unit.kind.endswith("mount"))
+        left = [unit for unit in units if unit not in order]
+        left.sort(key=lambda unit: (unit.makes_device, unit.kind.endswith("mount")))
         while left:
             in_use = {name for unit in left for name in unit.after}
             order.append(next((unit for unit in left if unit.name not in in_use), left[0]))
@@ -160,6 +161,8 @@ class _Search:
                 for unit in await self._candidates(names):
                     if unit.name in self._owners:
                         self._note_overlap(member, unit)
+                    elif await self._host_relies_on(unit):
+                        self._note_left_alone(unit, f"{member.name} is tied to", "the host relies on it")
                     elif unit.loaded:
                         self._add(unit, f"{tie} {member.name}")
 
@@ -167,7 +170,10 @@ class _Search:
         """Add the members' dependencies, unless the host starts them anyway."""
         while self._to_pull:
             member = self._to_pull.popleft()
-            for unit in await self._candidates((*member.pulls, *member.successors)):
+            # A device requires the unit that creates it, such as systemd-cryptsetup@.
+            devices = [await self._describe(name) for name in member.requires if name.endswith(".device")]
+            makers = (name for device in devices for name in device.requires)
+            for unit in await self._candidates((*member.pulls, *member.successors, *makers)):
                 if unit.name in self._members:
                     continue
                 if unit.name in self._owners:
@@ -177,7 +183,9 @@ class _Search:
                         self._scope.problems.append(f"{unit.load_problem()}, and {member.name} requires it")
                 # A unit stays a member if it is enabled later. Otherwise it would then start on all nodes.
                 elif unit.name not in self._request.guarded and (starter := await self._started_at_boot_by(unit)):
-                    self._note_left_alone(member, unit, starter)
+                    is_boot_mount = unit.kind == "mount" and not starter.endswith((".service", ".automount"))
+                    if not is_boot_mount and (unit.kind == "mount" or (member.is_wrapper and unit.kind != "socket")):
+                        self._note_left_alone(unit, f"{member.name} pulls in", f"{starter} starts it")
                 else:
                     self._add(unit, f"needed by {member.name}")
                     await self.add_attached()
@@ -194,21 +202,22 @@ class _Search:
                 continue
             seen.add(name)
             other = await self._describe(name)
-            if other.is_special or other.vital or other.kind in ("device", "swap") or name in self._shared:
+            is_hotplug = other.kind == "device" and seen.isdisjoint(other.requires)
+            if other.is_special or other.vital or is_hotplug or other.kind == "swap" or name in self._shared:
                 return through
             queue.extend((above, through) for above in other.pulled_by)
         return ""
 
-    def _note_left_alone(self, member: Unit, unit: Unit, starter: str) -> None:
-        is_doubtful = (
-            starter.endswith(".service") if unit.kind == "mount" else member.is_wrapper and unit.kind != "socket"
+    def _note_left_alone(self, unit: Unit, tie: str, cause: str) -> None:
+        text = (
+            f"{tie} {unit.name}, which stays active on every node because {cause}: "
+            "list it with --unit if it is part of the service, or with --shared if it is not"
         )
-        if is_doubtful:
-            text = (
-                f"{member.name} pulls in {unit.name}, which stays active on every node because {starter} starts it: "
-                "list it with --unit if it is part of the service, or with --shared if it is not"
-            )
-            self._scope.caveats.append(Caveat(f"unmanaged:{unit.name}", text))
+        self._scope.caveats.append(Caveat(f"unmanaged-{unit.kind}:{unit.name}", text))
+
+    async def _host_relies_on(self, unit: Unit) -> bool:
+        dependents = [await self._describe(name) for name in unit.dependents]
+        return any(one.vital or one.sets_up_network for one in (unit, *dependents))
 
     def _note_overlap(self, member: Unit, unit: Unit) -> None:
         other = self._owners[unit.name]
@@ -229,7 +238,7 @@ class _Search:
         for name in sorted({*request.started, *(request.guarded if missing else ())}):
             unit = await self._describe(name)
             if unit.is_template and name not in request.started:
-                scope.templates[name] = unit
+                scope.also_guarded[name] = unit
             elif unit.name not in self._owners and unit.name not in self._shared:
                 self._add(unit, "was part of the service")
                 scope.has_former_members = True
@@ -239,7 +248,8 @@ class _Search:
         for name in sorted(templates - {"", *self._owners, *map(template_of, self._shared)}):
             template = await self._describe(name)
             if not self._members.keys().isdisjoint(template.part_of):
-                scope.templates[name], self._owners[name] = template, scope
+                scope.also_guarded[name], self._owners[name] = template, scope
+        await self._guard_mount_users()
         for name, member in self._members.items():
             unit = member.unit
             stops_with_others = not self._members.keys().isdisjoint((*unit.part_of, *unit.requires))
@@ -247,6 +257,15 @@ class _Search:
                 scope.problems.append(
                     f"{name} refuses manual starts or stops: check its RefuseManualStart= and RefuseManualStop="
                 )
+
+    async def _guard_mount_users(self) -> None:
+        """A skipped mount satisfies Requires=, so a backup job on a standby would work on the empty directory."""
+        mounts = {name: member.unit for name, member in self._members.items() if member.unit.kind == "mount"}
+        users = [name for mount in mounts.values() for name in (*mount.pulled_by, *self._request.guarded)]
+        for unit in await self._candidates(users):
+            is_free = unit.kind == "service" and unit.name not in self._owners and not unit.sets_up_network
+            if is_free and not mounts.keys().isdisjoint(unit.requires):
+                self._scope.also_guarded[unit.name], self._owners[unit.name] = unit, self._scope
 
     def _plan_start(self) -> None:
         scope, members = self._scope, self._members

@@ -9,14 +9,12 @@ import trio
 
 from totemd.client._plans import clock
 from totemd.ha.runner import cgroups, escapes
-from totemd.ha.runner.bus import SILENT, Silent
+from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.units import Unit
 
-SILENCE_MAX_S: Final = 25.0
-"""How long a start or a planned stop waits for a silent systemd."""
 KILL_WAIT_S: Final = 3.0
 """How long killed processes may take to end. After that, the stop has failed."""
 RECHECK_S: Final = 1.0
@@ -60,6 +58,10 @@ class UnitGroup:
             return False
         return True
 
+    async def _wait_for_systemd(self) -> None:
+        """Refresh as soon as systemd responds. Raise Silent if that takes too long."""
+        await self._wait_until(lambda: True)
+
     async def _wait_until(self, is_done: Callable[[], bool]) -> None:
         while not (await self.refresh() and is_done()):
             if self._systemd.silent_s > SILENCE_MAX_S:
@@ -70,7 +72,7 @@ class UnitGroup:
 
     async def start(self) -> None:
         """Start the units in order, until one fails. Raises OSError."""
-        await self._wait_until(lambda: True)
+        await self._wait_for_systemd()
         for state in self.states.values():
             state.forget()
         for name in self.scope.start_order:
@@ -129,12 +131,14 @@ class UnitGroup:
             is_active = name in self.states and not self.states[name].is_down
             if (known or is_active) and (found := await escapes.observe(self._systemd, member.unit, known)):
                 self.escaped[name] = found
+            else:
+                self.escaped.pop(name, None)
 
     # Stopping
 
     async def stop(self, limit_s: float) -> None:
         """Stop the units in order, as their own settings say. Raises OSError."""
-        await self._wait_until(lambda: True)
+        await self._wait_for_systemd()
         for unit in self.scope.stop_order():
             if unit.is_template:
                 for name in await self._systemd.instances(unit.name):
@@ -160,7 +164,14 @@ class UnitGroup:
                 await self._wait_until(lambda: state.active != "activating")
         # At a host shutdown, the queued stop job of a mount or socket waits for the runner itself to exit.
         shuts_down = state.has_job and await self._systemd.is_shutting_down()
-        self._systemd.stop(unit.name, "ignore-dependencies" if shuts_down else "replace")
+        if not shuts_down:
+            await self._request_stop(unit, state, "replace", limit_s)
+        # The job may also be waiting for a slow dependent, and the unit must not be killed without notice.
+        if state.has_job and (shuts_down or state.is_up):
+            await self._request_stop(unit, state, "ignore-dependencies", limit_s)
+
+    async def _request_stop(self, unit: Unit, state: UnitState, mode: str, limit_s: float) -> None:
+        self._systemd.stop(unit.name, mode)
         until = clock() + limit_s
 
         def is_over() -> bool:
@@ -182,7 +193,7 @@ class UnitGroup:
     def needing_stop_command(self) -> list[str]:
         """Return the units that a kill may not end."""
         units = (member.unit for member in self.scope.members.values())
-        return [unit.name for unit in units if unit.needs_stop_command or escapes.predict(unit)]
+        return [unit.name for unit in units if unit.needs_stop_command or unit.handover]
 
     async def remains(self) -> str:
         """Return why systemd's view does not allow calling the service stopped, or ""."""

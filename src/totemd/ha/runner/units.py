@@ -66,6 +66,7 @@ class Unit:
         self.binds_to = names("BindsTo")
         self.pulls = names("Requires", "BindsTo", "Wants", "Upholds")
         self.pulled_by = names("RequiredBy", "BoundBy", "WantedBy", "UpheldBy")
+        self.makes_device = any(name.endswith(".device") for name in names("RequiredBy"))
         self.part_of = names("PartOf", "StopPropagatedFrom")
         self.parts = names("ConsistsOf", "PropagatesStopTo")
         self.dependents = names("RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf", "PropagatesStopTo")
@@ -85,6 +86,8 @@ class Unit:
         self.commands = tuple(" ".join([one[0], *one[1][1:]]) for one in properties.get("ExecStart", ()))
         self.delegates = bool(properties.get("Delegate"))
         self.pam_name: str = properties.get("PAMName", "")
+        self.handover: str | None = None
+        """How the unit hands its payload to another cgroup; set by `escapes.examine`."""
 
         aliases = (self.name, *names("Names"))
         self.vital = next((role for role, pattern in _VITAL.items() if any(map(pattern.match, aliases))), "")

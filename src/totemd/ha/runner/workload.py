@@ -15,7 +15,7 @@ from totemd.ha.core.model import Caveat, Definition, ManagedUnit, Resources
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.service import REASON_LENGTH_MAX
 from totemd.ha.host_files import ServiceFiles, update
-from totemd.ha.runner import escapes, footprint, mounts
+from totemd.ha.runner import checks, escapes, footprint, mounts
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.bus import SILENT
 from totemd.ha.runner.footprint import Footprint
@@ -26,7 +26,7 @@ from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.host.processes import process_name
-from totemd.record import record
+from totemd.record import record, replace
 
 KILL_AGAIN_S: Final = 0.1
 WATCHDOG_RECHECK_S: Final = 5.0
@@ -126,6 +126,19 @@ class SystemdWorkload:
         self._addresses.close()
         self._activity.cancel()
 
+    async def try_check(self, definition: Definition) -> str:
+        """Return why the running service would fail the new URL check of an otherwise equal definition, or ""."""
+        url = definition.resources.check
+        is_new = url not in ("", self._definition.resources.check)
+        if (
+            is_new
+            and self.condition is Condition.RUNNING
+            and replace(self.resources, check=url) == definition.resources
+        ):
+            # Not the command, because API tokens can ask too.
+            return await checks.check(url, replace(definition.supervision, check_command=""), self._environment)
+        return ""
+
     # The interface `Subscriber`
 
     @property
@@ -152,12 +165,13 @@ class SystemdWorkload:
         escaped = {(pid, started) for pid, started in self._recorded.escaped if pid in self._recorded.escaped_pids()}
         escaped.update(process for found in group.escaped.values() for process in found.items())
         units, ips = list(group.scope.members), list(self._addresses.ips)
-        return Footprint(self._name, units, ips, group.needing_stop_command(), sorted(escaped))
+        return Footprint(self._name, units, ips, group.needing_stop_command(), sorted(escaped), self._recorded.disks)
 
     def _record(self) -> None:
         """Tell the dead man's switch and any later runner what may be active."""
         self._mark_frozen()
         current = self._footprint()
+        current = current._replace(disks=sorted({*current.disks, *mounts.disks(current.mounts)}))
         update(self._files.resources, json.dumps(asdict(self.resources) | {"footprint": current._asdict()}))
         self._recorded = current
 
@@ -238,7 +252,7 @@ class SystemdWorkload:
             await self._group.wait(RECHECK_S)
 
     async def _name_mount_users(self) -> str:
-        for path in mounts.mounted(self._recorded.mounts):
+        for path in self._recorded.mounted():
             if pids := await trio.to_thread.run_sync(mounts.users, path, abandon_on_cancel=True):
                 return f"; {path} is used by " + ", ".join(f"{process_name(pid)} (pid {pid})" for pid in pids[:3])
         return ""
@@ -256,6 +270,7 @@ class SystemdWorkload:
             update(self._files.owner, "")
             self._addresses.add(self._deadline)
             await self._group.start()
+            self._record()
         except OSError as error:
             await self._enter(Condition.FAILED, str(error))
             await trio.sleep_forever()
@@ -320,8 +335,9 @@ class SystemdWorkload:
         while True:
             await trio.sleep(pause_s)
             pause_s = min(4 * pause_s, longest_s)
+            before = dict(self._group.escaped)
             await self._group.track_escapes()
-            if self._group.escaped:
+            if self._group.escaped != before:
                 self._record()
                 self._group.wake()
                 pause_s = ESCAPE_CHECK_S[0]
@@ -329,9 +345,11 @@ class SystemdWorkload:
     async def _stop(self) -> None:
         group, limit_s = self._group, self._definition.supervision.stop_limit_s
         if not self._is_killed:
+            await group.track_escapes()
             # What is left decides whether the stop has worked, not an error on the way.
             with suppress(OSError):
-                await group.track_escapes()
+                self._record()
+            with suppress(OSError):
                 await group.stop(limit_s)
         self._addresses.remove()
         group.stop_all()
@@ -359,7 +377,7 @@ class SystemdWorkload:
         found = self._footprint()
         if not (self._is_killed or self._systemd.silent_s):
             # Without a deadline there is no reason to kill other programs that use a mount.
-            found = found._replace(units=[name for name in found.units if not name.endswith(".mount")])
+            found = found._replace(units=[name for name in found.units if not name.endswith(".mount")], disks=())
         self._host.kill(found)
 
     def _end_remains(self) -> None:
