@@ -162,12 +162,12 @@ class UnitGroup:
             # systemd skips the stop command after an interrupted start.
             with trio.move_on_after(limit_s):
                 await self._wait_until(lambda: state.active != "activating")
-        # At a host shutdown, the queued stop job of a mount or socket waits for the runner itself to exit.
-        shuts_down = state.has_job and await self._systemd.is_shutting_down()
+        # At a host shutdown, the stop job of a mount or socket would wait for the runner itself to exit.
+        shuts_down = await self._systemd.is_shutting_down()
         if not shuts_down:
             await self._request_stop(unit, state, "replace", limit_s)
         # The job may also be waiting for a slow dependent, and the unit must not be killed without notice.
-        if state.has_job and (shuts_down or state.is_up):
+        if shuts_down or (state.has_job and state.is_up):
             await self._request_stop(unit, state, "ignore-dependencies", limit_s)
 
     async def _request_stop(self, unit: Unit, state: UnitState, mode: str, limit_s: float) -> None:
