@@ -149,7 +149,8 @@ class Runner:
                 service.workload.close()
                 self._reporter.update(service.name, None)
                 del self.services[service.name]
-        return max(now, min([now + self.poll_s, *[service.due_at for service in self.services.values()]]))
+        # Each poll causes a step anyway, so the idle timer fires only if a reply is late.
+        return max(now, min([now + 2 * self.poll_s, *[service.due_at for service in self.services.values()]]))
 
     def _feed_watchdog(self, situation: Situation, now: float) -> Situation:
         # OWN-4: an earlier runner may have left the watchdog running, and opening the device would feed it.

@@ -22,7 +22,9 @@ from totemd.host.service_manager import notify_service_manager
 
 HANG_S: Final = 30.0
 """A runner without a deadline is restarted if it hangs this long."""
-RENEW_S: Final = 1.0
+RENEW_S: Final = 0.7
+DISTANT_S: Final = 4.0
+SLEEP_MAX_S: Final = 1.0
 KILL_ROUNDS: Final = 30
 KILL_ROUND_S: Final = 0.1
 
@@ -69,7 +71,9 @@ class Deadman:
     def set(self, deadline: float) -> None:
         """Have this process and all its services killed at `deadline`, unless this method is called again."""
         now = _clock()
-        if deadline == self._deadline and now < self._sent_at + RENEW_S:
+        # Each message wakes two processes, so a distant deadline is not moved at every poll.
+        can_wait = deadline == self._deadline or deadline > self._deadline > now + DISTANT_S
+        if can_wait and now < self._sent_at + RENEW_S:
             return
         self._deadline, self._sent_at = deadline, now
         at = now + HANG_S if deadline == inf else deadline
@@ -110,7 +114,7 @@ def _wait_for_deadline() -> None:
     while True:
         # The wait is short because its timer, unlike the clock, stops while the host is suspended.
         left_s = deadline - _clock()
-        if select.select([0], [], [], min(max(left_s, 0), RENEW_S))[0]:
+        if select.select([0], [], [], min(max(left_s, 0), SLEEP_MAX_S))[0]:
             if not (data := os.read(0, 1024 * _TIME.size)):
                 return
             (deadline,) = _TIME.unpack(data[-_TIME.size :])

@@ -107,10 +107,13 @@ class Inventory:
 
     def forget(self, units: Collection[str]) -> None:
         """Scan again, and ask systemd anew about these units."""
-        for name in [name for name, unit in self._units.items() if name in units or unit.name in units]:
-            del self._units[name]
+        self._uncache(units)
         self.is_settled = False
         self._outdated.set()
+
+    def _uncache(self, units: Collection[str]) -> None:
+        for name in [name for name, unit in self._units.items() if name in units or unit.name in units]:
+            del self._units[name]
 
     async def rescan(self, units: Collection[str]) -> None:
         """Like `forget`, but wait for the scan. Raise OSError if it fails."""
@@ -176,12 +179,17 @@ class Inventory:
     async def _audit(self) -> None:
         while True:
             await trio.sleep(AUDIT_S)
-            before = self._stamps
-            now = await trio.to_thread.run_sync(_modification_times, before)
-            if before is self._stamps and (now != before or self._reload_refused):
-                self._must_reload |= self._reload_refused
-                self._stamps, self._may_reload = now, True
-                self._forget_all()
+            await self._compare_files()
+            if self._reload_refused:
+                self._must_reload = True
+                self.forget(())
+
+    async def _compare_files(self) -> None:
+        before = self._stamps
+        now = await trio.to_thread.run_sync(_modification_times, before)
+        if before is self._stamps and now != before:
+            self._stamps, self._may_reload = now, True
+            self._forget_all()
 
     # Scanning. Files in /etc are touched in a thread, because a slow disk must not make the runner miss a deadline.
 
@@ -249,6 +257,11 @@ class Inventory:
         wanted = {unit: (name, text) for name, scope in scopes.items() for unit, text in _guards_for(name, scope)}
         kept = {*(self._unreadable or ()), *self._subscribers} - scopes.keys()
         changed = []
+        if new := [host_files.guard_path(unit) for unit, (_, text) in wanted.items() if installed.get(unit) != text]:
+            # Our own writes must not look like edits, after which all units are read again.
+            await self._compare_files()
+            own = {str(path) for file in new for path in (file, file.parent, host_files.UNITS)}
+            self._stamps = {path: stamp for path, stamp in self._stamps.items() if path not in own}
         for unit, (name, text) in wanted.items():
             if installed.get(unit) != text:
                 try:
@@ -266,8 +279,7 @@ class Inventory:
                     self._complain(f"cannot remove the systemd drop-in of {unit}, which is no longer managed: {error}")
         if changed:
             self._guards, self._may_reload = None, True
-            affected = (unit.name for unit in self._units.values() if template_of(unit.name) in changed)
-            self.forget([*changed, *affected])
+            self._uncache([*changed, *(name for name in self._units if template_of(name) in changed)])
         return bool(changed)
 
     async def _note_files(self) -> None:
