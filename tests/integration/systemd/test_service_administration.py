@@ -150,6 +150,17 @@ def test_a_restart_gets_the_start_up_time_again_and_a_failing_command_check_rest
     eventually(first, lambda: pid(first, "slow") not in (0, before))
 
 
+def test_a_new_runner_does_not_vouch_for_a_dead_service_in_maintenance(hosts):
+    first, _ = hosts
+    add(first, "--unit store")
+    sh(first, f"totemctl service maintenance on app; systemctl restart {RUNNER}")
+    wait_for(first, "running", 1)
+    sh(first, "systemctl kill --signal=KILL store@main")
+    wait_for(first, "unknown", 1)
+    sh(first, "totemctl service maintenance off app")
+    eventually(first, lambda: pid(first, "store@main"))
+
+
 def test_a_failed_start_shows_the_log(hosts):
     text = refused(hosts[0], "add app --unit broken --allow 1")
     assert "broken.service failed (exit-code)" in text

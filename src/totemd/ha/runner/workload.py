@@ -187,6 +187,11 @@ class SystemdWorkload:
         watchdog = self._host.watchdog.problem() if has_watchdog else ""
         self.problem = _first([*scope.problems, *scope.conflicts, self._addresses.problem, watchdog, error])
         self.unconfirmed = SILENT if self._systemd.silent_s and scope.members else error
+        # During maintenance, a new runner goes on publishing the state in which the previous one left the service.
+        if self.condition is Condition.STRAY and self._files.owner.exists():
+            findings = Findings(scope, self._group.states)
+            down = (f"{name} is not active" for name in (*findings.failed, *findings.stopped))
+            self.unconfirmed = _first([self.unconfirmed, *down])
         self.units = scope.managed
         found = [
             *(escapes.caveat(name, escapes.OBSERVED) for name in self._group.escaped if not has_watchdog),
