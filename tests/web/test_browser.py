@@ -10,13 +10,14 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
-from web_cluster import service_runners, web_cluster, web_service
+from web_cluster import service_runners, web_cluster
 
 from fake_daemon import NODES, STATUS, FakeDaemon
 from totemd.cli import ctl
 from totemd.client import blocking
 from totemd_lab.machines import wait_until
 from totemd_lab.requirements import refuse
+from web_service import web_service
 
 pytestmark = pytest.mark.slow
 

@@ -1,12 +1,8 @@
 """A managed cluster on loopback with file stores and a web service, for the tests of the HTTP API and the web UI."""
 
-import json
-import os
 import re
-import subprocess
 import time
 from contextlib import ExitStack, closing, contextmanager
-from http.client import HTTPConnection
 from types import SimpleNamespace
 
 from anyio.from_thread import start_blocking_portal
@@ -14,46 +10,8 @@ from anyio.from_thread import start_blocking_portal
 from service_site import FakeHost
 from store_process import stores
 from totemd.client import blocking
-from totemd_lab.machines import PYTHON, Machines, cluster_of, wait_until
-
-
-class WebService:
-    def __init__(self, port, directory):
-        self.port, self.directory = port, directory
-        self.url = f"http://127.0.0.1:{port}"
-
-    @contextmanager
-    def open(self, method, path, token="", body=None, **headers):
-        """Send a request, and yield the response before its body is read."""
-        headers = {name.replace("_", "-"): value for name, value in headers.items()}
-        with closing(HTTPConnection("127.0.0.1", self.port, timeout=120)) as connection:
-            body = json.dumps(body) if isinstance(body, dict) else body
-            connection.request(method, path, body, {"Authorization": f"Bearer {token}", **headers})
-            with connection.getresponse() as response:
-                yield response
-
-    def ask(self, *request, **headers):
-        with self.open(*request, **headers) as response:
-            data = response.read()
-        is_json = data and response.headers["Content-Type"] == "application/json"
-        return SimpleNamespace(
-            status=response.status, headers=response.headers, body=json.loads(data) if is_json else data
-        )
-
-
-@contextmanager
-def web_service(directory, daemon_socket, store_socket=None):
-    command = [PYTHON, "-m", "totemd.cli.ctl", f"--socket={daemon_socket}", "web", "serve", "--port=0"]
-    command += [f"--run-dir={directory}", f"--state-dir={directory}"]
-    environment = {**os.environ, "TOTEMD_FILES_SOCKET": str(store_socket or "")}
-    log = directory / "web.log"
-    with log.open("w") as output, subprocess.Popen(command, stderr=output, env=environment) as process:
-        try:
-            wait_until(lambda: "/\n" in log.read_text(), 60, f"the web service starts: see {log}")
-            yield WebService(int(re.search(r":(\d+)/", log.read_text())[1]), directory)
-        finally:
-            process.terminate()
-    assert "Traceback" not in log.read_text(), log.read_text()
+from totemd_lab.machines import Machines, cluster_of, wait_until
+from web_service import web_service
 
 
 @contextmanager
