@@ -26,7 +26,8 @@ Each service has these keys:
   no_takeover       why automatic failover is impossible now, or ""
   nodes             each node's ability to run the service:
                     [{nodeid, name, problem, warning, failures, last_failure,
-                      warnings: [{id, text, acknowledged}], units: [{name, origin}], log}]"""
+                      warnings: [{id, text, acknowledged}],
+                      units: [{name, origin}], log}]"""
 
 _LIST: Final = {"action": "append", "metavar": "UNIT"}
 _TIME: Final = {"metavar": "TIME", "type": seconds}
