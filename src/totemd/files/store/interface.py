@@ -17,6 +17,7 @@ from totemd.client.api_tokens import ApiToken
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, check_name, split
 from totemd.files.core.errors import FileError
+from totemd.files.core.locks import Lock
 from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, INCARNATION_BYTES
 from totemd.files.core.operations import Acquire, Change, Release, RemoveReplica, SetLimits, Withdraw
 from totemd.files.core.rights import READ, SEARCH, Caller, allowed, check, may, reach, targets_of
@@ -60,6 +61,8 @@ SUBSCRIPTIONS_MAX: Final = 20
 
 USER_SUBSCRIPTIONS_MAX: Final = 200
 """Maximum number of subscriptions to file change events for all clients of one non-root user together."""
+
+READ_FEATURES: Final[tuple[str, ...]] = ()
 
 CHANGE: Final = "files_change"
 """The protocol name of the client request that writes, renames or removes files."""
@@ -117,6 +120,23 @@ class Interface(LockRequests, HistoryRequests):
         if request.for_root and not self._caller.is_root:
             raise FileError("access", f"permission denied for the request {request.name}: only root may do this")
         return request.handle(self, arguments, ident)
+
+    def answer_at_once(
+        self,
+        request: "Request",
+        given: Mapping[Any, object],
+        ident: int,
+        reply: Callable[[Answer | FileError | BadRequest], None],
+        resume: Callable[[Callable[[], None]], None],
+    ) -> None:
+        """Handle a request that needs no task. A read that has to wait is passed to `resume` when it can go on."""
+        try:
+            value = self.answer(request, given, ident)
+        except (FileError, BadRequest) as error:
+            reply(error)
+        else:
+            assert isinstance(value, Mapping)
+            reply(value)
 
     async def authenticate(self, given: Arguments, ident: int) -> Answer:
         """Log this connection in with an API token. Permissions then follow the token's role, not the Unix user."""
@@ -310,6 +330,19 @@ class Interface(LockRequests, HistoryRequests):
         if contents and not more:
             self._snapshot = []
         return {"entries": entries, "more": more}
+
+    def locks(self, given: Arguments, ident: int) -> Answer:
+        """List the held locks that the caller may see."""
+        state = self._store.state
+        after: str = given["after"]
+        found = sorted(name for name in state.locks.all() if name > after and self._may_use(name))
+        part = found[:PART_ENTRIES]
+        locks = [{"name": name, **self._lock_map(state.locks.all()[name])} for name in part]
+        return {"locks": locks, "more": len(part) < len(found)}
+
+    def _lock_map(self, lock: Lock) -> dict[str, object]:
+        nodeid = 0 if self._store.replica is None else self._store.replica.nodeid_of(lock.holder.life)
+        return {"token": lock.token, "lease_ms": lock.lease_ms, "nodeid": nodeid, "waiting": len(lock.waiters)}
 
     # Changing
 
@@ -618,6 +651,7 @@ REQUESTS: Final = {
         Request("files_forget", (Argument("nodeid", NUMBER), TIMEOUT), Interface.forget, waits=True, for_root=True),
         Request("files_go_on", (TIMEOUT,), Interface.go_on, waits=True, for_root=True),
         *LOCK_REQUESTS,
+        Request("lock_list", (AFTER,), Interface.locks),
     )
 }
 

@@ -7,7 +7,7 @@ import trio
 
 from totemd.files.core.errors import FileError
 from totemd.files.core.extensions import AGAIN_S
-from totemd.files.core.locks import LEASE_MS, LOCKS_MAX, Lock, Session
+from totemd.files.core.locks import LEASE_MS, LOCKS_MAX, Session
 from totemd.files.core.operations import Acquire, Operation, Release, Renew, Withdraw
 from totemd.files.core.rights import Caller
 from totemd.files.core.state import Stored
@@ -18,7 +18,7 @@ from totemd.files.store.arguments import (
     TIMEOUT_S,
     WAIT,
 )
-from totemd.files.store.requests import AFTER, PART_ENTRIES, Answer, Handler, Later, Request
+from totemd.files.store.requests import Answer, Handler, Later, Request
 from totemd.files.store.store import FileStore
 from totemd.ipc.native.arguments import Argument, Arguments
 
@@ -254,19 +254,6 @@ class LockRequests(Handler):
         await self._commit(Release(name, given["token"]), given["timeout_s"])
         return {}
 
-    def locks(self, given: Arguments, ident: int) -> Answer:
-        """List the held locks that the caller may see."""
-        state = self._store.state
-        after: str = given["after"]
-        found = sorted(name for name in state.locks.all() if name > after and self._may_use(name))
-        part = found[:PART_ENTRIES]
-        locks = [{"name": name, **self._lock_map(state.locks.all()[name])} for name in part]
-        return {"locks": locks, "more": len(part) < len(found)}
-
-    def _lock_map(self, lock: Lock) -> dict[str, object]:
-        nodeid = 0 if self._store.replica is None else self._store.replica.nodeid_of(lock.holder.life)
-        return {"token": lock.token, "lease_ms": lock.lease_ms, "nodeid": nodeid, "waiting": len(lock.waiters)}
-
 
 _LOCK: Final = Argument("name", TEXT), Argument("token", NUMBER)
 
@@ -276,5 +263,4 @@ LOCK_REQUESTS: Final = (
     ),
     Request("lock_renew", (*_LOCK, TIMEOUT), LockRequests.renew, waits=True),
     Request("lock_release", (*_LOCK, TIMEOUT), LockRequests.release, waits=True),
-    Request("lock_list", (AFTER,), LockRequests.locks),
 )

@@ -18,14 +18,13 @@ from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.rights import Caller
 from totemd.files.store.callers import caller_with, is_privileged, peer_credentials
-from totemd.files.store.interface import CHANGE, Interface, find_request
+from totemd.files.store.interface import CHANGE, READ_FEATURES, Interface, find_request
 from totemd.files.store.outbox import Outbox
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.requests import Answer, Request
-from totemd.files.store.stamps import StampWriter
 from totemd.files.store.store import FileStore
 from totemd.files.store.verification import Verification
-from totemd.files.store.watching import RecentEvents
+from totemd.files.store.watching import RecentEvents, follow_with_stamps
 from totemd.host.listener import Listener
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
@@ -81,8 +80,7 @@ class Server:
         self._version = version
         self._incarnation = os.urandom(8).hex()
         self._recent = RecentEvents(store)
-        stamps = StampWriter(directory)
-        store.followers.append(lambda changes: stamps.changed(changes.entries))
+        follow_with_stamps(store, directory)
         self._verification = Verification(store)
         self._sessions = count(1)
         self._connections: Counter[int] = Counter()
@@ -169,7 +167,7 @@ class Server:
                 "nodeid": self._store.nodeid,
                 "cluster_name": "",
                 "incarnation": self._incarnation,
-                "features": [],
+                "features": [*READ_FEATURES],
             }
         }
 
@@ -208,6 +206,7 @@ class _Connection:
         self._decoder = FrameDecoder(BOUNDS)
         self._unanswered = trio.Semaphore(REQUESTS_MAX)
         self._between_frames = True
+        self._nursery: trio.Nursery | None = None
 
     async def send_frame(self, frame: Frame) -> None:
         """Write a frame to the client directly, bypassing the output queue."""
@@ -325,24 +324,30 @@ class _Connection:
         self._interface = interface if self._is_trusted else None
         try:
             async with trio.open_nursery() as nursery:
-                interface.tasks = nursery
+                interface.tasks = self._nursery = nursery
                 nursery.start_soon(self._write_answers)
-                while (frame := await self._receive()) is not None:
-                    if self._decoder.has_frame or not self._unanswered.value:
-                        # Yield to other tasks.
-                        await self._unanswered.acquire()
-                    else:
-                        self._unanswered.acquire_nowait()
-                    await self.outbox.room()
-                    request = self._parse_request(frame)
-                    if request is not None:
-                        await self._dispatch(interface, *request, nursery)
+                try:
+                    await self._read_requests(interface, nursery)
+                finally:
+                    self._nursery = None
                 nursery.cancel_scope.cancel()
         except* trio.Cancelled:
             await self._send_final_frame(
                 {"event": "closing", "data": {"reason": "totemd-files is stopping or restarting"}}
             )
             raise
+
+    async def _read_requests(self, interface: Interface, nursery: trio.Nursery) -> None:
+        while (frame := await self._receive()) is not None:
+            if self._decoder.has_frame or not self._unanswered.value:
+                # Yield to other tasks.
+                await self._unanswered.acquire()
+            else:
+                self._unanswered.acquire_nowait()
+            await self.outbox.room()
+            request = self._parse_request(frame)
+            if request is not None:
+                await self._dispatch(interface, *request, nursery)
 
     async def _send_final_frame(self, frame: Frame) -> None:
         with trio.move_on_after(GOODBYE_S, shield=True):
@@ -381,14 +386,20 @@ class _Connection:
         """
         if request.waits:
             return request.name == CHANGE and interface.change_on_fast_path(given, partial(self._reply, ident))
-        try:
-            value = interface.answer(request, given, ident)
-        except (FileError, BadRequest) as error:
-            self._reply(ident, error)
-        else:
-            assert isinstance(value, Mapping)
-            self._reply(ident, value)
+        interface.answer_at_once(request, given, ident, partial(self._reply, ident), self._resume)
         return True
+
+    def _resume(self, read: Callable[[], None]) -> None:
+        """Run a read that had to wait. Unprivileged clients take turns, as for any other read."""
+
+        async def in_turn() -> None:
+            async with self._read_lock:
+                read()
+
+        if self._is_trusted:
+            read()
+        elif self._nursery is not None:
+            self._nursery.start_soon(in_turn)
 
     async def _dispatch(
         self,

@@ -1,12 +1,14 @@
 """Sends file change events to the clients that watch a path. Each client sees only what its permissions allow."""
 
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Final
 
 from totemd.files.core.rights import READ, SEARCH, Caller, may
 from totemd.files.core.state import Event, Stored
 from totemd.files.core.tree import Rights
 from totemd.files.store.outbox import Outbox, Subscription
+from totemd.files.store.stamps import StampWriter
 from totemd.files.store.store import FileStore
 from totemd.record import record
 
@@ -162,3 +164,9 @@ class RecentEvents:
         if not self._first <= version <= self._state.version:
             return None
         return [known for known in self._events if known.event.version > version]
+
+
+def follow_with_stamps(store: FileStore, directory: Path) -> None:
+    """Keep the mount's change counters in `directory` current."""
+    stamps = StampWriter(directory)
+    store.followers.append(lambda changes: stamps.changed(changes.entries))
