@@ -49,13 +49,24 @@ if TYPE_CHECKING:
         CutOff,
         LeadershipLost,
         LockLost,
+        NotApplied,
         ProtocolError,
         Refused,
+        Rejected,
         TotemdClientError,
         TryAgain,
         Undecided,
     )
-    from totemd.client.files import ChangeState, FileChange, FileEntry, HeldLock, LogEntry, OldVersion, VerifiedCopy
+    from totemd.client.files import (
+        ChangeState,
+        FileChange,
+        FileEntry,
+        FileTree,
+        HeldLock,
+        LogEntry,
+        OldVersion,
+        VerifiedCopy,
+    )
     from totemd.client.metrics import Metric
     from totemd.client.records import (
         Cause,
@@ -126,6 +137,7 @@ __all__ = [
     "FailureTimeout",
     "FileChange",
     "FileEntry",
+    "FileTree",
     "Files",
     "ForcedVotes",
     "Group",
@@ -156,6 +168,7 @@ __all__ = [
     "NodeLink",
     "NodeReason",
     "NodeState",
+    "NotApplied",
     "OldVersion",
     "PathEvidence",
     "ProtocolError",
@@ -164,6 +177,7 @@ __all__ = [
     "QuorumStatus",
     "Refusal",
     "Refused",
+    "Rejected",
     "Reloaded",
     "RemovedNode",
     "RingId",

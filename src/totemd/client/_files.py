@@ -15,7 +15,7 @@ from totemd.client._blocking_connection import BlockingConnection, Closing, Subs
 from totemd.client._methods import answered
 from totemd.client._plans import ANSWER_S, LEASE_S, RELEASE_TIMEOUT_S, RETRY_DELAY_S, Lease, Plan, reply_timeout_s
 from totemd.client.errors import CannotConnect, ConnectionLost, LockLost, Refused, TotemdClientError
-from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, HeldLock, OldVersion
+from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.protocol import ClientProtocol
 from totemd.client.requests import Request
 
@@ -140,9 +140,20 @@ class Files(Closing):
     values = answered(files.values)
     set_value = answered(files.set_value)
 
-    def list(self, path: str | int = "/", *, whole: bool = False) -> tuple[FileEntry, ...]:
-        """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively."""
-        return run_plan(_plans.entries(path, whole=whole), self.call)
+    def list(self, path: str | int = "/", *, whole: bool = False, consistent: bool = False) -> tuple[FileEntry, ...]:
+        """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively.
+
+        A long listing is fetched in pages, and `consistent` (see `get`) applies to each. `read_tree` gives a snapshot.
+        """
+        return run_plan(_plans.entries(path, whole=whole, consistent=consistent), self.call)
+
+    def read_tree(self, path: str | int = "/", *, consistent: bool = False) -> FileTree:
+        """Return `path` and everything below it, with the files' contents, at one version.
+
+        What the user may not read has no `data`, or is not entered. `consistent` is as for `get`. To follow later
+        changes, pass the result's `version` to `watch` as `since`.
+        """
+        return run_plan(_plans.read_tree(path, consistent=consistent), self.call)
 
     def copy(self) -> Iterator[FileEntry]:
         """Yield a consistent copy of the whole replicated file system, including file contents. Requires root.
@@ -175,9 +186,9 @@ class Files(Closing):
         """
         return run_plan(_plans.old_at(path, time_ns), self.call)
 
-    def locks(self) -> tuple[HeldLock, ...]:
-        """Return the locks that are currently held."""
-        return run_plan(_plans.locks(), self.call)
+    def locks(self, *, consistent: bool = False) -> tuple[HeldLock, ...]:
+        """Return the locks that are currently held. `consistent` is as for `get`."""
+        return run_plan(_plans.locks(consistent=consistent), self.call)
 
     def watch(self, path: str = "/", *, since: int | None = None) -> "Watch":
         """Watch for changes at or below `path`, from now on or after version `since`.

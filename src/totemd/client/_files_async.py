@@ -13,7 +13,7 @@ from totemd.client._background import in_background
 from totemd.client._methods import awaited
 from totemd.client._plans import LEASE_S, RELEASE_TIMEOUT_S, Lease, Plan, reply_timeout_s
 from totemd.client.errors import ConnectionLost, LockLost, TotemdClientError
-from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, HeldLock, OldVersion
+from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.protocol import socket_path
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
@@ -116,9 +116,22 @@ class AsyncFiles(BaseClient):
     values = awaited(files.values)
     set_value = awaited(files.set_value)
 
-    async def list(self, path: str | int = "/", *, whole: bool = False) -> tuple[FileEntry, ...]:
-        """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively."""
-        return await self._run_plan(_plans.entries(path, whole=whole))
+    async def list(
+        self, path: str | int = "/", *, whole: bool = False, consistent: bool = False
+    ) -> tuple[FileEntry, ...]:
+        """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively.
+
+        A long listing is fetched in pages, and `consistent` (see `get`) applies to each. `read_tree` gives a snapshot.
+        """
+        return await self._run_plan(_plans.entries(path, whole=whole, consistent=consistent))
+
+    async def read_tree(self, path: str | int = "/", *, consistent: bool = False) -> FileTree:
+        """Return `path` and everything below it, with the files' contents, at one version.
+
+        What the user may not read has no `data`, or is not entered. `consistent` is as for `get`. To follow later
+        changes, pass the result's `version` to `watch` as `since`.
+        """
+        return await self._run_plan(_plans.read_tree(path, consistent=consistent))
 
     async def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
         """Return the old versions of the entries at or below `path` that were changed or removed after `time_ns`.
@@ -127,9 +140,9 @@ class AsyncFiles(BaseClient):
         """
         return await self._run_plan(_plans.old_at(path, time_ns))
 
-    async def locks(self) -> tuple[HeldLock, ...]:
-        """Return the locks that are currently held."""
-        return await self._run_plan(_plans.locks())
+    async def locks(self, *, consistent: bool = False) -> tuple[HeldLock, ...]:
+        """Return the locks that are currently held. `consistent` is as for `get`."""
+        return await self._run_plan(_plans.locks(consistent=consistent))
 
     def watch(self, path: str = "/", *, since: int | None = None) -> AbstractAsyncContextManager[Watch]:
         """Watch for changes at or below `path`, from now on or after version `since`.

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from totemd.client import files
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError
-from totemd.client.files import FileEntry, HeldLock, OldVersion
+from totemd.client.files import FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.requests import Request
 
 T = TypeVar("T")
@@ -45,14 +45,24 @@ def reply_timeout_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
     return answer_s
 
 
-def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
+def entries(path: str | int, *, whole: bool, consistent: bool = False) -> Plan[tuple[FileEntry, ...]]:
     """List a directory, sending one request per page of results. With `whole`, recurse into subdirectories."""
     found: list[FileEntry] = []
     while True:
-        part = yield files.entries(path, whole=whole, after=found[-1].path if found else "")
+        part = yield files.entries(path, whole=whole, after=found[-1].path if found else "", consistent=consistent)
         found += part.entries
         if not part.more:
             return tuple(found)
+
+
+def read_tree(path: str | int, *, consistent: bool) -> Plan[FileTree]:
+    """Read a subtree with its contents, sending one request per page of the store's snapshot."""
+    first, cursor = yield files.tree_part(path, consistent=consistent)
+    found = list(first.entries)
+    while cursor:
+        part, cursor = yield files.tree_part(path, cursor=cursor)
+        found += part.entries
+    return FileTree(first.version, tuple(found))
 
 
 def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
@@ -69,12 +79,12 @@ def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
     return tuple(found)
 
 
-def locks() -> Plan[tuple[HeldLock, ...]]:
+def locks(*, consistent: bool = False) -> Plan[tuple[HeldLock, ...]]:
     """Fetch all locks that are currently held."""
     found: list[HeldLock] = []
     more = True
     while more:
-        part = yield files.lock_list(found[-1].name if found else "")
+        part = yield files.lock_list(found[-1].name if found else "", consistent=consistent)
         found += part.locks
         more = part.more
     return tuple(found)

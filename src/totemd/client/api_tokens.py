@@ -4,7 +4,7 @@ import os
 from typing import Final
 
 from totemd.client._decoding import decode, decode_list
-from totemd.client.errors import Refused
+from totemd.client.errors import Rejected
 from totemd.client.records import Welcome, nothing
 from totemd.client.requests import Request
 from totemd.record import record
@@ -28,7 +28,7 @@ class ApiToken:
 def check_support(welcome: Welcome) -> None:
     """Raise Refused if the daemon that sent `welcome` is too old for API tokens."""
     if "api_tokens" not in welcome.features:
-        raise Refused("not_supported", "the running daemon is too old for API tokens: upgrade and restart it")
+        raise Rejected("not_supported", "the running daemon is too old for API tokens: upgrade and restart it")
 
 
 def token_create(name: str, role: str, ttl_s: int | None = None, *, session: bool = False) -> Request[str]:

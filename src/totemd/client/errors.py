@@ -5,11 +5,13 @@ TotemdClientError
 +-- ConnectionLost      the connection ended; requests in flight may or may not have been executed
 |   +-- CutOff          the daemon closed it and gave a reason (the client did not read, the daemon is stopping)
 +-- ProtocolError       the peer does not speak this version of the native socket protocol
-+-- Refused             the daemon rejected one request, with an error code; the connection stays open
-|   +-- TryAgain        retry later: the send queue is full or the members are synchronizing
++-- Refused             the daemon answered one request with an error code; the connection stays open
+|   +-- Rejected        the request had no effect
+|   |   +-- TryAgain    retry later: the send queue is full or the members are synchronizing
 |   +-- Undecided       the outcome of a write to the shared files is not known yet
 +-- LockLost            a lock was not renewed in time, and another client may hold it
 +-- LeadershipLost      this process is no longer the leader of an election
++-- NotApplied          the request certainly had no effect: also a base class of Rejected and CannotConnect
 """
 
 from totemd.errors import TotemdError
@@ -19,12 +21,25 @@ class TotemdClientError(TotemdError):
     """Base class of all exceptions that this package raises deliberately."""
 
 
-class CannotConnect(TotemdClientError):
+class NotApplied(TotemdClientError):
+    """The request had no effect and never will, so it is safe to repeat it.
+
+    `code` (such as "conflict") is machine-readable; `message` is for people. After any other exception, a write may
+    have been applied.
+    """
+
+    code: str
+    message: str
+
+
+class CannotConnect(NotApplied):
     """The client could not connect to the daemon at `path`. The message is one line, suitable for showing to a user."""
 
     def __init__(self, path: str, text: str) -> None:
         super().__init__(text)
         self.path = path
+        self.code = "cannot_connect"
+        self.message = text
 
 
 class ConnectionLost(TotemdClientError):
@@ -44,7 +59,10 @@ class ProtocolError(TotemdClientError):
 
 
 class Refused(TotemdClientError):
-    """The daemon rejected a request. `code` (such as "not_exist") is machine-readable; `message` is for people."""
+    """The daemon answered with an error. `code` (such as "not_exist") is machine-readable; `message` is for people.
+
+    This includes `Undecided`. Catch `NotApplied` to be sure that a write had no effect.
+    """
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(f"{message} ({code})" if message else code)
@@ -52,7 +70,11 @@ class Refused(TotemdClientError):
         self.message = message
 
 
-class TryAgain(Refused):
+class Rejected(Refused, NotApplied):
+    """A request was refused and had no effect."""
+
+
+class TryAgain(Rejected):
     """The daemon cannot accept the request now. It sends a "ready" event when the client should retry."""
 
 
@@ -77,10 +99,12 @@ class LeadershipLost(TotemdClientError):
 
 
 def refusal(code: str, message: str, change: object = None) -> Refused:
-    """Convert the server's error reply to the matching exception: Undecided, TryAgain or plain Refused.
+    """Convert the server's error reply to the matching exception: Undecided, TryAgain, Rejected or plain Refused.
 
     `change` is the id of a write whose outcome is unknown, if the reply has such an id.
     """
     if isinstance(change, str):
         return Undecided(code, message, change)
-    return TryAgain(code, message) if code == "try_again" else Refused(code, message)
+    if code in ("open", "timeout", "unknown"):
+        return Refused(code, message)
+    return TryAgain(code, message) if code == "try_again" else Rejected(code, message)

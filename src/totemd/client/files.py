@@ -9,22 +9,23 @@ Use `totemd.client.open_files` in scripts, and `open_files_async` with asyncio o
         files.put("/web/nginx.conf", entry.data + b"# checked\n", if_version=entry.version)
 
 A write returns when all nodes have received it and a majority of the replicas have it on disk. A rejected request
-raises `Refused`, whose `code` gives the reason:
+raises `NotApplied`, whose `code` gives the reason:
 
 - not_found, exists, access, full, too_big;
-- conflict: the entry does not have the expected version;
-- no_quorum, busy: the write was not applied and never will be;
-- open: the outcome is not known yet, and the exception is `Undecided`.
+- conflict: an entry does not have the expected version, or a lock is not held with the expected token;
+- no_quorum, busy: try again later;
+- not_supported: a node runs a release that is too old for the request.
 
-Other codes are possible.
+Other codes are possible. After `Undecided` or `ConnectionLost`, a write may have been applied: ask `outcome`.
 """
 
-from collections.abc import Mapping, Sequence
-from dataclasses import field
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import field, fields
+from itertools import starmap
+from typing import Any, Final, Protocol, TypeVar
 
 from totemd.client import records
-from totemd.client.errors import ProtocolError, Refused
+from totemd.client.errors import ProtocolError, Rejected
 from totemd.client.protocol import ServerInfo
 from totemd.client.requests import Request
 from totemd.limits import FILES_BUFFER_BYTES, FILES_STEPS_MAX
@@ -69,6 +70,31 @@ class FileEntry:
     ctime_ns: int = field(default=0, compare=False)
     """The time of the entry's last change of any kind; 0 if unknown. It may differ between replicas, so `==` ignores
     it."""
+    lease: int = 0
+    """The token of the lease or lock with which this file vanishes; 0 for a permanent file."""
+
+
+@record
+class FileTree:
+    """An entry and everything below it, as they were at one `version` of the file system.
+
+    Parents come first in `entries`, and siblings are sorted by name.
+    """
+
+    version: int
+    entries: tuple[FileEntry, ...]
+
+
+class Held(Protocol):
+    """One acquisition of a lock: a `Lock`, a `Lease` or a `HeldLock`."""
+
+    @property
+    def name(self) -> str:
+        """The lock's name."""
+
+    @property
+    def token(self) -> int:
+        """The fencing token of the acquisition."""
 
 
 @record
@@ -256,15 +282,18 @@ class LockPart:
     more: bool
 
 
+_ENTRY_FIELDS: Final = len(fields(FileEntry))
+
+
 def _record(record_class: type[T], value: object) -> T:
     """Convert a dict received from the file server (totemd-files) into an instance of the dataclass `record_class`.
 
     Raise ProtocolError if a required field is missing.
     """
-    fields = records.as_map(value)
+    sent = records.as_map(value)
     names: Any = record_class
     try:
-        return record_class(**{name: fields[name] for name in names.__slots__ if name in fields})
+        return record_class(**{name: sent[name] for name in names.__slots__ if name in sent})
     except TypeError as error:
         raise ProtocolError(f"malformed reply from totemd-files: {error}") from None
 
@@ -320,9 +349,17 @@ def survey() -> Request[dict[str, Any]]:
     return Request("files_survey", {}, records.as_map)
 
 
-def stat(path: str | int) -> Request[FileEntry]:
-    """Return the metadata of a file, directory or link, without its content."""
-    return Request("files_stat", {"path": path}, _entry)
+def _read(
+    do: str, arguments: dict[str, object], decode: Callable[[object], T], consistent: bool, needs: tuple[str, ...] = ()
+) -> Request[T]:
+    if not consistent:
+        return Request(do, arguments, decode, needs)
+    return Request(do, {**arguments, "consistent": True, "timeout_s": TIMEOUT_S}, decode, (*needs, "consistent_reads"))
+
+
+def stat(path: str | int, *, consistent: bool = False) -> Request[FileEntry]:
+    """Return the metadata of a file, directory or link, without its content. `consistent` is as for `get`."""
+    return _read("files_stat", {"path": path}, _entry, consistent)
 
 
 def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
@@ -333,18 +370,37 @@ def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
     return Request("files_stat", {"path": path}, lambda value: (_entry(value), records.as_map(value).get("file_bytes")))
 
 
-def get(path: str | int) -> Request[FileEntry]:
-    """Return a file's metadata and content."""
-    return Request("files_get", {"path": path}, _entry)
+def get(path: str | int, *, consistent: bool = False) -> Request[FileEntry]:
+    """Return a file's metadata and content.
+
+    A plain read shows committed data, which may be outdated on a node that is cut off. With `consistent`, the read is
+    linearizable, and such a node raises NotApplied ("no_quorum" or "busy") instead.
+    """
+    return _read("files_get", {"path": path}, _entry, consistent)
 
 
-def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> Request[Part]:
+def tree_part(path: str | int = "/", *, consistent: bool = False, cursor: int = 0) -> Request[tuple[FileTree, int]]:
+    """Return one page of a subtree with its contents, and the `cursor` for the next page (0 after the last)."""
+
+    def decode(value: object) -> tuple[FileTree, int]:
+        try:
+            # Newer stores may append fields.
+            found = tuple(starmap(FileEntry, [row[:_ENTRY_FIELDS] for row in _field(value, "entries")]))
+        except (TypeError, KeyError) as error:
+            raise ProtocolError(f"malformed reply from totemd-files: {error}") from None
+        return FileTree(_version(value), found), int(_field(value, "cursor"))
+
+    arguments: dict[str, object] = {"path": path, "cursor": cursor} if cursor else {"path": path}
+    return _read("files_read", arguments, decode, consistent, ("read_tree",))
+
+
+def entries(path: str | int = "/", *, whole: bool = False, after: str = "", consistent: bool = False) -> Request[Part]:
     """Return one page of a directory listing, starting after the path `after`. With `whole`, list recursively."""
 
     def decode(value: object) -> Part:
         return Part(_records(FileEntry, value, "entries"), _version(value), bool(_field(value, "more")))
 
-    return Request("files_list", {"path": path, "whole": whole, "after": after}, decode)
+    return _read("files_list", {"path": path, "whole": whole, "after": after}, decode, consistent)
 
 
 def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
@@ -376,8 +432,18 @@ def copy_contents(*, begin: bool) -> Request[Contents]:
     return Request("files_copy", {"begin": begin, "contents": True}, decode)
 
 
+def _acquisition(held: Held | tuple[str, int]) -> dict[str, object]:
+    name, token = held if isinstance(held, tuple) else (held.name, held.token)
+    return {"lock": name, "token": token}
+
+
 def change(
-    steps: Sequence[Mapping[str, object]], *, timeout_s: float = TIMEOUT_S, caller: Sequence[str] = ()
+    steps: Sequence[Mapping[str, object]],
+    *,
+    timeout_s: float = TIMEOUT_S,
+    caller: Sequence[str] = (),
+    if_versions: Mapping[str, int] | None = None,
+    if_held: Held | tuple[str, int] | None = None,
 ) -> Request[int]:
     """Apply all of `steps` or none of them. Return the resulting version (change counter) of the file system.
 
@@ -389,29 +455,58 @@ def change(
         {"do": "remove", "path": ..., "whole": True}
         {"do": "rename", "path": ..., "to": ...}
         {"do": "rights", "path": ..., "mode": 0o640}
+        {"do": "put", "path": ..., "data": ..., "lock": lease.name, "token": lease.token}
+
+    The change raises NotApplied ("conflict") unless these conditions hold. Each counts as a step.
+
+    - `if_versions` maps paths to the versions that they must have; 0 means that the path must not exist.
+    - `if_held` is a lock or lease that must still be held, or its (name, token).
 
     Root may act as another user, with that user's permissions, by passing `caller=[user name, *group names]`.
     """
+    if if_held is not None:
+        steps = [{"do": "check", **_acquisition(if_held)}, *steps]
+    if if_versions:
+        steps = [*({"do": "check", "path": path, "if_version": one} for path, one in if_versions.items()), *steps]
     if len(steps) > FILES_STEPS_MAX:
-        raise Refused(
+        raise Rejected(
             "too_big",
             f"an atomic file change may have at most {FILES_STEPS_MAX} steps, not {len(steps)}: "
             "split it into several smaller changes",
         )
-    wanted = {"steps": [dict(step) for step in steps], "timeout_s": timeout_s, "caller": list(caller) or None}
-    return Request("files_change", wanted, _version)
+    sent = [dict(step) for step in steps]
+    needs = {"conditions" if one.get("do") == "check" else "leased_files" for one in sent if _is_extended(one)}
+    wanted = {"steps": sent, "timeout_s": timeout_s, "caller": list(caller) or None}
+    return Request("files_change", wanted, _version, tuple(needs))
+
+
+def _is_extended(step: Mapping[str, object]) -> bool:
+    return "lock" in step or step.get("do") == "check"
 
 
 def put(
-    path: str, data: bytes, *, if_version: int | None = None, mode: int | None = None, timeout_s: float = TIMEOUT_S
+    path: str,
+    data: bytes,
+    *,
+    if_version: int | None = None,
+    mode: int | None = None,
+    timeout_s: float = TIMEOUT_S,
+    lease: Held | tuple[str, int] | None = None,
+    if_versions: Mapping[str, int] | None = None,
+    if_held: Held | tuple[str, int] | None = None,
 ) -> Request[int]:
     """Create or replace a file and return its new version.
 
     With `if_version`, write only if the file still has that version; 0 means that the file must not exist. `mode`
-    applies only to a new file.
+    applies only to a new file. `if_versions` and `if_held` are further conditions, as for `change`.
+
+    With `lease`, which is a lease or a held lock, the file is removed when that is released or expires. A later `put`
+    without `lease` keeps this binding.
     """
-    step = {"do": "put", "path": path, "data": data, "if_version": if_version, "mode": mode}
-    return change([step], timeout_s=timeout_s)
+    step: dict[str, object] = {"do": "put", "path": path, "data": data, "if_version": if_version, "mode": mode}
+    if lease is not None:
+        step |= _acquisition(lease)
+    return change([step], timeout_s=timeout_s, if_versions=if_versions, if_held=if_held)
 
 
 def make_directory(path: str, *, may_exist: bool = False, mode: int | None = None) -> Request[int]:
@@ -424,9 +519,20 @@ def make_link(path: str, to: str) -> Request[int]:
     return change([{"do": "link", "path": path, "to": to}])
 
 
-def remove(path: str, *, whole: bool = False, if_version: int | None = None) -> Request[int]:
-    """Remove a file, a link or an empty directory. With `whole`, remove a directory recursively."""
-    return change([{"do": "remove", "path": path, "whole": whole, "if_version": if_version}])
+def remove(
+    path: str,
+    *,
+    whole: bool = False,
+    if_version: int | None = None,
+    if_versions: Mapping[str, int] | None = None,
+    if_held: Held | tuple[str, int] | None = None,
+) -> Request[int]:
+    """Remove a file, a link or an empty directory. With `whole`, remove a directory recursively.
+
+    The conditions are those of `put`.
+    """
+    step = {"do": "remove", "path": path, "whole": whole, "if_version": if_version}
+    return change([step], if_versions=if_versions, if_held=if_held)
 
 
 def rename(path: str, to: str, *, replaces: bool = True) -> Request[int]:
@@ -593,10 +699,10 @@ def lock_release(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Requ
     return Request("lock_release", {"name": name, "token": token, "timeout_s": timeout_s}, records.nothing)
 
 
-def lock_list(after: str = "") -> Request[LockPart]:
+def lock_list(after: str = "", *, consistent: bool = False) -> Request[LockPart]:
     """Return one page of the held locks, sorted by name and starting after the name `after`."""
 
     def decode(value: object) -> LockPart:
         return LockPart(_records(HeldLock, value, "locks"), bool(_field(value, "more")))
 
-    return Request("lock_list", {"after": after}, decode)
+    return _read("lock_list", {"after": after}, decode, consistent)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from totemd.client._liveness import KEEPALIVE, Liveness
-from totemd.client.errors import ConnectionLost, CutOff, ProtocolError, Refused, refusal
+from totemd.client.errors import ConnectionLost, CutOff, ProtocolError, Refused, Rejected, refusal
 from totemd.client.records import QuorumStatus, Welcome, decode_event, decode_welcome
 from totemd.client.requests import Request
 from totemd.errors import BadFrame
@@ -152,8 +152,10 @@ class ClientProtocol:
 
     def request(self, request: Request[Any]) -> tuple[int, bytes]:
         """Assign an id to a request and encode it; return (id, bytes). Raise Refused (too_big) if the request is too
-        large.
+        large, and Refused (not_supported) if the server is too old for it.
         """
+        for feature in request.needs:
+            self.require(feature)
         request_id = self._next_id
         self._next_id += 1
         if self._liveness is not None and self.welcome is not None and KEEPALIVE in self.welcome.features:
@@ -163,6 +165,15 @@ class ClientProtocol:
             elif request.do == "untrack" and isinstance(ended := request.arguments.get("id"), int):
                 self._liveness.remove(ended)
         return request_id, _encode(request_id, request)
+
+    def require(self, feature: str) -> None:
+        """Raise Refused (not_supported) unless the server's hello lists `feature`."""
+        if self.welcome is not None and feature not in self.welcome.features:
+            raise Rejected(
+                "not_supported",
+                f"the running {self.end.program} {self.welcome.version} lacks the feature {feature!r}: "
+                f"upgrade totemd on this node, and restart {self.end.program}",
+            )
 
     @property
     def silence_timeout_s(self) -> float | None:
@@ -281,9 +292,9 @@ def _encode(request_id: int, request: Request[Any]) -> bytes:
         return encode_frame({"id": request_id, "do": request.do, "with": request.arguments})
     except BadFrame as too_big:
         text = f"the request {request.do} is too large: the limit is {FRAME_SIZE_MAX} bytes, including all data"
-        raise Refused("too_big", text) from too_big
+        raise Rejected("too_big", text) from too_big
     except (OverflowError, ValueError, TypeError) as error:
-        raise Refused("bad_request", f"{request.do}: {error}") from None
+        raise Rejected("bad_request", f"{request.do}: {error}") from None
 
 
 def _error(value: object) -> Refused:

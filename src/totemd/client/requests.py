@@ -31,12 +31,15 @@ T = TypeVar("T")
 class Request(Generic[T]):
     """A request to the server: the operation's name (`do`), its `arguments`, and the function that decodes its reply.
 
-    `decode` raises ProtocolError if the reply is malformed.
+    `decode` raises ProtocolError if the reply is malformed. `needs` lists the features that the server must have.
     """
 
-    __slots__ = ("arguments", "decode", "do")
+    __slots__ = ("arguments", "decode", "do", "needs")
 
-    def __init__(self, do: str, arguments: Mapping[str, object], decode: Callable[[object], T]) -> None:
+    def __init__(
+        self, do: str, arguments: Mapping[str, object], decode: Callable[[object], T], needs: tuple[str, ...] = ()
+    ) -> None:
+        self.needs = needs
         self.do = do
         self.arguments = arguments
         self.decode = decode

@@ -12,7 +12,7 @@ from totemd.client._async import open_client
 from totemd.client._contending import Socket
 from totemd.client._files_async import AsyncFiles, open_files_async
 from totemd.client._plans import ANSWER_S
-from totemd.client.errors import ConnectionLost, Refused
+from totemd.client.errors import ConnectionLost, Refused, Rejected
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
 from totemd.ha.core.documents import InvalidDocument, decode
@@ -76,4 +76,4 @@ class ElectionState:
 
     def foreign_file(self) -> Refused:
         """Return the error to raise if the file that should name the election's leader contains something else."""
-        return Refused("invalid", f"{self.path} is not a leader election file: remove it, or choose another path")
+        return Rejected("invalid", f"{self.path} is not a leader election file: remove it, or choose another path")
