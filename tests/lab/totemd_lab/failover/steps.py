@@ -159,6 +159,10 @@ class Step:
                 "systemctl daemon-reload; systemctl restart {0}",
             )
         ).format(" ".join(unit for unit in self._listed.split() if not unit.endswith(".mount")))
+        for unit in self.service.listed:
+            if unit.endswith(".socket"):
+                # systemd refuses to start a socket while its service is active.
+                script = f"systemctl stop {unit.removesuffix('.socket')}.service; {script}"
         self._try_on_standby(script)
         self.judge.command(self.owner, script)
         self.expect_same_owner()
