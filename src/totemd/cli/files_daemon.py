@@ -192,7 +192,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     disk.preallocate_journal()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__)
-    store.followers.append(ServicesFlag(store.state, arguments.run_dir).update)
+    store.commit_followers.append(ServicesFlag(store.view, arguments.run_dir).update)
     # With up to a million files in memory, a garbage collection that scans them all would stall clients.
     gc.freeze()
     # Overwritten contents are freed in batches after the database write, while new contents keep arriving.

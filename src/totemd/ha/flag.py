@@ -6,6 +6,7 @@ The file exists while at least one highly available service is defined, or the n
 from pathlib import Path
 from typing import Final
 
+from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.state import State
 from totemd.ha.core.model import DEFINITIONS, INQUIRIES
 
@@ -18,7 +19,7 @@ class ServicesFlag:
     The file is in the runtime directory of totemd-files.
     """
 
-    def __init__(self, state: State, directory: Path) -> None:
+    def __init__(self, state: State | CommittedView, directory: Path) -> None:
         self._state = state
         self._path = directory / FLAG
         self._exists = self._path.exists()

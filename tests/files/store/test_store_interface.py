@@ -29,6 +29,7 @@ from totemd.files.core.rights import Caller
 from totemd.files.store import interface, lock_requests, outbox, server, store, watching
 from totemd.files.store.arguments import STEP_ARGUMENTS, step_from
 from totemd.files.store.interface import REQUESTS
+from totemd.files.store.reads import requests as read_requests
 from totemd.ipc.native.arguments import BadRequest
 from totemd.node.reporting.status import _protection
 
@@ -191,7 +192,7 @@ def test_accepted_changes_decode_on_all_replicas(given, caller):
 
 
 def test_an_internal_error_closes_one_connection_and_is_logged(lonely, files, monkeypatch):
-    monkeypatch.setattr(interface, "entry_map", lambda *_: 1 / 0)
+    monkeypatch.setattr(read_requests, "entry_map", lambda *_: 1 / 0)
     files.put("/a", b"")
     with pytest.raises(TotemdClientError):
         files.stat("/a")
@@ -302,7 +303,7 @@ def test_a_paginated_list_is_complete(files, paths, size):
     if wanted:
         files.change([{"do": "directory", "path": path} for path in wanted])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(interface, "PART_ENTRIES", size)
+        patch.setattr(read_requests, "PART_ENTRIES", size)
         assert [entry.path for entry in files.list(whole=True)] == wanted
         assert [entry.path for entry in files.list()] == [path for path in wanted if path.count("/") == 1]
     for entry in files.list():
@@ -310,7 +311,7 @@ def test_a_paginated_list_is_complete(files, paths, size):
 
 
 def test_export_is_a_consistent_snapshot(files, monkeypatch):
-    monkeypatch.setattr(interface, "PART_BYTES", 1)
+    monkeypatch.setattr(read_requests, "PART_BYTES", 1)
     files.change(
         [
             {"do": "put", "path": "/x", "data": b"old"},
@@ -452,7 +453,7 @@ def test_one_user_cannot_take_all_watches(lonely, as_user, monkeypatch):
         ask(client, "files_watch")
     assert refused(as_user, "files_watch").code == "busy"
     others[0].close()
-    while len(lonely.store.followers[0].__self__.watchers) > 1:
+    while len(lonely.store.commit_followers[0].__self__.watchers) > 1:
         pass
     assert ask(as_user, "files_watch")["version"]
 
@@ -545,7 +546,7 @@ def test_a_subscription_can_end(lonely, files):
     ask(client, "untrack", id=1)
     files.put("/a", b"")
     assert refused(client, "files_stat", path="/no").code == "not_found"
-    assert not lonely.store.followers[0].__self__.watchers
+    assert not lonely.store.commit_followers[0].__self__.watchers
 
 
 # Disconnection and shutdown

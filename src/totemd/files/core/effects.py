@@ -85,6 +85,22 @@ class Store:
 
 
 @record
+class Committed:
+    """Notice that `changes` can no longer be undone, and that the committed view has just begun to show them."""
+
+    changes: Stored
+
+
+@record
+class ReadReady:
+    """Notice that a waiting read can be answered from the committed view, or has failed with `code`."""
+
+    number: int
+    code: str = ""
+    text: str = ""
+
+
+@record
 class Promise:
     """A request to save this replica's promise to reject all ballot numbers below `epoch`, as in Paxos.
 
@@ -131,6 +147,8 @@ Effect: TypeAlias = (
     | ShareCountdowns
     | Announce
     | Store
+    | Committed
+    | ReadReady
     | Promise
     | Answer
     | SaveConflictCopies

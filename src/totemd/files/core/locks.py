@@ -153,7 +153,7 @@ class Locks:
         lock's current fencing token.
         """
         # The token alone proves ownership, so a holder can still renew after totemd-files on its node has restarted.
-        lock = self._held(wanted.name, wanted.token)
+        lock = self.held(wanted.name, wanted.token)
         holder = lock.holder if lock.holder.life == life else Session(life, 0)
         return self._set(wanted.name, Lock(holder, lock.token, lock.lease_ms, lock.renewals + 1, lock.waiters))
 
@@ -162,7 +162,7 @@ class Locks:
 
         If a client is waiting, the lock passes to that client, and `version` becomes the new fencing token.
         """
-        self._hand_over(wanted.name, self._held(wanted.name, wanted.token), version)
+        self._hand_over(wanted.name, self.held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
         """Handle `wanted`, a client's request to stop waiting for one lock, or for all locks if it names none.
@@ -201,7 +201,8 @@ class Locks:
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):
             self._hand_over(wanted.name, lock, version)
 
-    def _held(self, name: str, token: int) -> Lock:
+    def held(self, name: str, token: int) -> Lock:
+        """Return a lock. Raise FileError unless it is held with this token."""
         lock = self._locks.get(name)
         if lock is None or lock.token != token:
             raise FileError(
@@ -212,6 +213,7 @@ class Locks:
         return lock
 
     def _hand_over(self, name: str, lock: Lock, version: int) -> None:
+        assert version > lock.token
         if lock.waiters:
             (session, lease_ms), *others = lock.waiters
             self._set(name, Lock(session, version, lease_ms, 0, tuple(others)))
@@ -222,6 +224,7 @@ class Locks:
     def _set(self, name: str, lock: Lock) -> Lock:
         before = self._locks.get(name)
         self._waiting += len(lock.waiters) - (0 if before is None else len(before.waiters))
+        assert self._waiting >= 0
         self._locks[name] = lock
         self.changed.add(name)
         return lock

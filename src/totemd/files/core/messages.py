@@ -24,7 +24,11 @@ FEATURE_PRIVATE_RIGHTS: Final = 2
 """Feature bit: the sender supports changing permissions inside /private, the root-only directory."""
 FEATURE_WITNESS: Final = 4
 """Feature bit: the sender lets one of two replicas commit writes with the vote of a witness."""
-FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS | FEATURE_WITNESS
+FEATURE_COMMITS: Final = 8
+"""Feature bit: the sender understands `CommitPoint`, and answers a `Poll`."""
+FEATURE_LEASED_FILES: Final = 16
+"""Feature bit: the sender applies leased files and the steps that check a condition."""
+FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS | FEATURE_WITNESS | FEATURE_COMMITS | FEATURE_LEASED_FILES
 
 ROUND_BYTES: Final = 8
 INCARNATION_BYTES: Final = 8
@@ -107,6 +111,8 @@ class Hello:
     A replica that now reports less has lost writes.
     """
     witness: WitnessView = NO_WITNESS
+    requires: int = 0
+    """The features that a store needs to hold the sender's state."""
 
 
 @record
@@ -141,6 +147,34 @@ class Progress:
     round: bytes
     applied: int
     stored: int
+
+
+@record
+class CommitPoint:
+    """Announces that `version` is committed, so that the other stores may show it."""
+
+    round: bytes
+    version: int
+
+
+@record
+class Poll:
+    """Asks a store for its `Position`, on behalf of waiting reads."""
+
+    round: bytes
+    serial: int
+
+
+@record
+class Position:
+    """The answer to a poll by `asker`. `has_vote` says that the sender commits alone, with a witness's vote."""
+
+    round: bytes
+    asker: Member
+    serial: int
+    stored: int
+    committed: int
+    has_vote: bool
 
 
 @record
@@ -286,6 +320,9 @@ _KINDS: Final[tuple[type[Any], ...]] = (
     LogEntries,
     LogDigest,
     Values,
+    CommitPoint,
+    Poll,
+    Position,
 )
 
 Note = LogEntries | LogDigest | Values
@@ -295,6 +332,9 @@ Message = (
     | Promised
     | Submitted
     | Progress
+    | CommitPoint
+    | Poll
+    | Position
     | Slow
     | Digests
     | BucketRequest
@@ -317,6 +357,8 @@ def encode_message(message: Message) -> bytes:
         named = {name: getattr(message, name) for name in Hello.__match_args__}
         # Older stores skip anything in this list that is not a replica id, so new fields can go here.
         extension = {"features": named.pop("features"), "marks": dict(named.pop("marks"))}
+        if requires := named.pop("requires"):
+            extension["requires"] = requires
         witness = named.pop("witness")
         if witness.ident:
             extension["witness"] = [witness.ident, witness.covers, witness.floor, witness.has_vote]
@@ -390,6 +432,7 @@ def decode_message(data: bytes) -> Message:
                 accepts_loss,
                 *_hello_extension(replica_ids),
                 _hello_witness(replica_ids),
+                _hello_requires(replica_ids),
             )
         case [1, bytes(round_), int(protocol), *_] if protocol > PROTOCOL:
             return Hello(_check_round_id(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
@@ -399,6 +442,14 @@ def decode_message(data: bytes) -> Message:
             return Submitted(_check_round_id(round_), time_ns, tuple(map(_decode_numbered_operation, operations)))
         case [4, bytes(round_), int(applied), int(stored)] if _are_numbers(applied, stored):
             return Progress(_check_round_id(round_), applied, stored)
+        case [15, bytes(round_), int(version)] if _are_numbers(version):
+            return CommitPoint(_check_round_id(round_), version)
+        case [16, bytes(round_), int(serial)] if _are_numbers(serial):
+            return Poll(_check_round_id(round_), serial)
+        case [17, bytes(round_), list(member), int(serial), int(stored), int(version), bool(has_vote)] if _are_numbers(
+            serial, stored, version
+        ):
+            return Position(_check_round_id(round_), _decode_member(member), serial, stored, version, has_vote)
         case [5, bytes(round_), list(member)]:
             return Slow(_check_round_id(round_), _decode_member(member))
         case [6, bytes(round_), bytes(digests)] if len(digests) == 8 * BUCKETS:
@@ -466,6 +517,14 @@ def _hello_witness(replica_ids: list[object]) -> WitnessView:
             return WitnessView(ident, covers, floor, has_vote)
         case _:
             raise BadPacket("files message", text="a replica's state report (Hello) has a malformed field 'witness'")
+
+
+def _hello_requires(replica_ids: list[object]) -> int:
+    last = replica_ids[-1] if replica_ids else None
+    requires = last.get("requires", 0) if isinstance(last, dict) else 0
+    if type(requires) is not int or not _are_numbers(requires):
+        raise BadPacket("files message", text="a replica's state report (Hello) has a malformed field 'requires'")
+    return requires
 
 
 def _check_round_id(value: bytes) -> bytes:

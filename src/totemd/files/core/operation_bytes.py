@@ -26,10 +26,29 @@ from totemd.files.core.operations import (
     Withdraw,
 )
 from totemd.files.core.rights import Caller
-from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.steps import (
+    CheckLock,
+    CheckVersion,
+    MakeDirectory,
+    MakeLink,
+    Put,
+    Remove,
+    Rename,
+    SetRights,
+    Step,
+)
 from totemd.files.core.tree import Rights
 
-_STEPS: Final[tuple[type[Any], ...]] = (Put, MakeDirectory, MakeLink, Remove, Rename, SetRights)
+_STEPS: Final[tuple[type[Any], ...]] = (
+    Put,
+    MakeDirectory,
+    MakeLink,
+    Remove,
+    Rename,
+    SetRights,
+    CheckVersion,
+    CheckLock,
+)
 _OPERATIONS: Final[tuple[type[Any], ...]] = (
     Change,
     Acquire,
@@ -41,6 +60,10 @@ _OPERATIONS: Final[tuple[type[Any], ...]] = (
     RemoveReplica,
     SetLimits,
 )
+
+
+_ADDED_FIELDS: Final[dict[type[Any], list[object]]] = {SetRights: [False], Put: ["", 0]}
+"""The defaults of the last fields of a step. They are not sent, because older releases cannot decode the fields."""
 
 
 def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[bytes, Operation]:
@@ -73,9 +96,10 @@ def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[b
 
 def _fields(value: object) -> list[object]:
     names = value.__slots__  # type: ignore[attr-defined]
-    if isinstance(value, SetRights) and not value.in_private:
-        names = names[:-1]
-    found = (getattr(value, name) for name in names)
+    found = [getattr(value, name) for name in names]
+    added = _ADDED_FIELDS.get(type(value))
+    if added is not None and found[-len(added) :] == added:
+        del found[-len(added) :]
     return [[one.mode, one.owner, one.group] if isinstance(one, Rights) else one for one in found]
 
 
@@ -110,8 +134,9 @@ def unpack(data: bytes) -> object:
 def _step(fields: object) -> Step:
     match fields:
         case [int(kind), *rest] if 0 <= kind < len(_STEPS):
-            if _STEPS[kind] is SetRights and len(rest) == len(_FIELDS[SetRights]) - 1:
-                rest.append(False)
+            added = _ADDED_FIELDS.get(_STEPS[kind], [])
+            if len(rest) + len(added) == len(_FIELDS[_STEPS[kind]]):
+                rest += added
             return _build_record(_STEPS[kind], rest)  # type: ignore[no-any-return]
         case _:
             raise BadPacket("files operation", text="a file transaction contains an operation of unknown type")

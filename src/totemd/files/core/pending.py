@@ -148,6 +148,7 @@ class PendingOperations:
         pending = self._pending.pop(number)
         self._bytes -= len(pending.encoded)
         self._internal_count -= pending.is_own
+        assert self._pending or self._bytes == self._internal_count == 0
         if not pending.is_own:
             self._answer(number, outcome)
 

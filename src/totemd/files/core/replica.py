@@ -34,6 +34,7 @@ from totemd.files.core.fragments import Reassembler, only_part, split
 from totemd.files.core.leases import Leases
 from totemd.files.core.marks import Marks, damaged_among
 from totemd.files.core.messages import (
+    FEATURE_LEASED_FILES,
     FEATURE_PRIVATE_RIGHTS,
     FEATURES,
     PROTOCOL,
@@ -41,12 +42,15 @@ from totemd.files.core.messages import (
     Begin,
     BucketRequest,
     CaughtUp,
+    CommitPoint,
     Digests,
     Hello,
     LogDigest,
     LogEntries,
     Member,
     Message,
+    Poll,
+    Position,
     Progress,
     Promised,
     RoundRequest,
@@ -63,10 +67,12 @@ from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import AddReplica, Change, Operation, RemoveReplica
 from totemd.files.core.pending import PendingOperations
+from totemd.files.core.reads.committed import CommittedView, Scope
+from totemd.files.core.reads.waiting import Reads
 from totemd.files.core.round import OVERRIDABLE, REASONS, WITNESSED_REPLICAS, Decision, Peer, decide
-from totemd.files.core.state import OUTCOMES_MAX, REPLICAS_MAX, Outcome, State, first_version
+from totemd.files.core.state import OUTCOMES_MAX, REPLICAS_MAX, Outcome, State, Stored, first_version
 from totemd.files.core.state_transfer import Buckets, DeliveredOperation, Receiver, Source
-from totemd.files.core.steps import MakeDirectory, SetRights
+from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, SetRights, Step
 from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
 from totemd.record import record
 from totemd.wire.witness import StoreView
@@ -134,6 +140,7 @@ class Replica:
         randbytes: Callable[[int], bytes],
         wall_ns: Callable[[], int],
         now: float,
+        committed_view: CommittedView | None = None,
     ) -> None:
         self.identity = identity
         self.state = state
@@ -193,6 +200,7 @@ class Replica:
         """The file data received before the last state transfer was interrupted, kept for reuse in the next one."""
         self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
         self.leases = Leases(identity.life, emit)
+        self.reads = Reads(state, committed_view or CommittedView(state), emit, self._may_use_vote)
         self._round_deadline = inf
         self._unicast_ack_deadline = inf
         """The time at which this replica stops delaying its acknowledgements of other nodes' file writes.
@@ -325,7 +333,7 @@ class Replica:
         self.quorate = False
         self.witness = WitnessVote(self.identity.life)
         self.view(self._me, (), now)
-        self._pending.fail("no_quorum", REASONS["apart"])
+        self._fail(REASONS["apart"])
 
     def set_quorate(self, quorate: bool, now: float) -> None:
         """Tell this replica of the shared files whether its node has quorum.
@@ -340,7 +348,7 @@ class Replica:
             self._end_round("comparing")
             self._request_round()
         if not quorate:
-            self._pending.fail("no_quorum", "the cluster has no quorum")
+            self._fail("the cluster has no quorum")
 
     def set_listed(self, nodeids: Collection[int], now: float) -> None:
         """Record which node ids are in the nodelist. Replicas on unlisted nodes stop counting towards a write
@@ -389,7 +397,7 @@ class Replica:
             self._request_round()
         elif self.reason == "comparing" and self.witness.blocked_since + VOTE_WAIT_S <= now:
             self.reason = "no_witness_vote"
-            self._pending.fail("no_quorum", REASONS[self.reason])
+            self._fail(REASONS[self.reason])
         elif view.has_vote:
             self._commit()
 
@@ -427,8 +435,27 @@ class Replica:
         self.now = now
         message = decode_message(only_part(data))
         peer = self._peers.get(sender)
-        if isinstance(message, Progress) and message.round == self._round and peer is not None and self._is_replicating:
+        if peer is None or not self._is_replicating:
+            return
+        if isinstance(message, Progress) and message.round == self._round:
             self._on_progress(sender, peer, message)
+        elif isinstance(message, Poll) and message.round == self._round:
+            self.reads.polled(sender, message, self.committed, by_multicast=False)
+        elif isinstance(message, Position) and message.round == self._round:
+            self._on_position(sender, message)
+
+    def read(self, scope: Scope, now: float, timeout_s: float | None = None) -> int:
+        """Return 0 if a read can be answered from the committed view now, or else the number of its `ReadReady`.
+
+        With `timeout_s` the read is consistent, and raises FileError if no round can begin.
+        """
+        self.now = now
+        is_blocked = self.reason not in ("", "comparing")
+        if timeout_s is None:
+            return 0 if is_blocked else self.reads.add_plain(scope, now)
+        if is_blocked:
+            raise FileError("no_quorum", REASONS[self.reason])
+        return self.reads.add_consistent(scope, now, timeout_s)
 
     def submit(self, operation: Operation, now: float, timeout_s: float, *, is_good: bool = False) -> int:
         """Submit a file or lock operation for replication, and return the sequence number that will identify its
@@ -480,6 +507,7 @@ class Replica:
     def stored(self, version: int, now: float) -> None:
         """Record that this replica's disk now has all file changes up to the file system version `version`."""
         self.now = now
+        assert version <= self.state.version
         self._stored = max(self._stored, version)
         if self._is_up_to_date:
             self._peers[self._me].stored = self._stored
@@ -509,6 +537,7 @@ class Replica:
             self._multicast_ack_deadline,
             self._transfer_deadline,
             self.witness.deadline,
+            self.reads.deadline,
             self.leases.next_deadline(),
         )
 
@@ -532,6 +561,8 @@ class Replica:
             self._transfer_deadline = now + TRANSFER_TIMEOUT_S
             self._request_round()
         self._report_to_witness()
+        if self.reads.deadline <= now:
+            self.reads.handle_timer(now)
         for expired in self.leases.take_expired(now):
             self._submit_internal(expired)
         if self._pending.deadline <= now:
@@ -562,6 +593,12 @@ class Replica:
         self.witness.round_ended()
         self._batch_in_flight = False
         self._pending.round_ended()
+        self.reads.round_ended()
+
+    def _fail(self, text: str) -> None:
+        """End the operations and reads that wait for a round, because none can begin."""
+        self._pending.fail("no_quorum", text)
+        self.reads.fail(text)
 
     def _coordinator(self) -> Member:
         """Return the replica that is responsible for starting the resynchronization of all replicas.
@@ -630,6 +667,7 @@ class Replica:
                 FEATURES,
                 self.marks.items(),
                 self.witness.view,
+                FEATURE_LEASED_FILES if state.leased.tokens else 0,
             )
         )
         # The operator's request applied only to the replicas that are absent now.
@@ -658,6 +696,12 @@ class Replica:
             peer.slow = False
             peer.lags = message.stored < message.applied and message.stored <= peer.stored
             self._on_progress(sender, peer, message)
+        elif isinstance(message, CommitPoint):
+            self._adopt_commit_point(message.version, is_announced=True)
+        elif isinstance(message, Poll):
+            self.reads.polled(sender, message, self.committed, by_multicast=True)
+        elif isinstance(message, Position):
+            self._on_position(sender, message)
         elif isinstance(message, Slow):
             if message.member in self._peers:
                 self._peers[message.member].slow = True
@@ -675,6 +719,10 @@ class Replica:
             peer.applied, peer.stored = max(peer.applied, message.applied), max(peer.stored, message.stored)
             self.marks.raise_to(peer.hello.copy, message.stored)
         self._commit()
+
+    def _on_position(self, sender: Member, position: Position) -> None:
+        self._adopt_commit_point(position.committed, is_announced=False)
+        self.reads.answered(sender, position, self.now)
 
     def _decide(self) -> None:
         """Decide from the replicas' state reports whether writes can resume, and which replica has the newest state."""
@@ -695,15 +743,22 @@ class Replica:
             return
         if isinstance(decision, str):
             self._end_round(decision)
-            self._pending.fail("no_quorum", REASONS[decision])
+            self._fail(REASONS[decision])
             return
         if self._me not in decision.members:
             self._end_round("other_store")
-            self._pending.fail("no_quorum", REASONS["other_store"])
+            self._fail(REASONS["other_store"])
             return
+        requires = self._peers[decision.source].hello.requires
+        for (nodeid, _), peer in sorted(self._peers.items()):
+            if requires & ~peer.hello.features:
+                text = f"totemd-files on node {nodeid} is too old for leased files, and is left out: upgrade it"
+                self._emit(LogMessage("warning", text))
+                self.present -= {peer.hello.copy}
         self._peers = {member: peer for member, peer in self._peers.items() if member in decision.members}
+        assert decision.epoch > self._promised
         if decision.founded is not None:
-            self._emit(Store(self.state.found(decision.founded)))
+            self._save(self.state.found(decision.founded))
         self._decision = decision
         self.store, self._promised = decision.store, decision.epoch
         self._emit(Promise(decision.epoch, decision.store))
@@ -762,11 +817,12 @@ class Replica:
         if self._me in decision.synced:
             self._partial_transfer = {}
             incarnations = {peer.hello.life for peer in self._peers.values()}
-            self._emit(Store(self.state.begin_epoch(decision.epoch, incarnations, decision.left)))
+            self._save(self.state.begin_epoch(decision.epoch, incarnations, decision.left))
             if self._me == decision.source and len(decision.synced) < len(self._peers):
                 self._source = Source(self.state, self._round, self._send)
             self._begin_leases()
             self._send_pending()
+            self._begin_reads()
         else:
             self.leases.fell_behind()
             self._receiver = Receiver(self.state, self._round, self._send, self._partial_transfer)
@@ -775,6 +831,10 @@ class Replica:
     def _begin_leases(self) -> None:
         later_s = ROUND_TIMEOUT_S * sorted(self._peers).index(self._me)
         self.leases.begin(self._round, self.state.locks.all(), later_s, self.now)
+
+    def _begin_reads(self) -> None:
+        assert self._decision is not None
+        self.reads.begin(self._round, self._me, self._peers, first_version(self._decision.epoch), self.now)
 
     # Operations
 
@@ -791,9 +851,9 @@ class Replica:
 
     def _lacks_feature(self, operation: Operation) -> bool:
         """Return whether some member runs a version of totemd-files that is too old to apply `operation`."""
-        if self.features & FEATURE_PRIVATE_RIGHTS or not isinstance(operation, Change):
+        if not isinstance(operation, Change):
             return False
-        return any(isinstance(step, SetRights) and step.in_private for step in operation.steps)
+        return any(_feature_for(step) & ~self.features for step in operation.steps)
 
     def _send_pending(self) -> None:
         """Send or resend this node's pending file and lock operations when replication resumes.
@@ -856,6 +916,7 @@ class Replica:
             if not self._awaiting_ack:
                 self._unicast_ack_deadline = self.now + UNICAST_ACK_S
         self._acknowledge()
+        self.reads.advance(self.now)
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
         """Return whether this replica belongs to the majority that must acknowledge the writes of `sender` promptly.
@@ -875,14 +936,21 @@ class Replica:
         return (eligible.index(self._me) - eligible.index(sender)) % len(eligible) <= len(replicas) // 2
 
     def _apply(self, wanted: DeliveredOperation) -> Outcome:
+        assert self._is_replicating
+        assert self._receiver is None
         cause = wanted.cause
         outcome, changes = self.state.apply(cause.life, cause.number, cause.time_ns, wanted.operation)
         if outcome.code == "fault":
             self._emit(LogMessage("error", f"an operation was refused: {outcome.text}"))
         for name in self.state.locks.named(changes.items):
             self.leases.follow(name, self.state.locks.get(name), self.now)
-        self._emit(Store(changes, cause))
+        self._save(changes, cause)
         return outcome
+
+    def _save(self, changes: Stored, cause: OperationRecord | None = None) -> None:
+        """Write applied changes to disk, and keep them from readers until they are committed."""
+        self.reads.view.applied(changes, is_own=cause is not None and cause.life == self.identity.life)
+        self._emit(Store(changes, cause))
 
     def _on_transfer_message(self, sender: Member, message: Message) -> None:
         """Handle a message of a state transfer."""
@@ -913,7 +981,7 @@ class Replica:
                 return
             if finished.alone:
                 self._emit(SaveConflictCopies(finished.alone))
-            self._emit(Store(finished.changes))
+            self._save(finished.changes)
             self._receiver, self._partial_transfer = None, {}
             self._begin_leases()
             for kept in finished.kept:
@@ -931,6 +999,7 @@ class Replica:
             peer.applied, peer.stored = self.state.version, self._stored
             self._multicast_progress()
             self._send_pending()
+            self._begin_reads()
         if self._source is not None and all(one.synced for one in self._peers.values()):
             self._source = None
             self.state.tree.thaw()
@@ -939,6 +1008,7 @@ class Replica:
         self._unicast_ack_deadline = self._multicast_ack_deadline = inf
         if self._is_up_to_date:
             self._reported = self.state.version, self._stored
+            self.reads.reported = self.state.version
             if self._stored == self.state.version:
                 self._must_multicast_ack = False
                 self._awaiting_ack.clear()
@@ -965,6 +1035,7 @@ class Replica:
     def _unicast_progress(self, members: Sequence[Member]) -> None:
         progress = self.state.version, self._stored
         if members:
+            self.reads.reported = self.state.version
             (part,) = split(encode_message(Progress(self._round, *progress)))
             for member in members:
                 self._emit(SendUnicast(member, part, self._round))
@@ -983,21 +1054,37 @@ class Replica:
             if peer.synced and peer.hello.copy in replicas:
                 stored[peer.hello.copy] = min(peer.stored, stored.get(peer.hello.copy, peer.stored))
         enough = len(replicas) // 2
-        witness = self.witness.view
-        may_use_vote = witness.has_vote and self._stored >= witness.floor and len(replicas) == WITNESSED_REPLICAS
-        if may_use_vote and self.identity.copy in stored:
+        if self._may_use_vote() and self.identity.copy in stored:
             # The witness's vote stands in for the other replica, but never for this one.
             stored, enough = {self.identity.copy: self._stored}, 0
         if len(stored) > enough:
-            upto = sorted(stored.values(), reverse=True)[enough]
-            if upto >= first_version(self._decision.epoch):
-                self.committed = max(self.committed, min(upto, self.state.version))
+            self._raise_commit_point(sorted(stored.values(), reverse=True)[enough], is_announced=False)
         self._acknowledge()
         self._update_replica_set()
+
+    def _may_use_vote(self) -> bool:
+        witness, replicas = self.witness.view, self.state.copies
+        is_pair = len(replicas) == WITNESSED_REPLICAS and self.identity.copy in replicas
+        return witness.has_vote and is_pair and self._stored >= witness.floor
+
+    def _adopt_commit_point(self, version: int, *, is_announced: bool) -> None:
+        """Accept another store's word that `version` is committed."""
+        if self._is_up_to_date and version > self.committed:
+            self._raise_commit_point(version, is_announced=is_announced)
+            self._acknowledge()
+            self._update_replica_set()
+
+    def _raise_commit_point(self, version: int, *, is_announced: bool) -> None:
+        assert self._decision is not None
+        version = min(version, self.state.version)
+        if version > self.committed and version >= first_version(self._decision.epoch):
+            self.committed = version
+            self.reads.commit(version, self.now, is_announced=is_announced)
 
     def _acknowledge(self) -> None:
         if self._is_up_to_date:
             applied = min((peer.applied for member, peer in self._peers.items() if self.awaits(member)), default=0)
+            assert self.committed <= self.state.version
             self._pending.answer_up_to(min(applied, self.committed))
 
     def _update_replica_set(self) -> None:
@@ -1038,3 +1125,10 @@ class Replica:
         round_ = b"" if isinstance(message, Begin | RoundRequest | LogEntries | LogDigest | Values) else message.round
         for part in split(encode_message(message)):
             self._emit(Send(part, round_))
+
+
+def _feature_for(step: Step) -> int:
+    """Return the feature that a store needs to apply `step`; 0 if every release can."""
+    if isinstance(step, CheckVersion | CheckLock) or (isinstance(step, Put) and (step.lock or step.token)):
+        return FEATURE_LEASED_FILES
+    return FEATURE_PRIVATE_RIGHTS if isinstance(step, SetRights) and step.in_private else 0

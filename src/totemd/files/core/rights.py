@@ -7,9 +7,19 @@ from typing import Final
 
 from totemd.files.core.entry import DIRECTORY, PRIVATE, ROOT, Entry, split
 from totemd.files.core.errors import FileError
-from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
-from totemd.files.core.tree import Rights, Tree
-from totemd.record import record
+from totemd.files.core.steps import (
+    CheckLock,
+    CheckVersion,
+    MakeDirectory,
+    MakeLink,
+    Put,
+    Remove,
+    Rename,
+    SetRights,
+    Step,
+)
+from totemd.files.core.tree import Rights, Tree, TreeQueries
+from totemd.record import record, replace
 
 READ: Final = 4
 WRITE: Final = 2
@@ -48,7 +58,7 @@ def may(caller: Caller, entry: Entry | Rights, wanted: int) -> bool:
     return entry.mode >> shift & wanted == wanted
 
 
-def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
+def reach(caller: Caller, tree: TreeQueries, target: str | int) -> Entry:
     """Look up a file or directory by path or id, checking that the user may traverse the directories above it.
 
     Raise FileError if the entry does not exist or permission is denied.
@@ -60,7 +70,7 @@ def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
     return found
 
 
-def check_path(caller: Caller, tree: Tree, target: str | int) -> None:
+def check_path(caller: Caller, tree: TreeQueries, target: str | int) -> None:
     """Raise FileError if the caller may not traverse the path to `target`, whether or not the target exists."""
     # By guessing entry ids, a user could find files in a directory without knowing their names. So if `target` is an
     # id, the caller must also be allowed to list every directory above it.
@@ -75,7 +85,7 @@ def check_path(caller: Caller, tree: Tree, target: str | int) -> None:
         check(caller, tree, parent, SEARCH)
 
 
-def check_ancestors(caller: Caller, tree: Tree, entry: Entry, wanted: int = SEARCH) -> None:
+def check_ancestors(caller: Caller, tree: TreeQueries, entry: Entry, wanted: int = SEARCH) -> None:
     """Raise FileError for the topmost directory above `entry` on which the caller lacks the `wanted` permissions."""
     ancestors = []
     parent = tree.get(entry.parent)
@@ -86,7 +96,7 @@ def check_ancestors(caller: Caller, tree: Tree, entry: Entry, wanted: int = SEAR
         check(caller, tree, directory, wanted)
 
 
-def check(caller: Caller, tree: Tree, entry: Entry, wanted: int) -> None:
+def check(caller: Caller, tree: TreeQueries, entry: Entry, wanted: int) -> None:
     """Raise FileError unless the caller has the `wanted` permissions on the entry."""
     if not may(caller, entry, wanted):
         words = {READ: "read", WRITE: "change", SEARCH: "enter"}
@@ -104,13 +114,17 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
     for path in targets_of(step):
         check_path(caller, tree, path)
     match step:
-        case Put(target, data, if_version, rights):
+        case Put(target, _, _, rights):
             found = tree.get(target) if isinstance(target, int) else tree.find(target)
             if found is None:
                 _check_creation(caller, tree, target)
-                return Put(target, data, if_version, _owned_by(caller, rights))
+                return replace(step, rights=_owned_by(caller, rights))
             check_ancestors(caller, tree, found)
             check(caller, tree, found, WRITE)
+            if step.token:
+                _check_removal(caller, tree, found)
+            return step
+        case CheckVersion() | CheckLock():
             return step
         case MakeDirectory(path, may_exist, rights):
             if not (may_exist and tree.find(path) is not None):
@@ -152,14 +166,16 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
 
 
 def targets_of(step: Step) -> tuple[str | int, ...]:
-    """Return the paths or entry ids that a file operation acts on: two for a rename, otherwise one."""
+    """Return the paths or entry ids that a file operation acts on: two for a rename, none for a lock."""
     match step:
-        case Put(target) | Remove(target) | SetRights(target):
+        case Put(target) | Remove(target) | SetRights(target) | CheckVersion(target):
             return (target,)
         case MakeDirectory(path) | MakeLink(path):
             return (path,)
         case Rename(target, to):
             return target, to
+        case CheckLock():
+            return ()
 
 
 def _owned_by(caller: Caller, rights: Rights) -> Rights:

@@ -136,7 +136,13 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
     digests = Counter(hello.digest for hello in known.values() if hello.version == newest)
     digest = min(digests, key=lambda one: (-digests[one], one))
     synced = frozenset(m for m, hello in known.items() if (hello.version, hello.digest) == (newest, digest))
-    replicas = frozenset(hellos[min(synced)].copies)
+    replicas, requires = frozenset(hellos[min(synced)].copies), hellos[min(synced)].requires
+    outdated = {member for member, hello in hellos.items() if requires & ~hello.features}
+    if outdated:
+        # These stores could not load the state. The others go on without them if they can.
+        rest = {member: peer for member, peer in peers.items() if member not in outdated}
+        decision = "upgrade" if min(synced) in outdated else decide(rest, round_)
+        return "upgrade" if decision == "no_majority" else decision
     survivors = None
     obstacle = _blocking_reason(hellos, {hello.copy for hello in known.values()}, replicas)
     if not all(hello.features & FEATURE_WITNESS for hello in hellos.values()):

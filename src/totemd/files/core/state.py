@@ -13,6 +13,7 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.files.core.entry import Entry
 from totemd.files.core.errors import FileError
+from totemd.files.core.leased_files import LEASED, LeasedFiles, encode_token, token_from
 from totemd.files.core.locks import STORED, Locks, lock_from
 from totemd.files.core.operation_bytes import unpack
 from totemd.files.core.operations import (
@@ -29,7 +30,17 @@ from totemd.files.core.operations import (
     Withdraw,
 )
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX, allowed
-from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.steps import (
+    CheckLock,
+    CheckVersion,
+    MakeDirectory,
+    MakeLink,
+    Put,
+    Remove,
+    Rename,
+    SetRights,
+    Step,
+)
 from totemd.files.core.tree import Limits, Tree
 from totemd.record import record
 
@@ -117,6 +128,12 @@ class Stored:
     is_transfer: bool = False
     """Whether the changes come from a state transfer, and so are the net effect of all operations that the replica
     missed."""
+    previous_items: tuple[tuple[str, bytes | None], ...] = ()
+    """The earlier values of the changed items that clients can read: the locks, and the leases of files."""
+    leased: Collection[int] = ()
+    """The idents of the changed files that had a lease. The history leaves them out."""
+    undone: tuple[int, int] = (0, 0)
+    """A state transfer has discarded the versions above the first, up to the second."""
 
 
 def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
@@ -145,6 +162,9 @@ class State:
         self.version = 0
         self.tree = Tree()
         self.locks = Locks()
+        self.leased = LeasedFiles()
+        self._bindings: dict[int, int] = {}
+        """The leases that the current operation gives to files, by ident."""
         self.copies: dict[bytes, VotingReplica] = {}
         # The set must not change again until a majority has this version on disk. Otherwise replicas could be two
         # changes apart, and a majority of the old set need not overlap a majority of the new one.
@@ -189,6 +209,8 @@ class State:
             return known, Stored(self.version, {}, {})
         steps = operation.steps if isinstance(operation, Change) else ()
         before = self.version
+        assert not self._events
+        assert not self._bindings
         self.version += max(1, len(steps))
         token = 0
         try:
@@ -196,6 +218,8 @@ class State:
                 self.tree.entry_budget = inf if operation.caller.is_root else RECURSIVE_ENTRIES_MAX
                 for version, step in enumerate(steps, before + 1):
                     self._apply_step(allowed(operation.caller, self.tree, step), version, time_ns)
+            elif isinstance(operation, Release | Expire):
+                self._end_lock(operation, time_ns)
             else:
                 token = self._apply_control_operation(operation, life)
             outcome = Outcome(self.version, token=token)
@@ -205,6 +229,7 @@ class State:
         except Exception as error:
             self.tree.undo()
             self._events.clear()
+            self._bindings.clear()
             # A bug here is deterministic and hits all replicas. It must not crash them all.
             code = error.code if isinstance(error, FileError) else "fault"
             outcome = Outcome(
@@ -221,6 +246,18 @@ class State:
             case Put():
                 entry = tree.put(step.target, step.data, version, time_ns, step.rights, if_version=step.if_version)
                 what, path = "put", tree.path_of(entry)
+                if step.lock or step.token:
+                    self._bindings[entry.ident] = self.locks.held(step.lock, step.token).token
+                    self.leased.check_room(self._bindings, step.token)
+            case CheckVersion():
+                found = tree.get(step.target) if isinstance(step.target, int) else tree.find(step.target)
+                if found is not None and not step.version:
+                    raise FileError(
+                        "conflict", f"{tree.path_of(found)} exists, but the change requires that it does not"
+                    )
+                tree.check_version(found, step.target, step.version)
+            case CheckLock():
+                self.locks.held(step.name, step.token)
             case MakeDirectory():
                 entry = tree.make_directory(step.path, version, time_ns, step.rights, may_exist=step.may_exist)
                 what, path = "directory" if entry.version == version else "", tree.path_of(entry)
@@ -247,6 +284,19 @@ class State:
         if what:
             self._events.append(Event(version, what, path, to))
 
+    def _end_lock(self, operation: Release | Expire, time_ns: int) -> None:
+        """Release or expire a lock, and remove the files that vanish with it. Each removal takes a version."""
+        lock = self.locks.get(operation.name)
+        if isinstance(operation, Release):
+            self.locks.release(operation, self.version)
+        else:
+            self.locks.expire(operation, self.version)
+        if lock is not None and self.locks.get(operation.name) is not lock:
+            self.tree.entry_budget = inf
+            for ident in self.leased.bound_to(lock.token):
+                self.version += 1
+                self._apply_step(Remove(ident), self.version, time_ns)
+
     def _apply_control_operation(self, operation: Operation, incarnation: bytes) -> int:
         """Apply an operation that changes a lock, the list of replicas or the size limits.
 
@@ -260,13 +310,9 @@ class State:
                 return lock.token if lock.token == version else 0
             case Renew():
                 return locks.renew(incarnation, operation).token
-            case Release():
-                locks.release(operation, version)
             case Withdraw():
                 held = locks.withdraw(incarnation, operation)
                 return 0 if held is None else held.token
-            case Expire():
-                locks.expire(operation, version)
             case AddReplica():
                 if operation.copy not in self.copies and len(self.copies) >= REPLICAS_MAX:
                     raise FileError("full", f"the shared files have too many replicas: the limit is {REPLICAS_MAX}")
@@ -308,6 +354,7 @@ class State:
         """
         # The epoch forms the high bits of the version, which so rises above any version that an absent replica can
         # have.
+        assert first_version(epoch) > self.version
         if copies is not None:
             self.copies = dict(copies)
         ended = self.version >> EPOCH_BITS
@@ -354,6 +401,9 @@ class State:
             lock = self.locks.get(name)
             items[STORED + name] = None if lock is None else lock.encode()
         self.locks.changed.clear()
+        replaced, previous, entries = self.tree.replaced(), self.tree.previous(), self.tree.settle()
+        leased = self._update_leases(entries, items) if self._bindings or self.leased.tokens else ()
+        previous_items = tuple([(name, self._items.get(name)) for name in items])
         if outcome is not None:
             slot = self._record_outcome(incarnation, number, outcome)
             items[slot] = _encode_outcome(incarnation, number, self.count, outcome)
@@ -362,8 +412,18 @@ class State:
         for name, value in items.items():
             self._set_item(name, value)
         events, self._events = tuple(self._events), []
-        replaced, previous = self.tree.replaced(), self.tree.previous()
-        return Stored(self.version, self.tree.settle(), items, events, replaced, previous)
+        return Stored(self.version, entries, items, events, replaced, previous, False, previous_items, leased)
+
+    def _update_leases(self, entries: Mapping[int, Entry | None], items: dict[str, bytes | None]) -> Collection[int]:
+        """Bind and unbind the changed files, and add that to `items`. Return the files that had a lease before."""
+        leased = {ident for ident in entries if ident in self.leased.tokens}
+        for ident, entry in entries.items():
+            token = 0 if entry is None else self._bindings.get(ident)
+            if token is not None and token != self.leased.tokens.get(ident, 0):
+                self.leased.bind(ident, token)
+                items[f"{LEASED}{ident}"] = encode_token(token)
+        self._bindings.clear()
+        return leased
 
     def _record_outcome(self, incarnation: bytes, number: int, outcome: Outcome) -> str:
         slot = self.count % OUTCOMES_MAX
@@ -385,6 +445,10 @@ class State:
             self._items[name] = value
             self._items_digest ^= _item_digest(name, value)
 
+    def item(self, name: str) -> bytes | None:
+        """Return one value of `items`, or None."""
+        return self._items.get(name)
+
     def items(self) -> dict[str, bytes]:
         """Return the replicated state other than files (locks, limits, ...), serialized as key-value pairs."""
         return dict(self._items)
@@ -398,11 +462,14 @@ class State:
         If the snapshot is inconsistent, raise BadPacket and change nothing.
         """
         copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, VotingReplica](), {}, Limits(), {}, {}
+        tokens: dict[int, int] = {}
         for name, value in items.items():
             if name in _SLOTS:
                 outcomes[_SLOTS[name]] = _outcome_from(value)
             elif name.startswith(STORED):
                 locks[name.removeprefix(STORED)] = lock_from(value)
+            elif name.startswith(LEASED) and name.removeprefix(LEASED).isdecimal() and len(name) < 30:
+                tokens[int(name.removeprefix(LEASED))] = token_from(value)
             elif name == "copies":
                 copies_since, copies = _replicas_from(value)
             elif name == "epochs":
@@ -421,6 +488,8 @@ class State:
             raise
         changed: dict[str, bytes | None] = dict.fromkeys(name for name in self._items if name not in items)
         changed |= {name: value for name, value in items.items() if self._items.get(name) != value}
+        previous_items = tuple((name, self._items.get(name)) for name in changed if name.startswith((STORED, LEASED)))
+        before, leased, self.leased = self.version, self.leased.tokens, LeasedFiles(tokens)
         self.tree.limits, self._epochs, self.version = limits, epochs, version
         self.copies, self.copies_since = copies, copies_since
         self.locks.load(locks)
@@ -431,7 +500,10 @@ class State:
         for name, after in changed.items():
             self._set_item(name, after)
         replaced, previous = self.tree.replaced(), self.tree.previous()
-        return Stored(version, self.tree.settle(), changed, (), replaced, previous, is_transfer=True)
+        undone = self.common_with(before), before
+        return Stored(
+            version, self.tree.settle(), changed, (), replaced, previous, True, previous_items, leased, undone
+        )
 
 
 def _packed(value: object) -> bytes:

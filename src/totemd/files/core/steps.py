@@ -18,6 +18,10 @@ class Put:
     data: bytes
     if_version: int | None = None
     rights: Rights = Rights(0o644)
+    # Older releases cannot decode these two fields.
+    lock: str = ""
+    token: int = 0
+    """If set, the file is removed when `lock` is no longer held with this token."""
 
 
 @record
@@ -70,4 +74,20 @@ class SetRights:
     """Whether this change of mode or ownership is allowed even inside /private, the root-only shared directory."""
 
 
-Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights
+@record
+class CheckVersion:
+    """Reject the change unless an entry has this version. Version 0 means that it must not exist."""
+
+    target: str | int
+    version: int
+
+
+@record
+class CheckLock:
+    """Reject the change unless a lock is held with this token."""
+
+    name: str
+    token: int
+
+
+Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights | CheckVersion | CheckLock

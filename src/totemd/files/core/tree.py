@@ -69,7 +69,97 @@ class Rights:
 PRIVATE_RIGHTS: Final = {DIRECTORY: Rights(0o700), FILE: Rights(0o600), LINK: Rights(0o777)}
 
 
-class Tree:
+class TreeQueries:
+    """Looks up entries by path. A subclass provides the entries, with the first three methods."""
+
+    def get(self, ident: int) -> Entry | None:
+        """Return the entry whose permanent id is `ident`, or None."""
+        raise NotImplementedError
+
+    def child(self, directory: int, name: str) -> int:
+        """Return the ident of a directory's entry; 0 if there is none."""
+        raise NotImplementedError
+
+    def names_in(self, directory: int) -> Mapping[str, int]:
+        """Return the idents of a directory's entries, by name."""
+        raise NotImplementedError
+
+    def find(self, path: str) -> Entry | None:
+        """Return the entry at `path` or None, without following links. Raise FileError if the path is invalid."""
+        return self._walk(split(path))
+
+    def at(self, target: str | int) -> Entry:
+        """Return the entry for a path or an entry id. Raise FileError if there is none."""
+        found = self.get(target) if isinstance(target, int) else self.find(target)
+        if found is None:
+            raise FileError("not_found", f"{self._describe(target)} does not exist")
+        return found
+
+    def _describe(self, target: str | int) -> str:
+        return f"entry {target}" if isinstance(target, int) else f"/{'/'.join(split(target))}"
+
+    def _walk(self, names: tuple[str, ...]) -> Entry | None:
+        ident = ROOT
+        for name in names:
+            ident = self.child(ident, name)
+            if not ident:
+                return None
+        return self.get(ident)
+
+    def way(self, names: Iterable[str]) -> Iterator[Entry]:
+        """Yield the existing directories along a path, starting at the root."""
+        directory = self.get(ROOT)
+        for name in names:
+            if directory is None or directory.kind != DIRECTORY:
+                return
+            yield directory
+            directory = self.get(self.child(directory.ident, name))
+
+    def children(self, directory: Entry) -> list[Entry]:
+        """Return a directory's entries, sorted by name."""
+        found = (self.get(ident) for _, ident in sorted(self.names_in(directory.ident).items()))
+        return [entry for entry in found if entry is not None]
+
+    def has_children(self, entry: Entry) -> bool:
+        """Return whether `entry` is a non-empty directory."""
+        return bool(self.names_in(entry.ident))
+
+    def some_children(self, directory: Entry, after: str, count: int) -> list[Entry]:
+        """Return up to `count` of a directory's entries, sorted by name and starting after the name `after`."""
+        existing = self.names_in(directory.ident)
+        found = (self.get(existing[name]) for name in nsmallest(count, (name for name in existing if name > after)))
+        return [entry for entry in found if entry is not None]
+
+    def names_of(self, entry: Entry) -> tuple[str, ...]:
+        """Return the components of an entry's path."""
+        names: list[str] = []
+        while entry.ident != ROOT:
+            names.append(entry.name)
+            directory = self.get(entry.parent)
+            if directory is None:
+                break
+            entry = directory
+        return tuple(reversed(names))
+
+    def path_of(self, entry: Entry) -> str:
+        """Return an entry's absolute path; `/` for the root."""
+        return "/" + "/".join(self.names_of(entry))
+
+    def below(self, entry: Entry, most: float = inf) -> Iterator[Entry]:
+        """Yield an entry and its descendants, parents first. Raise FileError if there are more than `most`."""
+        waiting = [entry]
+        while waiting:
+            if len(waiting) + len(self.names_in(waiting[-1].ident)) > most:
+                text = f"{self.path_of(entry)} has too many entries to move or remove at once: use smaller batches"
+                raise FileError("too_big", text)
+            most -= 1
+            found = waiting.pop()
+            yield found
+            if found.kind == DIRECTORY:
+                waiting += reversed(self.children(found))
+
+
+class Tree(TreeQueries):
     """The in-memory tree of the replicated file system.
 
     Modifications form a transaction, which `settle` completes and `undo` rolls back.
@@ -109,85 +199,19 @@ class Tree:
         """Return the entry whose permanent id is `ident`, or None."""
         return self.buckets[bucket_of(ident)].get(ident)
 
-    def find(self, path: str) -> Entry | None:
-        """Return the entry at `path` or None, without following links. Raise FileError if the path is invalid."""
-        return self._walk(split(path))
+    def child(self, directory: int, name: str) -> int:
+        """Return the ident of a directory's entry; 0 if there is none."""
+        names = self._children.get(directory)
+        return 0 if names is None else names.get(name, 0)
 
-    def at(self, target: str | int) -> Entry:
-        """Return the entry for a path or an entry id. Raise FileError if there is none."""
-        found = self.get(target) if isinstance(target, int) else self.find(target)
-        if found is None:
-            raise FileError("not_found", f"{self._describe(target)} does not exist")
-        return found
-
-    def _describe(self, target: str | int) -> str:
-        return f"entry {target}" if isinstance(target, int) else f"/{'/'.join(split(target))}"
-
-    def _walk(self, names: tuple[str, ...]) -> Entry | None:
-        ident = ROOT
-        for name in names:
-            found = self._children.get(ident, {}).get(name)
-            if found is None:
-                return None
-            ident = found
-        return self.get(ident)
-
-    def way(self, names: Iterable[str]) -> Iterator[Entry]:
-        """Yield the existing directories along a path, starting at the root."""
-        directory = self.get(ROOT)
-        for name in names:
-            if directory is None or directory.kind != DIRECTORY:
-                return
-            yield directory
-            directory = self.get(self._children.get(directory.ident, {}).get(name, 0))
-
-    def children(self, directory: Entry) -> list[Entry]:
-        """Return a directory's entries, sorted by name."""
-        found = (self.get(ident) for _, ident in sorted(self._children.get(directory.ident, {}).items()))
-        return [entry for entry in found if entry is not None]
-
-    def has_children(self, entry: Entry) -> bool:
-        """Return whether `entry` is a non-empty directory."""
-        return entry.ident in self._children
-
-    def some_children(self, directory: Entry, after: str, count: int) -> list[Entry]:
-        """Return up to `count` of a directory's entries, sorted by name and starting after the name `after`."""
-        existing = self._children.get(directory.ident, {})
-        found = (self.get(existing[name]) for name in nsmallest(count, (name for name in existing if name > after)))
-        return [entry for entry in found if entry is not None]
-
-    def names_of(self, entry: Entry) -> tuple[str, ...]:
-        """Return the components of an entry's path."""
-        names: list[str] = []
-        while entry.ident != ROOT:
-            names.append(entry.name)
-            directory = self.get(entry.parent)
-            if directory is None:
-                break
-            entry = directory
-        return tuple(reversed(names))
-
-    def path_of(self, entry: Entry) -> str:
-        """Return an entry's absolute path; `/` for the root."""
-        return "/" + "/".join(self.names_of(entry))
+    def names_in(self, directory: int) -> Mapping[str, int]:
+        """Return the idents of a directory's entries, by name."""
+        return self._children.get(directory) or {}
 
     def entries(self) -> Iterator[Entry]:
         """Yield all files, directories and symbolic links, in arbitrary order."""
         for bucket in self.buckets:
             yield from bucket.values()
-
-    def below(self, entry: Entry, most: float = inf) -> Iterator[Entry]:
-        """Yield an entry and its descendants, parents first. Raise FileError if there are more than `most`."""
-        waiting = [entry]
-        while waiting:
-            if len(waiting) + len(self._children.get(waiting[-1].ident, ())) > most:
-                text = f"{self.path_of(entry)} has too many entries to move or remove at once: use smaller batches"
-                raise FileError("too_big", text)
-            most -= 1
-            found = waiting.pop()
-            yield found
-            if found.kind == DIRECTORY:
-                waiting += reversed(self.children(found))
 
     # Primitives for all changes
 
@@ -234,6 +258,8 @@ class Tree:
         """
         changed = {ident: self.get(ident) for ident, before in self._touched.items() if self.get(ident) is not before}
         self._touched.clear()
+        assert self.count > 0
+        assert self.bytes >= 0
         return changed
 
     def previous(self) -> tuple[tuple[int, Entry | None], ...]:
@@ -390,7 +416,7 @@ class Tree:
             raise FileError(
                 "is_a_directory" if found.kind == DIRECTORY else "exists", f"{self.path_of(found)} is not a file"
             )
-        self._check_version(found, target, if_version)
+        self.check_version(found, target, if_version)
         if found is None:
             assert isinstance(target, str)
             return self._add(target, FILE, version, time_ns, rights, data)
@@ -419,7 +445,7 @@ class Tree:
         found = self.at(target)
         if found.ident == ROOT:
             raise FileError("access", "cannot remove the root directory")
-        self._check_version(found, target, if_version)
+        self.check_version(found, target, if_version)
         if self.has_children(found) and not whole:
             raise FileError("not_empty", f"{self.path_of(found)} is not empty")
         for entry in list(self._walk_within_budget(found)):
@@ -600,7 +626,8 @@ class Tree:
             )
             raise FileError("full", text)
 
-    def _check_version(self, found: Entry | None, target: str | int, if_version: int | None) -> None:
+    def check_version(self, found: Entry | None, target: str | int, if_version: int | None) -> None:
+        """Raise FileError unless `found`, the entry at `target`, has that version. 0 means that it does not exist."""
         if if_version is None or if_version == (0 if found is None else found.version):
             return
         if if_version == 0:

@@ -130,7 +130,9 @@ class WitnessVote:
                 needs_vote = True
             elif has_joined and own.synced:
                 agreed = all(peer.hello.witness.ident == self.view.ident for peer in peers.values())
-                on_both_disks = state.copies_since <= committed <= saved and self.view.floor <= state.version
+                on_both_disks = (
+                    state.copies_since <= committed <= min(saved, own.stored) and self.view.floor <= state.version
+                )
                 is_pair = len(state.copies) == WITNESSED_REPLICAS
                 return StoreState.SETTLED if agreed and is_pair and on_both_disks else StoreState.SYNCING
         return StoreState.ALONE if needs_vote and self.view.covers else StoreState.SYNCING

@@ -8,7 +8,17 @@ from typing import Any, Final
 
 from totemd.files.core.operations import GROUPS_MAX, NUMBER_MAX, STEPS_MAX, TEXT_MAX
 from totemd.files.core.rights import Caller
-from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.steps import (
+    CheckLock,
+    CheckVersion,
+    MakeDirectory,
+    MakeLink,
+    Put,
+    Remove,
+    Rename,
+    SetRights,
+    Step,
+)
 from totemd.files.core.tree import Rights
 from totemd.ipc.native.arguments import (
     BOOLEAN,
@@ -91,6 +101,7 @@ _AT: Final = Argument("path", TARGET)
 _NEW: Final = Argument("path", TEXT)
 _TO: Final = Argument("to", TEXT)
 _IF_VERSION: Final = Argument("if_version", NUMBER, required=False)
+_LOCK: Final = Argument("lock", TEXT, required=False), Argument("token", NUMBER, required=False)
 
 
 def _optional(name: str, default: bool) -> Argument:
@@ -98,12 +109,13 @@ def _optional(name: str, default: bool) -> Argument:
 
 
 STEP_ARGUMENTS: Final[Mapping[str, tuple[Argument, ...]]] = {
-    "put": (_AT, Argument("data", BYTES), _IF_VERSION, *_RIGHTS),
+    "put": (_AT, Argument("data", BYTES), _IF_VERSION, *_RIGHTS, *_LOCK),
     "directory": (_NEW, _optional("may_exist", False), *_RIGHTS),
     "link": (_NEW, _TO),
     "remove": (_AT, _optional("whole", False), _IF_VERSION),
     "rename": (_AT, _TO, _optional("replaces", True)),
     "rights": (_AT, *_RIGHTS, Argument("mtime_ns", NUMBER, required=False)),
+    "check": (Argument("path", TARGET, required=False), _IF_VERSION, *_LOCK),
 }
 """The arguments that clients may give for each kind of file operation ("put", "rename", ...)."""
 
@@ -132,7 +144,14 @@ def step_from(given: object, number: int) -> Step:
 def _build_step(what: str, given: Arguments) -> Step:
     match what:
         case "put":
-            return Put(given["path"], given["data"], given["if_version"], _rights(given, 0o644))
+            return Put(given["path"], given["data"], given["if_version"], _rights(given, 0o644), *_lock(given))
+        case "check":
+            present = {name for name in ("path", "if_version", "lock", "token") if given[name] is not None}
+            if present == {"path", "if_version"}:
+                return CheckVersion(given["path"], given["if_version"])
+            if present == {"lock", "token"}:
+                return CheckLock(*_lock(given))
+            raise BadRequest("a check needs either 'path' and 'if_version', or 'lock' and 'token'")
         case "directory":
             return MakeDirectory(given["path"], given["may_exist"], _rights(given, 0o755))
         case "link":
@@ -143,6 +162,14 @@ def _build_step(what: str, given: Arguments) -> Step:
             return Rename(given["path"], given["to"], given["replaces"])
         case _:
             return SetRights(given["path"], given["mode"], given["owner"], given["group"], given["mtime_ns"])
+
+
+def _lock(given: Arguments) -> tuple[str, int]:
+    if given["lock"] is None and given["token"] is None:
+        return "", 0
+    if not given["lock"] or not given["token"]:
+        raise BadRequest("'lock' and 'token' go together: give the name of a held lock and its fencing token")
+    return given["lock"], given["token"]
 
 
 def _rights(given: Mapping[str, Any], default_mode: int) -> Rights:

@@ -25,7 +25,16 @@ from totemd.limits import API_ROLES
 from totemd.services.api_roles import role_denial
 
 TOKEN_REQUESTS: Final = {
-    "viewer": ("files_status", "files_stat", "files_get", "files_list", "files_watch", "untrack", "lock_list"),
+    "viewer": (
+        "files_status",
+        "files_stat",
+        "files_get",
+        "files_list",
+        "files_read",
+        "files_watch",
+        "untrack",
+        "lock_list",
+    ),
     "operator": ("files_change", "files_barrier", "files_outcome", "lock_acquire", "lock_renew", "lock_release"),
     "admin": ("files_old", "files_old_get"),
 }

@@ -18,11 +18,13 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from totemd.errors import BadPacket, MachineError
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.operations import REPLICA_ID_BYTES
+from totemd.files.core.reads.committed import Overlay
 from totemd.files.core.retention import RETENTION_S
 from totemd.files.core.state import State
 from totemd.files.core.tree import LARGE_BYTES, bucket_of
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.history import History, Page
+from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
 from totemd.files.store.unwritten import OLD_COST_BYTES, Unwritten
 from totemd.record import record
 
@@ -118,6 +120,8 @@ class Loaded:
     store: bytes
     promised: int
     ctimes: ChangeTimes
+    overlay: Overlay | None = None
+    """None if the last writer was an older release, which did not record what is committed."""
 
 
 class Database:
@@ -126,6 +130,7 @@ class Database:
     def __init__(self, path: Path) -> None:
         """Open or create the database. Raise MachineError if it cannot be opened or is corrupt."""
         self.path = path
+        self._unkept_bytes = 0
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             # A file larger than one page once had tables, so it is corrupt if it has none now.
@@ -224,7 +229,8 @@ class Database:
                 raise BadPacket("digest", text="the database is corrupt: its data does not match its checksum")
             self._history = History(self._connection, time.time_ns())
             promised = int(self._fact("promised") or b"0")
-            return Loaded(state, database_id, self._fact("store") or b"", promised, self._history.change_times())
+            ctimes, overlay = self._history.change_times(), read_overlay(self._connection, state.version)
+            return Loaded(state, database_id, self._fact("store") or b"", promised, ctimes, overlay)
         except (BadPacket, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
 
@@ -237,6 +243,7 @@ class Database:
             try:
                 if not self._history.is_prepared:
                     self._history.prepare()
+                create_overlay_tables(self._connection)
                 yield
                 run("COMMIT")
                 self._history.is_prepared = True
@@ -261,7 +268,8 @@ class Database:
             if new.digest:
                 self._set_fact("digest", new.digest)
                 self._set_fact("format", str(FORMAT).encode())
-            if self._old_bytes > self._old_bytes_max:
+            self._unkept_bytes += new.unkept_bytes
+            if self._old_bytes > self._old_bytes_max or self._unkept_bytes > self._old_bytes_max // 8:
                 self._prune(now_ns)
             self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
 
@@ -300,6 +308,8 @@ class Database:
         # Insert in key order, to avoid rewriting the same pages repeatedly.
         entries = [one for ident in sorted(new.entries) if (one := new.entries[ident])]
         rows = [(one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in entries]
+        if new.version is not None and new.overlay is not None:
+            write_overlay(self._connection, new.overlay, new.version, content)
         run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", ((key, contents[key]) for key in sorted(contents)))
         run_all(f"INSERT INTO old ({_OLD}, content) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", old)
         self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for change in new.changes for _, one in change.replaced)
@@ -310,6 +320,10 @@ class Database:
         run_all("INSERT OR REPLACE INTO items VALUES (?, ?)", items)
         if new.version is not None:
             self._history.write(new, new.version, digest_of)
+        if new.undone:
+            run_all("DELETE FROM old WHERE version > ? AND version <= ?", new.undone)
+            run_all("DELETE FROM history WHERE version > ? AND version <= ?", new.undone)
+            self._old_bytes = self._query_int(_OLD_BYTES)
 
     def tidy(self, now_ns: int) -> None:
         """Delete the older file versions whose retention period has ended. Raise OSError if the disk fails."""
@@ -333,7 +347,9 @@ class Database:
         run(
             "DELETE FROM contents WHERE digest NOT IN (SELECT content FROM entries)"
             " AND digest NOT IN (SELECT content FROM old)"
+            " AND digest NOT IN (SELECT content FROM overlay_entries WHERE content IS NOT NULL)"
         )
+        self._unkept_bytes = 0
 
     def entries(self, idents: Sequence[int]) -> tuple[int, dict[int, Entry]]:
         """Return (saved file system version, entries by id) for the files and directories with the ids `idents`.

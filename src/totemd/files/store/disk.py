@@ -15,11 +15,14 @@ import trio
 from totemd.errors import BadPacket
 from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.operation_bytes import decode_operation
+from totemd.files.core.reads.committed import CommittedView
+from totemd.files.core.state import EPOCH_BITS, Stored
 from totemd.files.core.survey import Report
 from totemd.files.store.database import Database, Loaded
 from totemd.files.store.disk_worker import DiskWorker
 from totemd.files.store.journal import Batch, Journal
 from totemd.files.store.readiness import Readiness
+from totemd.files.store.reads.restart import CommitPointFile
 from totemd.files.store.unwritten import Unwritten
 
 T = TypeVar("T")
@@ -56,6 +59,9 @@ class Disk:
         """The error message of the failing disk writes; empty while the disk works."""
         self._database = Database(path)
         self.loaded: Final = _run_at_low_priority(self._database.load, new_copy)
+        self.view: Final = CommittedView(self.loaded.state, self.loaded.overlay)
+        """The committed part of the loaded state. The replica advances it."""
+        self._commit_point = CommitPointFile(path, self.loaded.copy)
         self._worker = DiskWorker()
         try:
             self._journal = Journal(path, self.loaded.copy, self._worker)
@@ -104,6 +110,7 @@ class Disk:
         # A crash can damage only the last record, which was not acknowledged yet. A gap before that means that
         # acknowledged writes were lost. The gap is found again at each start until the replica has caught up.
         state, replayed = loaded.state, Unwritten()
+        self.view.restore(self._commit_point.version)
         try:
             batches = self._journal.batches()
             for batch in batches:
@@ -117,11 +124,16 @@ class Disk:
                     operation = decode_operation(cause.operation)
                     _, changes = state.apply(cause.life, cause.number, cause.time_ns, operation)
                     replayed.add(Store(changes, cause), batch.time_ns, loaded.ctimes)
+                    self.view.applied(changes)
+                    self.view.restore(state.version if loaded.overlay is None else self._commit_point.version)
+                    if self.view.is_current:
+                        loaded.ctimes.committed(changes, is_last=True)
         except (BadPacket, OSError) as error:
             raise self._database.failure(error) from error
         self._version, self._digest = state.version, state.digest()
         if replayed:
             replayed.digest = self._digest
+            self._add_overlay(replayed)
             try:
                 self._database.write(replayed, time.time_ns())
             except OSError:
@@ -165,7 +177,9 @@ class Disk:
         """Flush the journaled changes to the database, then close the journal and the database."""
         # Nothing is lost without this call, but the next start is slower because it must replay the journal.
         self._worker.close()
+        self._commit_point.close()
         if self._journaled:
+            self._add_overlay(self._journaled)
             with suppress(OSError):
                 self._database.write(self._journaled, time.time_ns())
         self._journal.close()
@@ -187,6 +201,8 @@ class Disk:
     def put(self, effect: Store | Promise) -> None:
         """Queue a change of the replica's persistent state for the next disk write, which `begin` starts."""
         if not self._announced:
+            if isinstance(effect, Store) and effect.changes.is_transfer:
+                self._begin_transfer(effect.changes)
             self._next.add(effect, time.time_ns(), self.loaded.ctimes)
             return
         assert self._in_flight is not None
@@ -194,6 +210,29 @@ class Disk:
         self._announced -= 1
         if not self._announced:
             self._in_flight.digest = self.loaded.state.digest()
+
+    def _begin_transfer(self, changes: Stored) -> None:
+        # Once the transfer is committed, the view no longer knows what it has undone in the batches before it.
+        self._add_overlay(self._journaled)
+        if self._in_flight is not None:
+            self._add_overlay(self._in_flight)
+        after, upto = max(changes.undone[0], self.view.version), changes.undone[1]
+        if after < upto:
+            self._next.undone.append((after, upto))
+
+    def _add_overlay(self, batch: Unwritten) -> None:
+        if batch.overlay is None and batch.version is not None:
+            batch.overlay = self.view.overlay_for(batch.version)
+
+    def committed(self, changes: Stored) -> None:
+        """Note that the view has begun to show `changes`."""
+        self.loaded.ctimes.committed(changes, is_last=self.view.is_current)
+
+    def save_commit_point(self) -> None:
+        """Let the next start show what the view shows now, as far as this disk has it."""
+        # A version of a later epoch says nothing about the changes on disk, and must not replace one that does.
+        if self.view.version >> EPOCH_BITS <= self._version >> EPOCH_BITS:
+            self._commit_point.raise_to(self.view.version)
 
     def begin(self) -> None:
         """Start writing all queued changes to disk as one batch. If a write is in progress, they follow when it
@@ -229,6 +268,7 @@ class Disk:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._checkpoint_in_background)
                 nursery.start_soon(self._prune_periodically)
+                nursery.start_soon(self._commit_point.keep_synced)
                 while True:
                     await self._journal_refused.wait()
                     self._journal_refused = trio.Event()
@@ -269,6 +309,7 @@ class Disk:
         self._last_write_s = self._write_ended_at - self._write_began_at
         self._digest = batch.digest
         self._on_written(batch)
+        self.save_commit_point()
         self.begin()
 
     async def _write(self, log: Callable[[str, str], None]) -> None:
@@ -306,6 +347,7 @@ class Disk:
         journaled, self._journaled = self._journaled, Unwritten()
         if not journaled:
             return
+        self._add_overlay(journaled)
         try:
             await trio.to_thread.run_sync(self._database.write, journaled, time.time_ns())
         except BaseException:

@@ -37,7 +37,9 @@ class HistoryRequests(Handler):
     async def old(self, given: Arguments, ident: int) -> Answer:
         """List the older versions of the files at or below the requested path, newest first."""
         path = "/" + "/".join(split(given["path"]))
-        return {"versions": _versions_for_reply(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
+        committed = self._store.view.version
+        found = await self._store.disk.ask(Database.old_versions, path, OLD_MAX)
+        return {"versions": _versions_for_reply([one for one in found if one.version <= committed])}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
         """Handle a request to list the files under `given["path"]` as they were at the time `given["time_ns"]`.
@@ -46,7 +48,9 @@ class HistoryRequests(Handler):
         follows, and `after` is the cursor for requesting that page.
         """
         path = "/" + "/".join(split(given["path"]))
+        committed = self._store.view.version
         found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
+        found = [one for one in found if one.version <= committed]
         versions = _versions_for_reply(found)
         if len(versions) < len(found):
             after = found[len(versions) - 1].path
@@ -56,7 +60,7 @@ class HistoryRequests(Handler):
         """Return the content that a file had at the requested older version."""
         path, version = given["path"], given["version"]
         data = await self._store.disk.ask(Database.old_content, path, version)
-        if data is None:
+        if data is None or version > self._store.view.version:
             raise FileError("not_found", f"version {version} of {printable(path)} is not kept on this node")
         return {"data": data}
 
@@ -67,9 +71,10 @@ class HistoryRequests(Handler):
         """
         if not given["after"]:
             await self._wait_for_database(given["timeout_s"])
+        committed = self._store.view.version
         page = await self._ask(Database.history, given["time_ns"], given["after"], RECORDS_MAX, time.time_ns())
         return {
-            "entries": [_as_map(one) | {"kind": KINDS[one.kind]} for one in page.entries],
+            "entries": [_as_map(one) | {"kind": KINDS[one.kind]} for one in page.entries if one.version <= committed],
             "version": page.version,
             "gaps": [_as_map(gap) for gap in page.gaps],
             "after": page.after,

@@ -4,32 +4,28 @@ Each request runs with its user's permissions and gets one reply. A client may h
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import asdict
 from functools import partial
-from itertools import pairwise
 from typing import Any, Final
 
 import trio
 
 from totemd.client.api_tokens import ApiToken
-from totemd.errors import printable
-from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, check_name, split
+from totemd.files.core.entry import PRIVATE, split
 from totemd.files.core.errors import FileError
-from totemd.files.core.locks import Lock
 from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, INCARNATION_BYTES
 from totemd.files.core.operations import Acquire, Change, Release, RemoveReplica, SetLimits, Withdraw
-from totemd.files.core.rights import READ, SEARCH, Caller, allowed, check, may, reach, targets_of
+from totemd.files.core.rights import Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
-from totemd.files.core.steps import MakeDirectory, SetRights, Step
+from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
 from totemd.files.store import verification
 from totemd.files.store.arguments import (
     CALLER,
     NUMBER,
     STEPS,
-    TARGET,
     TEXT,
     TIMEOUT,
     TIMEOUT_S,
@@ -39,12 +35,13 @@ from totemd.files.store.callers import check_role, follow_token, token_caller
 from totemd.files.store.history_requests import HISTORY_REQUESTS, HistoryRequests
 from totemd.files.store.lock_requests import LOCK_REQUESTS, LockRequests
 from totemd.files.store.outbox import Outbox, Subscription
-from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Later, Request, optional
+from totemd.files.store.reads.requests import READ_REQUESTS, ReadRequests, subtree_scope
+from totemd.files.store.reads.requests import entry_map as entry_map
+from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, optional
 from totemd.files.store.service_guard import guarded
 from totemd.files.store.store import FileStore
 from totemd.files.store.watching import RecentEvents, Watcher, event_map
 from totemd.ipc.native.arguments import (
-    BOOLEAN,
     BYTES,
     Argument,
     Arguments,
@@ -62,13 +59,14 @@ SUBSCRIPTIONS_MAX: Final = 20
 USER_SUBSCRIPTIONS_MAX: Final = 200
 """Maximum number of subscriptions to file change events for all clients of one non-root user together."""
 
-READ_FEATURES: Final[tuple[str, ...]] = ()
+READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions"
+"""What the hello tells clients about the file requests that not all releases have."""
 
 CHANGE: Final = "files_change"
 """The protocol name of the client request that writes, renames or removes files."""
 
 
-class Interface(LockRequests, HistoryRequests):
+class Interface(LockRequests, HistoryRequests, ReadRequests):
     """Answers the file, lock and administration requests of one client connection to totemd-files."""
 
     def __init__(
@@ -90,10 +88,8 @@ class Interface(LockRequests, HistoryRequests):
         super().__init__(store, caller, session, later, share)
         self._outbox = outbox
         self._recent = recent
+        self._has_ended = False
         self._watched: dict[int, Subscription] = {}
-        self._snapshot: list[Entry] = []
-        """The snapshot of all files and directories that the client is fetching page by page, as for a backup."""
-        self._snapshot_index = 0
         self.tasks: trio.Nursery | None = None
         """The trio nursery that runs this client connection's tasks. Cancelling it closes the connection.
 
@@ -108,18 +104,23 @@ class Interface(LockRequests, HistoryRequests):
         for subscription in self._watched.values():
             del self._recent.watchers[subscription]
         self._watched.clear()
+        self._has_ended = True
+        self._store.subtrees.forget((self._caller.user, self._session))
 
     def answer(self, request: "Request", given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
         """Validate and handle a client's request. Return the reply, or an awaitable if the request may have to wait.
 
         Raise FileError or BadRequest if the request is rejected.
         """
+        return request.handle(self, self._check(request, given), ident)
+
+    def _check(self, request: Request, given: Mapping[Any, object]) -> Arguments:
         arguments = check_arguments(request.name, request.arguments, given)
         if self._token is not None:
             check_role(self._token, request.name)
         if request.for_root and not self._caller.is_root:
             raise FileError("access", f"permission denied for the request {request.name}: only root may do this")
-        return request.handle(self, arguments, ident)
+        return arguments
 
     def answer_at_once(
         self,
@@ -130,13 +131,35 @@ class Interface(LockRequests, HistoryRequests):
         resume: Callable[[Callable[[], None]], None],
     ) -> None:
         """Handle a request that needs no task. A read that has to wait is passed to `resume` when it can go on."""
+
+        def answer() -> None:
+            if self._has_ended:
+                return
+            try:
+                value = request.handle(self, arguments, ident)
+            except (FileError, BadRequest) as error:
+                reply(error)
+            else:
+                assert isinstance(value, Mapping)
+                reply(value)
+
+        def ready(failure: FileError | None) -> None:
+            if failure is None:
+                resume(answer)
+            elif not self._has_ended:
+                reply(failure)
+
         try:
-            value = self.answer(request, given, ident)
-        except (FileError, BadRequest) as error:
-            reply(error)
+            arguments = self._check(request, given)
+            timeout_s = arguments["timeout_s"] if arguments.get("consistent") else None
+            if request.scope is not None and (timeout_s is not None or not self._store.view.is_current):
+                scope = request.scope(arguments)
+                if scope is not None and self._store.delay_read(scope, timeout_s, ready):
+                    return
+        except (FileError, BadRequest) as refusal:
+            reply(refusal)
         else:
-            assert isinstance(value, Mapping)
-            reply(value)
+            answer()
 
     async def authenticate(self, given: Arguments, ident: int) -> Answer:
         """Log this connection in with an API token. Permissions then follow the token's role, not the Unix user."""
@@ -152,7 +175,7 @@ class Interface(LockRequests, HistoryRequests):
         self._token, self._caller = token, token_caller(token)
         return asdict(token)
 
-    # Reading
+    # Status
 
     def status(self, given: Arguments, ident: int) -> Answer:
         """Return the status of the file system and its replicas."""
@@ -199,151 +222,6 @@ class Interface(LockRequests, HistoryRequests):
         """
         return self._store.survey()
 
-    def _requested_entry(self, given: Arguments) -> Entry:
-        """Return the file or directory at a request's `path`. If the request has a `name`, return that child of
-        `path`.
-        """
-        tree, name = self._store.state.tree, given.get("name")
-        entry = reach(self._caller, tree, given["path"])
-        if name is None:
-            return entry
-        check_name(name)
-        return reach(self._caller, tree, f"{self._path(entry)}/{name}")
-
-    def _path(self, entry: Entry) -> str:
-        return self._store.state.tree.path_of(entry)
-
-    def _entry_map(self, entry: Entry, path: str) -> Answer:
-        found = entry_map(entry, path)
-        found["ctime_ns"] = self._store.disk.loaded.ctimes.of(entry)
-        return found
-
-    def stat(self, given: Arguments, ident: int) -> Answer:
-        """Return the metadata of the requested file, directory or link."""
-        # While writes are possible, the reply also has the file size limit and the free space. A client that is about
-        # to write then needs no separate request for them.
-        entry, replica = self._requested_entry(given), self._store.replica
-        found = self._entry_map(entry, self._path(entry))
-        if replica is not None and not replica.reason:
-            tree = self._store.state.tree
-            return {**found, "file_bytes": tree.limits.file_bytes, "free_bytes": tree.limits.total_bytes - tree.bytes}
-        return found
-
-    def get(self, given: Arguments, ident: int) -> Answer:
-        """Return the metadata and content of the requested file."""
-        entry = self._requested_entry(given)
-        path = self._path(entry)
-        if entry.kind == DIRECTORY:
-            raise FileError("is_a_directory", f"{path} is a directory")
-        if entry.kind == LINK:
-            raise FileError("invalid", f"{path} is a link to {printable(entry.data.decode())}: use the target's path")
-        check(self._caller, self._store.state.tree, entry, READ)
-        return {**self._entry_map(entry, path), "data": entry.data}
-
-    def list(self, given: Arguments, ident: int) -> Answer:
-        """Return one page of a directory listing, sorted by path.
-
-        If the request sets `whole`, include all subdirectories that the user may read. If the reply's `more` is true,
-        the client passes the page's last path as `after` to get the next page.
-        """
-        tree, entry = self._store.state.tree, self._requested_entry(given)
-        path = self._path(entry)
-        if entry.kind != DIRECTORY:
-            return {"entries": [self._entry_map(entry, path)], "version": self._store.state.version, "more": False}
-        check(self._caller, tree, entry, READ | SEARCH)
-        names = tree.names_of(entry)
-        # Unlike a path, a name stays valid when the directory is renamed between two parts.
-        after = (*names, given["after_name"]) if given["after_name"] else split(given["after"])
-        if after and after[: len(names)] != names:
-            raise BadRequest(
-                f"files_list: the paging argument 'after' is {shown(given['after'])}; it must be a path below {path}"
-            )
-        entries: list[Answer] = []
-        size = 0
-        more = False
-        for found, place in self._walk_directory(entry, path.rstrip("/"), after[len(names) :], whole=given["whole"]):
-            if size > PART_BYTES or len(entries) == PART_ENTRIES:
-                more = True
-                break
-            entries.append(self._entry_map(found, place))
-            size += _map_bytes(found, place)
-        return {"entries": entries, "version": self._store.state.version, "more": more}
-
-    def _walk_directory(
-        self, parent: Entry, path: str, after: tuple[str, ...], *, whole: bool
-    ) -> Iterator[tuple[Entry, str]]:
-        """Yield (entry, path) for the contents of directory `parent`, recursively if `whole` is set.
-
-        `after` is the relative path at which the previous page of the listing ended.
-        """
-        names = [*after, ""]
-        levels = [(path, self._children(parent, names[0]))]
-        for name, following in pairwise(names):
-            directory = self._store.state.tree.find(f"{path}/{name}")
-            if not whole or directory is None or not _may_list(self._caller, directory):
-                break
-            path = f"{path}/{name}"
-            levels.append((path, self._children(directory, following)))
-        while levels:
-            path, entries = levels[-1]
-            entry = next(entries, None)
-            if entry is None:
-                levels.pop()
-                continue
-            place = f"{path}/{entry.name}"
-            yield entry, place
-            if whole and _may_list(self._caller, entry):
-                levels.append((place, self._children(entry, "")))
-
-    def _children(self, directory: Entry, after: str) -> Iterator[Entry]:
-        """Yield a directory's entries sorted by name, starting after the name `after`."""
-        while True:
-            page = self._store.state.tree.some_children(directory, after, PART_ENTRIES + 1)
-            yield from page
-            if len(page) <= PART_ENTRIES:
-                return
-            after = page[-1].name
-
-    def copy(self, given: Arguments, ident: int) -> Answer:
-        """Return the next page of a consistent snapshot of all files. Clients use this to make backups, for example."""
-        # The client first pages through the metadata of all entries. It may then set `contents` to page through the
-        # file contents of the same snapshot. In both passes, it sets `begin` to get the first page.
-        contents = given["contents"]
-        if given["begin"]:
-            self._snapshot_index = 0
-            if not contents:
-                self._snapshot = list(self._store.state.tree.entries())
-        entries: list[Answer] = []
-        size = 0
-        for place in range(self._snapshot_index, len(self._snapshot)):
-            entry = self._snapshot[place]
-            if entries and size + len(entry.data) > PART_BYTES:
-                break
-            self._snapshot_index += 1
-            if not contents:
-                entries.append({**entry_map(entry, entry.name), "parent": entry.parent})
-                size += _map_bytes(entry, entry.name)
-            elif entry.kind == FILE:
-                entries.append({"ident": entry.ident, "data": entry.data})
-                size += len(entry.data) + 50
-        more = self._snapshot_index < len(self._snapshot)
-        if contents and not more:
-            self._snapshot = []
-        return {"entries": entries, "more": more}
-
-    def locks(self, given: Arguments, ident: int) -> Answer:
-        """List the held locks that the caller may see."""
-        state = self._store.state
-        after: str = given["after"]
-        found = sorted(name for name in state.locks.all() if name > after and self._may_use(name))
-        part = found[:PART_ENTRIES]
-        locks = [{"name": name, **self._lock_map(state.locks.all()[name])} for name in part]
-        return {"locks": locks, "more": len(part) < len(found)}
-
-    def _lock_map(self, lock: Lock) -> dict[str, object]:
-        nodeid = 0 if self._store.replica is None else self._store.replica.nodeid_of(lock.holder.life)
-        return {"token": lock.token, "lease_ms": lock.lease_ms, "nodeid": nodeid, "waiting": len(lock.waiters)}
-
     # Changing
 
     async def change(self, given: Arguments, ident: int) -> Answer:
@@ -388,6 +266,9 @@ class Interface(LockRequests, HistoryRequests):
             raise FileError("access", "only root can change files on behalf of another user")
         steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
         steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
+        for step in steps:
+            if isinstance(step, Put) and step.lock and not self._may_use(step.lock):
+                raise FileError("access", f"{caller.user} may bind files only to locks that begin with {caller.user}/")
         if self._token is not None:
             steps = tuple(guarded(self._store.state.tree, step) for step in steps)
         if self._store.replica is not None and not self._store.replica.behind:
@@ -477,18 +358,21 @@ class Interface(LockRequests, HistoryRequests):
                 f"the limit is {USER_SUBSCRIPTIONS_MAX}",
             )
         path = split(given["path"])
-        state = self._store.state
-        subscription = Subscription(ident, lambda: event_map(state.version, "all", path))
+        view = self._store.view
+        subscription = Subscription(ident, lambda: event_map(view.version, "all", path))
         watcher = Watcher(self._caller, path, self._outbox, subscription)
+        watcher.follow_links(view.tree)
         if given["since"] is not None:
             missed = self._recent.since(given["since"])
             if missed is None:
-                watcher.start_anew(state.version)
+                watcher.start_anew(view.version)
+            else:
+                watcher.seen = given["since"]
             for known in missed or ():
                 watcher.tell(known)
         self._watched[ident] = subscription
         self._recent.watchers[subscription] = watcher
-        return {"version": state.version}
+        return {"version": max(view.version, watcher.seen)}
 
     def untrack(self, given: Arguments, ident: int) -> Answer:
         """Cancel one of the client's subscriptions to file change events."""
@@ -602,32 +486,22 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
 
-_PATH: Final = Argument("path", TARGET)
-_NAME: Final = optional("name", TEXT)
-
 REQUESTS: Final = {
     request.name: request
     for request in (
         Request("authenticate", (Argument("secret", TEXT),), Interface.authenticate, waits=True),
         Request("files_status", (), Interface.status),
         Request("files_survey", (), Interface.survey),
-        Request("files_stat", (_PATH, _NAME), Interface.stat),
-        Request("files_get", (_PATH, _NAME), Interface.get),
-        Request(
-            "files_list",
-            (_PATH, optional("whole", BOOLEAN, False), AFTER, optional("after_name", TEXT)),
-            Interface.list,
-        ),
-        Request(
-            "files_copy",
-            (optional("begin", BOOLEAN, False), optional("contents", BOOLEAN, False)),
-            Interface.copy,
-            for_root=True,
-        ),
+        *READ_REQUESTS,
         Request(CHANGE, (STEPS, TIMEOUT, CALLER), Interface.change, waits=True),
         Request("files_barrier", (TIMEOUT,), Interface.barrier, waits=True),
         Request("files_outcome", (Argument("name", TEXT), TIMEOUT), Interface.outcome, waits=True),
-        Request("files_watch", (optional("path", TEXT, "/"), optional("since", NUMBER)), Interface.watch),
+        Request(
+            "files_watch",
+            (optional("path", TEXT, "/"), optional("since", NUMBER)),
+            Interface.watch,
+            scope=subtree_scope,
+        ),
         Request("untrack", (Argument("id", NUMBER),), Interface.untrack),
         *HISTORY_REQUESTS,
         Request(
@@ -651,7 +525,6 @@ REQUESTS: Final = {
         Request("files_forget", (Argument("nodeid", NUMBER), TIMEOUT), Interface.forget, waits=True, for_root=True),
         Request("files_go_on", (TIMEOUT,), Interface.go_on, waits=True, for_root=True),
         *LOCK_REQUESTS,
-        Request("lock_list", (AFTER,), Interface.locks),
     )
 }
 
@@ -662,28 +535,3 @@ def find_request(name: object) -> Request:
     if request is None:
         raise BadRequest(f"unknown request {shown(name)}{suggestion(name, REQUESTS)}")
     return request
-
-
-def entry_map(entry: Entry, path: str) -> dict[str, object]:
-    """Return the metadata of a file, directory or link as the map that is sent to clients."""
-    return {
-        "path": path,
-        "ident": entry.ident,
-        "kind": KINDS[entry.kind],
-        "version": entry.version,
-        "mtime_ns": entry.mtime_ns,
-        "mode": entry.mode,
-        "owner": entry.owner,
-        "group": entry.group,
-        "size": len(entry.data),
-        "to": entry.data.decode() if entry.kind == LINK else None,
-    }
-
-
-def _map_bytes(entry: Entry, path: str) -> int:
-    """Return an upper bound for the bytes that one file's metadata takes in a reply to a client."""
-    return 4 * (len(path) + len(entry.owner) + len(entry.group)) + 200 + (len(entry.data) if entry.kind == LINK else 0)
-
-
-def _may_list(caller: Caller, entry: Entry) -> bool:
-    return entry.kind == DIRECTORY and may(caller, entry, READ | SEARCH)

@@ -10,9 +10,10 @@ from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import Acquire, Change, Operation, Release
+from totemd.files.core.reads.committed import Scope
 from totemd.files.core.rights import Caller, targets_of
 from totemd.files.core.state import Outcome
-from totemd.files.core.steps import Put, Remove, Rename, SetRights
+from totemd.files.core.steps import CheckLock, CheckVersion, Put, Remove, Rename, SetRights
 from totemd.files.store.arguments import (
     TEXT,
 )
@@ -47,6 +48,8 @@ class Request:
     order.
     """
     for_root: bool = False
+    scope: Callable[[Arguments], Scope | None] | None = None
+    """For a read, returns what it depends on; None if it continues an earlier read."""
 
 
 def optional(name: str, kind: Any, default: object = None) -> Argument:
@@ -68,6 +71,7 @@ def _describe(operation: Operation) -> str:
     if isinstance(operation, Acquire | Release):
         return f"{'request' if isinstance(operation, Acquire) else 'release'} lock {operation.name}"
     steps = operation.steps if isinstance(operation, Change) else ()
+    steps = tuple(step for step in steps if not isinstance(step, CheckVersion | CheckLock))
     return ", ".join(
         f"{_VERBS.get(type(step), 'create')} {' to '.join(map(_public_path, targets_of(step)))}" for step in steps
     )
@@ -93,6 +97,10 @@ class Handler:
         self._limiter = limiter
         self._token: ApiToken | None = None
         """The API token with which the client has authenticated."""
+
+    def _may_use(self, name: str) -> bool:
+        """Return whether the client may use the lock `name`."""
+        return self._caller.is_root or self._token is not None or name.startswith(f"{self._caller.user}/")
 
     async def _commit(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
         """Send a client's file or lock operation to all replicas, and wait until a majority has it on disk.

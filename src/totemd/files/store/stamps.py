@@ -3,7 +3,7 @@
 The memory holds a global 64-bit change counter, followed by an array of slots. Each file's id maps to one slot. When a
 file changes, totemd-files increments the counter and copies it to the file's slot, before it acknowledges the change. A
 file's cached metadata is therefore current as long as its slot has not increased, and the mount need not send a
-request.
+request. While a change is not committed yet, its slot is higher than any count, so that the mount asks the store.
 """
 
 import mmap
@@ -25,6 +25,7 @@ SLOTS: Final = 65521
 """The number of shared-memory counters that tell the FUSE mount which files have changed."""
 
 _BYTES: Final = 8 * (1 + SLOTS)
+_UNCOMMITTED: Final = 2**64 - 1
 
 
 class StampWriter:
@@ -34,6 +35,8 @@ class StampWriter:
     """
 
     def __init__(self, directory: Path) -> None:
+        self._uncommitted: dict[int, int] = {}
+        """The version of the last uncommitted change, by slot."""
         path = directory / FILE_NAME
         try:
             path.unlink(missing_ok=True)
@@ -54,6 +57,19 @@ class StampWriter:
         for ident in idents:
             words[1 + ident % SLOTS] = count
         words[0] = count
+
+    def applied(self, idents: Iterable[int], version: int) -> None:
+        """Keep these entries out of the mount's cache until `version` is committed."""
+        for ident in idents:
+            self._uncommitted[ident % SLOTS] = version
+            self._words[1 + ident % SLOTS] = _UNCOMMITTED
+
+    def committed(self, idents: Iterable[int], version: int) -> None:
+        """Let the mount cache these entries again, unless their slots have later changes."""
+        slots = [slot for slot in {ident % SLOTS for ident in idents} if self._uncommitted.get(slot, 0) <= version]
+        for slot in slots:
+            self._uncommitted.pop(slot, None)
+        self.changed(slots)
 
 
 class StampReader:

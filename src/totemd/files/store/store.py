@@ -21,9 +21,11 @@ from totemd.errors import BadPacket
 from totemd.files.core.effects import (
     Announce,
     Answer,
+    Committed,
     Effect,
     LogMessage,
     Promise,
+    ReadReady,
     SaveConflictCopies,
     Send,
     SendUnicast,
@@ -33,9 +35,10 @@ from totemd.files.core.effects import (
 from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.extensions import TIMEOUT_S, Extensions
 from totemd.files.core.fragments import has_more_fragments
-from totemd.files.core.messages import INCARNATION_BYTES, NODE_NAME_MAX
+from totemd.files.core.messages import FEATURE_COMMITS, INCARNATION_BYTES, NODE_NAME_MAX
 from totemd.files.core.notes import Notes
-from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation
+from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation, Withdraw
+from totemd.files.core.reads.committed import Scope
 from totemd.files.core.replica import UNICAST_ACK_S, Identity, Replica
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import Outcome, State, Stored
@@ -46,6 +49,7 @@ from totemd.files.store.disk import Disk
 from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.presence import Presence
 from totemd.files.store.readiness import Readiness
+from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
@@ -70,12 +74,17 @@ class FileStore:
         """The epoll loop that runs callbacks when a socket is ready or a disk write has finished."""
         self.disk = disk
         self.state: State = disk.loaded.state
+        self.view: Final = disk.view
+        """The committed part of `state`. Clients may see nothing else."""
+        self.subtrees = Subtrees()
         self.sealed = False
         """Whether the ring is encrypted, not just authenticated. Writes to the root-only directory /private require
         this.
         """
         self.followers: list[Follower] = []
         """The callbacks that are called with each change applied to this node's replica."""
+        self.commit_followers: list[Follower] = []
+        """The callbacks that are called with each change when `view` begins to show it."""
         self.refused = 0
         """The number of malformed messages received from other replicas."""
         self.nodes: dict[int, str] = {}
@@ -109,6 +118,7 @@ class FileStore:
         """
         self._waiting: dict[int, Callable[[Outcome], None]] = {}
         """The callbacks that await the results of submitted operations, by the operation's sequence number."""
+        self._waiting_reads: dict[int, Callable[[FileError | None], None]] = {}
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
         # Renewing locks locally requires a quorum lease, which nodes with a majority of the votes must keep granting.
@@ -167,6 +177,26 @@ class FileStore:
         self._schedule()
         return number
 
+    def delay_read(self, scope: Scope, timeout_s: float | None, ready: Callable[[FileError | None], None]) -> bool:
+        """Return False if a read can be answered from `view` now. Otherwise call `ready` later, with its error if any.
+
+        With `timeout_s` the read is consistent, and may raise FileError.
+        """
+        replica = self.replica
+        if timeout_s is not None and (replica is None or not replica.features & FEATURE_COMMITS):
+            # Older stores answer no polls.
+            def written(outcome: Outcome) -> None:
+                code = "no_quorum" if outcome.code == "no_quorum" or (replica and replica.reason) else "busy"
+                ready(FileError(code, "a majority of the replicas did not confirm the read") if outcome.code else None)
+
+            self.begin(Withdraw(0, "barrier"), timeout_s, written)
+            return True
+        number = 0 if replica is None else replica.read(scope, self._clock(), timeout_s)
+        if number:
+            self._waiting_reads[number] = ready
+            self._schedule()
+        return number != 0
+
     def check(self, number: int, outcome: Outcome) -> None:
         """Raise FileError if the file or lock operation `number` was rejected, or if its result is still unknown."""
         if outcome.code == "open":
@@ -217,7 +247,14 @@ class FileStore:
         elif isinstance(effect, Store | Promise):
             self.disk.put(effect)
             if isinstance(effect, Store):
-                self._notify_followers(effect.changes)
+                self._notify(self.followers, effect.changes)
+        elif isinstance(effect, Committed):
+            self.disk.committed(effect.changes)
+            if self.replica is not None and effect.changes.version == self.replica.committed:
+                self.disk.save_commit_point()
+            self._notify(self.commit_followers, effect.changes)
+        elif isinstance(effect, ReadReady):
+            self._waiting_reads.pop(effect.number)(FileError(effect.code, effect.text) if effect.code else None)
         elif isinstance(effect, Answer):
             answer = self._waiting.pop(effect.number, None)
             if answer is not None:
@@ -234,8 +271,8 @@ class FileStore:
     def _post(self, data: bytes, only: int = 0) -> bool:
         return self._daemon is not None and self._daemon.post(data, only, more=has_more_fragments(data))
 
-    def _notify_followers(self, changes: Stored) -> None:
-        for follower in list(self.followers):
+    def _notify(self, followers: list[Follower], changes: Stored) -> None:
+        for follower in list(followers):
             try:
                 follower(changes)
             except Exception:
@@ -397,6 +434,7 @@ class FileStore:
             randbytes=os.urandom,
             wall_ns=time.time_ns,
             now=self._clock(),
+            committed_view=self.view,
         )
         replica.founds = self._initializes
         replica.marks.merge(self._marks_file.saved)

@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.entry import Entry
+from totemd.files.core.reads.committed import Overlay
 from totemd.files.store.change_times import ChangeTimes
 from totemd.record import record
 
@@ -54,8 +55,11 @@ class Unwritten:
         "dropped",
         "entries",
         "items",
+        "overlay",
         "promise",
         "replaced_bytes",
+        "undone",
+        "unkept_bytes",
         "version",
     )
 
@@ -87,6 +91,12 @@ class Unwritten:
         the state was copied from another replica.
         """
         self.causes_bytes = 0
+        self.overlay: Overlay | None = None
+        """Leads from the state after this batch back to a committed one."""
+        self.undone: list[tuple[int, int]] = []
+        """The ranges of versions that were discarded without having been shown, as (exclusive, inclusive)."""
+        self.unkept_bytes = 0
+        """The size of the replaced contents of leased files, which the history does not keep."""
 
     def __bool__(self) -> bool:
         return self.promise is not None or self.version is not None
@@ -103,10 +113,17 @@ class Unwritten:
         # The operations that waited for a state transfer follow it at once.
         self._is_late = self._is_late or changes.is_transfer
         if changes.previous:
-            cost = OLD_COST_BYTES * len(changes.previous)
-            for _, entry in changes.replaced:
+            replaced, previous = changes.replaced, changes.previous
+            if changes.leased:
+                # A restore would bring such a file back without its lease.
+                self.unkept_bytes += sum(len(one.data) + OLD_COST_BYTES for _, one in replaced)
+                replaced = tuple((path, one) for path, one in replaced if one.ident not in changes.leased)
+                previous = tuple((ident, one) for ident, one in previous if ident not in changes.leased)
+            cost = OLD_COST_BYTES * len(previous)
+            for _, entry in replaced:
                 cost += len(entry.data)
-            self._keep(Applied(now_ns, changes.version, changes.replaced, changes.previous, self._is_late, cost))
+            if previous:
+                self._keep(Applied(now_ns, changes.version, replaced, previous, self._is_late, cost))
             if ctimes is not None:
                 # The writer's time is the same on all replicas, and after a replay of the journal.
                 ctimes.advance(changes, now_ns if cause is None else cause.time_ns, self.ctimes)
@@ -121,7 +138,9 @@ class Unwritten:
         """Merge `later`, a newer batch of file changes that await writing to disk, into this batch."""
         self.promise = later.promise or self.promise
         if later.version is not None:
-            self.version = later.version
+            self.version, self.overlay = later.version, later.overlay
+        self.undone += later.undone
+        self.unkept_bytes += later.unkept_bytes
         self.digest = later.digest or self.digest
         self.entries.update(later.entries)
         self.ctimes.update(later.ctimes)

@@ -2,11 +2,13 @@
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path
+from posixpath import normpath
 from typing import Final
 
+from totemd.files.core.entry import LINK
 from totemd.files.core.rights import READ, SEARCH, Caller, may
 from totemd.files.core.state import Event, Stored
-from totemd.files.core.tree import Rights
+from totemd.files.core.tree import Rights, TreeQueries
 from totemd.files.store.outbox import Outbox, Subscription
 from totemd.files.store.stamps import StampWriter
 from totemd.files.store.store import FileStore
@@ -25,6 +27,9 @@ NOTIFICATIONS_MAX: Final = 50_000
 The number is estimated as the transaction's change events times the number of watchers. Above the limit, each watcher
 is just told to reread its files.
 """
+
+LINKS_MAX: Final = 40
+"""Maximum number of symbolic links in a watched path, as in Linux."""
 
 Names = tuple[str, ...]
 
@@ -54,12 +59,18 @@ class Watcher:
     def __init__(self, caller: Caller, path: Names, outbox: Outbox, subscription: Subscription) -> None:
         self.caller: Final = caller
         self._path = path
+        self._target: Names | None = None
+        """Where the watched path leads, if it has symbolic links."""
         self._outbox = outbox
         self._subscription = subscription
+        self.seen = 0
+        """The version up to which the client knows the changes. It may have it from a node that is ahead."""
 
     def tell(self, known: RecordedEvent) -> None:
         """Send a file change event to the client if it affects the watched path and the client's user may see it."""
         event, place, to = known.event, known.place, known.to
+        if event.version <= self.seen:
+            return
         if to is not None and self._is_visible(place) and self._is_visible(to):
             self._send(event.version, event.what, place.names, to.names)
         elif to is not None:
@@ -71,11 +82,23 @@ class Watcher:
         elif event.what == "rights" and not self.caller.is_root:
             # The change may have granted or revoked access to the watched path.
             self._send_if_visible(place, event.version, "all")
+        target = self._target
+        if target is not None and (self._is_near(place, target) or (to is not None and self._is_near(to, target))):
+            self.start_anew(event.version)
+
+    def follow_links(self, tree: TreeQueries) -> bool:
+        """Resolve the symbolic links in the watched path again. Return whether it now leads elsewhere."""
+        before, self._target = self._target, _resolve(self.caller, tree, self._path)
+        return self._target != before
+
+    def _is_near(self, place: EventPath, target: Names) -> bool:
+        shared = min(len(place.names), len(target))
+        return place.names[:shared] == target[:shared] and self._has_permission(place, len(target))
 
     def _send_if_visible(self, place: EventPath, version: int, what: str) -> None:
         """Notify the client of a change at the path `place`, if it affects the watched path and the user may see it."""
         # A change affects the watched path if it is at that path, below it, or at one of its parent directories.
-        if self._is_visible(place) or (self._is_ancestor(place) and self._has_permission(place)):
+        if self._is_visible(place) or (self._is_ancestor(place) and self._has_permission(place, len(self._path))):
             self._send(version, what, max(place.names, self._path, key=len))
 
     def start_anew(self, version: int) -> None:
@@ -84,9 +107,9 @@ class Watcher:
 
     def _is_visible(self, place: EventPath) -> bool:
         """Return whether the changed path `place` is at or below the watched path, and the client's user may see it."""
-        return place.names[: len(self._path)] == self._path and self._has_permission(place)
+        return place.names[: len(self._path)] == self._path and self._has_permission(place, len(self._path))
 
-    def _has_permission(self, place: EventPath) -> bool:
+    def _has_permission(self, place: EventPath, watched_depth: int) -> bool:
         """Return whether the watching user has permission to learn of a change at the path `place`.
 
         The user needs search (x) permission on every directory that leads to `place`. Those at or below the watched
@@ -95,7 +118,7 @@ class Watcher:
         if self.caller.is_root:
             return True
         return place.above is not None and all(
-            may(self.caller, rights, SEARCH if depth < len(self._path) else READ | SEARCH)
+            may(self.caller, rights, SEARCH if depth < watched_depth else READ | SEARCH)
             for depth, rights in enumerate(place.above)
         )
 
@@ -106,6 +129,22 @@ class Watcher:
     def _send(self, version: int, what: str, path: Names, to: Names | None = None) -> None:
         data = event_map(version, what, path, to)
         self._outbox.tell(self._subscription, data, sum(map(len, path)) + sum(map(len, to or ())))
+
+
+def _resolve(caller: Caller, tree: TreeQueries, path: Names) -> Names | None:
+    """Return `path` without symbolic links. Return None if it has none, or the caller cannot follow them."""
+    for links in range(LINKS_MAX + 1):
+        for depth, directory in enumerate(tree.way(path)):
+            if not may(caller, directory, SEARCH):
+                return None
+            entry = tree.get(tree.child(directory.ident, path[depth]))
+            if entry is not None and entry.kind == LINK:
+                target = normpath("/".join(("", *path[:depth], entry.data.decode(), *path[depth + 1 :])))
+                path = tuple(name for name in target.split("/") if name)
+                break
+        else:
+            return path if links else None
+    return None
 
 
 def event_map(version: int, what: str, path: Names, to: Names | None = None) -> Mapping[str, object]:
@@ -123,15 +162,16 @@ class RecentEvents:
 
     def __init__(self, store: FileStore) -> None:
         self._events: list[RecordedEvent] = []
-        self._first = store.state.version
+        self._first = store.view.version
         """The file system version after which all file change events are still in memory.
 
         A reconnecting client names the last version that it saw. If that is older, it cannot get all the events it
         missed.
         """
         self._state = store.state
+        self._view = store.view
         self.watchers: dict[Subscription, Watcher] = {}
-        store.followers.append(self._follow)
+        store.commit_followers.append(self._follow)
 
     def _follow(self, changes: Stored) -> None:
         new = [
@@ -150,13 +190,17 @@ class RecentEvents:
             for known in new:
                 for watcher in self.watchers.values():
                     watcher.tell(known)
+        if is_transfer or any(event.what not in ("put", "directory") for event in changes.events):
+            for watcher in self.watchers.values():
+                if watcher.follow_links(self._view.tree) and not is_transfer:
+                    watcher.start_anew(changes.version)
         if len(self._events) > 2 * EVENTS_MAX:
             self._first = self._events[EVENTS_MAX - 1].event.version
             del self._events[:EVENTS_MAX]
 
     def _place(self, path: str) -> EventPath:
         names = tuple(name for name in path.split("/") if name)
-        above = tuple(Rights(one.mode, one.owner, one.group) for one in self._state.tree.way(names))
+        above = tuple(Rights(one.mode, one.owner, one.group) for one in self._view.tree.way(names))
         return EventPath(names, above if len(above) == len(names) else None)
 
     def since(self, version: int) -> Iterable[RecordedEvent] | None:
@@ -169,4 +213,6 @@ class RecentEvents:
 def follow_with_stamps(store: FileStore, directory: Path) -> None:
     """Keep the mount's change counters in `directory` current."""
     stamps = StampWriter(directory)
-    store.followers.append(lambda changes: stamps.changed(changes.entries))
+    stamps.applied(store.view.tree.overlay, store.state.version)
+    store.followers.append(lambda changes: stamps.applied([ident for ident, _ in changes.previous], changes.version))
+    store.commit_followers.append(lambda changes: stamps.committed(changes.entries, changes.version))

@@ -1,0 +1,1 @@
+"""What clients read: the committed state, and how long a read waits for it."""

@@ -1,0 +1,1 @@
+"""Serves reads from the committed state, and keeps that state across a restart."""

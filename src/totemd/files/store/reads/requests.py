@@ -1,0 +1,266 @@
+"""Handles the requests that read files and list locks. They see only the committed state."""
+
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import Final
+
+from totemd.errors import printable
+from totemd.files.core.entry import DIRECTORY, FILE, LINK, ROOT, Entry, check_name, split
+from totemd.files.core.errors import FileError
+from totemd.files.core.locks import Lock
+from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope
+from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
+from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
+from totemd.files.store.reads.subtrees import subtree_rows
+from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Handler, Request, optional
+from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, shown
+
+
+class ReadRequests(Handler):
+    """Answers one client's reads."""
+
+    _snapshot: tuple[tuple[Entry, int], ...] = ()
+    """The entries that the client is fetching page by page for a backup, with their leases."""
+    _snapshot_index = 0
+
+    def _requested_entry(self, given: Arguments) -> Entry:
+        """Return the file or directory at a request's `path`. If the request has a `name`, return that child of
+        `path`.
+        """
+        tree, name = self._store.view.tree, given.get("name")
+        entry = reach(self._caller, tree, given["path"])
+        if name is None:
+            return entry
+        check_name(name)
+        return reach(self._caller, tree, f"{self._path(entry)}/{name}")
+
+    def _path(self, entry: Entry) -> str:
+        return self._store.view.tree.path_of(entry)
+
+    def _entry_map(self, entry: Entry, path: str) -> Answer:
+        found = entry_map(entry, path, self._store.view.lease_of(entry))
+        found["ctime_ns"] = self._store.disk.loaded.ctimes.of(entry)
+        return found
+
+    def stat(self, given: Arguments, ident: int) -> Answer:
+        """Return the metadata of the requested file, directory or link."""
+        # While writes are possible, the reply also has the file size limit and the free space. A client that is about
+        # to write then needs no separate request for them.
+        entry, replica = self._requested_entry(given), self._store.replica
+        found = self._entry_map(entry, self._path(entry))
+        if replica is not None and not replica.reason:
+            tree = self._store.state.tree
+            return {**found, "file_bytes": tree.limits.file_bytes, "free_bytes": tree.limits.total_bytes - tree.bytes}
+        return found
+
+    def get(self, given: Arguments, ident: int) -> Answer:
+        """Return the metadata and content of the requested file."""
+        entry = self._requested_entry(given)
+        path = self._path(entry)
+        if entry.kind == DIRECTORY:
+            raise FileError("is_a_directory", f"{path} is a directory")
+        if entry.kind == LINK:
+            raise _link_error(entry, path)
+        check(self._caller, self._store.view.tree, entry, READ)
+        return {**self._entry_map(entry, path), "data": entry.data}
+
+    def list(self, given: Arguments, ident: int) -> Answer:
+        """Return one page of a directory listing, sorted by path.
+
+        If the request sets `whole`, include all subdirectories that the user may read. If the reply's `more` is true,
+        the client passes the page's last path as `after` to get the next page.
+        """
+        tree, entry = self._store.view.tree, self._requested_entry(given)
+        path = self._path(entry)
+        if entry.kind != DIRECTORY:
+            return {"entries": [self._entry_map(entry, path)], "version": self._store.view.version, "more": False}
+        check(self._caller, tree, entry, READ | SEARCH)
+        names = tree.names_of(entry)
+        # Unlike a path, a name stays valid when the directory is renamed between two parts.
+        after = (*names, given["after_name"]) if given["after_name"] else split(given["after"])
+        if after and after[: len(names)] != names:
+            raise BadRequest(
+                f"files_list: the paging argument 'after' is {shown(given['after'])}; it must be a path below {path}"
+            )
+        entries: list[Answer] = []
+        size = 0
+        more = False
+        for found, place in self._walk_directory(entry, path.rstrip("/"), after[len(names) :], whole=given["whole"]):
+            if size > PART_BYTES or len(entries) == PART_ENTRIES:
+                more = True
+                break
+            entries.append(self._entry_map(found, place))
+            size += _map_bytes(found, place)
+        return {"entries": entries, "version": self._store.view.version, "more": more}
+
+    def _walk_directory(
+        self, parent: Entry, path: str, after: tuple[str, ...], *, whole: bool
+    ) -> Iterator[tuple[Entry, str]]:
+        """Yield (entry, path) for the contents of directory `parent`, recursively if `whole` is set.
+
+        `after` is the relative path at which the previous page of the listing ended.
+        """
+        names = [*after, ""]
+        levels = [(path, self._children(parent, names[0]))]
+        for name, following in pairwise(names):
+            directory = self._store.view.tree.find(f"{path}/{name}")
+            if not whole or directory is None or not _may_list(self._caller, directory):
+                break
+            path = f"{path}/{name}"
+            levels.append((path, self._children(directory, following)))
+        while levels:
+            path, entries = levels[-1]
+            entry = next(entries, None)
+            if entry is None:
+                levels.pop()
+                continue
+            place = f"{path}/{entry.name}"
+            yield entry, place
+            if whole and _may_list(self._caller, entry):
+                levels.append((place, self._children(entry, "")))
+
+    def _children(self, directory: Entry, after: str) -> Iterator[Entry]:
+        """Yield a directory's entries sorted by name, starting after the name `after`."""
+        while True:
+            page = self._store.view.tree.some_children(directory, after, PART_ENTRIES + 1)
+            yield from page
+            if len(page) <= PART_ENTRIES:
+                return
+            after = page[-1].name
+
+    def read(self, given: Arguments, ident: int) -> Answer:
+        """Return one page of a subtree with its contents. All pages show it as it was at the first."""
+        subtrees, owner = self._store.subtrees, (self._caller.user, self._session)
+        if given["cursor"]:
+            return subtrees.next_page(owner, given["cursor"])
+        view, ctimes, caller = self._store.view, self._store.disk.loaded.ctimes, self._caller
+        top = self._requested_entry(given)
+        path = self._path(top)
+        if top.kind == LINK:
+            raise _link_error(top, path)
+        check(caller, view.tree, top, READ | SEARCH if top.kind == DIRECTORY else READ)
+        rows = subtree_rows(view, ctimes, caller, top, path)
+        return subtrees.first_page(owner, view.version, rows, is_limited=not caller.is_root)
+
+    def copy(self, given: Arguments, ident: int) -> Answer:
+        """Return the next page of a consistent snapshot of all files. Clients use this to make backups, for example."""
+        # The client first pages through the metadata of all entries. It may then set `contents` to page through the
+        # file contents of the same snapshot. In both passes, it sets `begin` to get the first page.
+        contents = given["contents"]
+        if given["begin"]:
+            self._snapshot_index = 0
+            if not contents:
+                view = self._store.view
+                self._snapshot = tuple((entry, view.lease_of(entry)) for entry in view.tree.entries())
+        entries: list[Answer] = []
+        size = 0
+        for place in range(self._snapshot_index, len(self._snapshot)):
+            entry, lease = self._snapshot[place]
+            if entries and size + len(entry.data) > PART_BYTES:
+                break
+            self._snapshot_index += 1
+            if not contents:
+                entries.append({**entry_map(entry, entry.name, lease), "parent": entry.parent})
+                size += _map_bytes(entry, entry.name)
+            elif entry.kind == FILE:
+                entries.append({"ident": entry.ident, "data": entry.data})
+                size += len(entry.data) + 50
+        more = self._snapshot_index < len(self._snapshot)
+        if contents and not more:
+            self._snapshot = ()
+        return {"entries": entries, "more": more}
+
+    def locks(self, given: Arguments, ident: int) -> Answer:
+        """List the held locks that the caller may see."""
+        held = self._store.view.locks()
+        after: str = given["after"]
+        found = sorted(name for name in held if name > after and self._may_use(name))
+        part = found[:PART_ENTRIES]
+        locks = [{"name": name, **self._lock_map(held[name])} for name in part]
+        return {"locks": locks, "more": len(part) < len(found)}
+
+    def _lock_map(self, lock: Lock) -> dict[str, object]:
+        nodeid = 0 if self._store.replica is None else self._store.replica.nodeid_of(lock.holder.life)
+        return {"token": lock.token, "lease_ms": lock.lease_ms, "nodeid": nodeid, "waiting": len(lock.waiters)}
+
+
+def _scope(given: Arguments, depth: int) -> Scope:
+    target, name = given["path"], given.get("name")
+    names = (*(() if isinstance(target, int) else split(target)), *(() if name is None else (name,)))
+    return Scope(target if isinstance(target, int) else ROOT, "".join(f"/{one}" for one in names), depth)
+
+
+def subtree_scope(given: Arguments) -> Scope | None:
+    """Return the scope of a request that reads everything below its path."""
+    return None if given.get("cursor") else _scope(given, ANY_DEPTH)
+
+
+# Creating or removing an entry changes its directory, so each scope reaches one level further than its request.
+def _entry_scope(given: Arguments) -> Scope:
+    return _scope(given, 1)
+
+
+def _list_scope(given: Arguments) -> Scope:
+    return _scope(given, ANY_DEPTH if given["whole"] else 2)
+
+
+def _copy_scope(given: Arguments) -> Scope | None:
+    return Scope(ROOT, "", ANY_DEPTH) if given["begin"] and not given["contents"] else None
+
+
+_PATH: Final = Argument("path", TARGET)
+_NAME: Final = optional("name", TEXT)
+_CONSISTENT: Final = optional("consistent", BOOLEAN, False), TIMEOUT
+
+READ_REQUESTS: Final = (
+    Request("files_stat", (_PATH, _NAME, *_CONSISTENT), ReadRequests.stat, scope=_entry_scope),
+    Request("files_get", (_PATH, _NAME, *_CONSISTENT), ReadRequests.get, scope=_entry_scope),
+    Request(
+        "files_list",
+        (_PATH, optional("whole", BOOLEAN, False), AFTER, optional("after_name", TEXT), *_CONSISTENT),
+        ReadRequests.list,
+        scope=_list_scope,
+    ),
+    Request("files_read", (_PATH, optional("cursor", NUMBER, 0), *_CONSISTENT), ReadRequests.read, scope=subtree_scope),
+    Request(
+        "files_copy",
+        (optional("begin", BOOLEAN, False), optional("contents", BOOLEAN, False)),
+        ReadRequests.copy,
+        for_root=True,
+        scope=_copy_scope,
+    ),
+    Request("lock_list", (AFTER, *_CONSISTENT), ReadRequests.locks, scope=lambda given: LOCKS),
+)
+
+
+def _link_error(entry: Entry, path: str) -> FileError:
+    """Return the error for a request that would have to follow a symbolic link."""
+    return FileError("invalid", f"{path} is a link to {printable(entry.data.decode())}: use the target's path")
+
+
+def entry_map(entry: Entry, path: str, lease: int = 0) -> dict[str, object]:
+    """Return the metadata of a file, directory or link as the map that is sent to clients."""
+    found: dict[str, object] = {
+        "path": path,
+        "ident": entry.ident,
+        "kind": KINDS[entry.kind],
+        "version": entry.version,
+        "mtime_ns": entry.mtime_ns,
+        "mode": entry.mode,
+        "owner": entry.owner,
+        "group": entry.group,
+        "size": len(entry.data),
+        "to": entry.data.decode() if entry.kind == LINK else None,
+    }
+    if lease:
+        found["lease"] = lease
+    return found
+
+
+def _map_bytes(entry: Entry, path: str) -> int:
+    """Return an upper bound for the bytes that one file's metadata takes in a reply to a client."""
+    return 4 * (len(path) + len(entry.owner) + len(entry.group)) + 200 + (len(entry.data) if entry.kind == LINK else 0)
+
+
+def _may_list(caller: Caller, entry: Entry) -> bool:
+    return entry.kind == DIRECTORY and may(caller, entry, READ | SEARCH)

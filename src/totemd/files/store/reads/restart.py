@@ -1,0 +1,123 @@
+"""Lets a store that restarts hide the changes on its disk that it does not know to be committed ([FIL-26]).
+
+Each database write includes the overlay that leads back to a committed version. A small file beside the database
+follows the commit point from there. If that file is outdated or lost, reads lag behind until the next round.
+"""
+
+import os
+import sqlite3
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from struct import Struct
+from typing import Final
+from zlib import crc32
+
+import trio
+
+from totemd.files.core.entry import Entry, entry_from
+from totemd.files.core.reads.committed import Overlay
+
+SYNC_EVERY_S: Final = 2.0
+
+# An entry that did not exist has only its ident.
+_TABLES: Final = (
+    """CREATE TABLE IF NOT EXISTS overlay_entries (
+    ident INTEGER PRIMARY KEY, parent INTEGER, name TEXT, kind INTEGER, version INTEGER, mtime_ns INTEGER,
+    mode INTEGER, owner TEXT, grp TEXT, content BLOB)""",
+    "CREATE TABLE IF NOT EXISTS overlay_items (name TEXT PRIMARY KEY, value BLOB) WITHOUT ROWID",
+)
+
+_POINT: Final = Struct(">16sQ")
+
+
+def create_overlay_tables(connection: sqlite3.Connection) -> None:
+    """Create the overlay's tables, if they are missing."""
+    for table in _TABLES:
+        connection.execute(table)
+
+
+def write_overlay(
+    connection: sqlite3.Connection, overlay: Overlay, version: int, content: Callable[[bytes], bytes]
+) -> None:
+    """Save the overlay for the state at `version`. `content` stores data, and returns its key."""
+
+    def row(ident: int, one: Entry | None) -> tuple[object, ...]:
+        if one is None:
+            return ident, *[None] * 9
+        facts = one.kind, one.version, one.mtime_ns, one.mode, one.owner, one.group
+        return ident, one.parent, one.name, *facts, content(one.data)
+
+    connection.execute("DELETE FROM overlay_entries")
+    connection.execute("DELETE FROM overlay_items")
+    rows = [row(ident, entry) for ident, entry in overlay.entries.items()]
+    connection.executemany("INSERT INTO overlay_entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
+    connection.executemany("INSERT INTO overlay_items VALUES (?, ?)", overlay.items.items())
+    fact = f"{version} {overlay.version}".encode()
+    connection.execute("INSERT OR REPLACE INTO facts VALUES ('overlay', ?)", (fact,))
+
+
+def read_overlay(connection: sqlite3.Connection, version: int) -> Overlay | None:
+    """Load the overlay for the state at `version`. Return None if an older release has written since it was saved."""
+    fact = connection.execute("SELECT value FROM facts WHERE name = 'overlay'").fetchone()
+    if fact is None:
+        return None
+    saved_with, committed = map(int, bytes(fact[0]).split())
+    if saved_with != version:
+        return None
+    entries: dict[int, Entry | None] = {}
+    for row in connection.execute(
+        "SELECT ident, parent, name, kind, version, mtime_ns, mode, owner, grp, data"
+        " FROM overlay_entries LEFT JOIN contents ON content = digest"
+    ):
+        if row[1] is not None and row[-1] is None:
+            # An older release has pruned the content.
+            return None
+        entries[row[0]] = None if row[1] is None else entry_from(list(row))
+    items = connection.execute("SELECT name, value FROM overlay_items")
+    return Overlay(committed, entries, {str(name): None if value is None else bytes(value) for name, value in items})
+
+
+class CommitPointFile:
+    """The newest committed version, with the database's id and a CRC-32. Errors are ignored."""
+
+    def __init__(self, database: Path, database_id: bytes) -> None:
+        self.version = 0
+        self._database_id = database_id
+        self._file = -1
+        with suppress(OSError):
+            self._file = os.open(f"{database}-committed", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            data = os.pread(self._file, _POINT.size + 4, 0)
+            if len(data) > _POINT.size and data == self._encode(_POINT.unpack_from(data)[1]):
+                self.version = _POINT.unpack_from(data)[1]
+
+    def _encode(self, version: int) -> bytes:
+        body = _POINT.pack(self._database_id, version)
+        return body + crc32(body).to_bytes(4, "big")
+
+    def raise_to(self, version: int) -> None:
+        """Write `version` to the page cache, where it outlasts this process."""
+        if version > self.version:
+            self.version = version
+            try:  # noqa: SIM105 - this runs for every write, and `suppress` is slow
+                os.pwrite(self._file, self._encode(version), 0)
+            except OSError:
+                pass
+
+    async def keep_synced(self) -> None:
+        """Bound how far a power cut can set the commit point back."""
+        synced = 0
+        while True:
+            await trio.sleep(SYNC_EVERY_S)
+            if synced != self.version:
+                synced = self.version
+                with suppress(OSError):
+                    await trio.to_thread.run_sync(os.fdatasync, self._file, abandon_on_cancel=True)
+
+    def close(self) -> None:
+        """Sync and close the file."""
+        with suppress(OSError):
+            try:
+                os.fdatasync(self._file)
+            finally:
+                os.close(self._file)
