@@ -23,8 +23,11 @@ import pytest
 import totemd.files.core.extensions
 import totemd.files.core.leases
 import totemd.files.core.notes
+import totemd.files.core.reads.committed
+import totemd.files.core.reads.waiting
 import totemd.files.core.replica
 import totemd.files.core.round
+import totemd.files.core.state
 import totemd.files.core.state_transfer
 import totemd.files.core.witness
 import totemd.groups.layer
@@ -1108,6 +1111,66 @@ MUTATIONS = (
         "",
         ("the survivor takes writes",),
         faults=WITNESSED_FILES,
+    ),
+    Mutation(
+        "readers see a change as soon as it is applied",
+        totemd.files.core.reads.committed.CommittedView,
+        "applied",
+        "in changes.previous:",
+        "in ():",
+        ("reads are committed",),
+        faults=FILES,
+        nodes=(3, 5),
+    ),
+    Mutation(
+        "a restarted store shows all that its disk has",
+        totemd.files.core.reads.committed.CommittedView,
+        "restore",
+        "self.commit(committed,",
+        "self.commit(self._state.version,",
+        ("reads are committed",),
+        faults=FILES,
+        nodes=(3, 5),
+    ),
+    Mutation(
+        "changes that a state transfer has undone are announced",
+        totemd.files.core.reads.committed.CommittedView,
+        "applied",
+        "changes.is_transfer or ",
+        "",
+        ("reads are committed",),
+        faults=PARTED_FILES,
+        nodes=(3, 5),
+    ),
+    Mutation(
+        "a plain read does not wait for a write that has returned",
+        totemd.files.core.reads.waiting.Reads,
+        "add_plain",
+        "version <= self._overdue",
+        "True",
+        ("reads are current",),
+        faults=FILES,
+        nodes=(3, 5),
+    ),
+    Mutation(
+        "a consistent read asks no other replica",
+        totemd.files.core.reads.waiting.Reads,
+        "_confirmed",
+        "has_vote or 2 *",
+        "True or 2 *",
+        ("reads are current",),
+        faults=PARTED_FILES,
+        nodes=(3, 5),
+    ),
+    Mutation(
+        "a leased file outlives its lock",
+        totemd.files.core.state.State,
+        "_end_lock",
+        "self.leased.bound_to(lock.token)",
+        "()",
+        ("leased files vanish",),
+        faults=FILES,
+        nodes=(3, 5),
     ),
     Mutation(
         "a write is acknowledged when one replica has stored it",

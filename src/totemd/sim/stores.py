@@ -5,8 +5,9 @@ daemon's events with a small delay, and occasionally stalls while the daemon kee
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from math import inf
 from random import Random
 from typing import Final
@@ -14,24 +15,29 @@ from typing import Final
 from totemd.errors import BadPacket, ServiceError
 from totemd.files.core.effects import (
     Answer,
+    Committed,
     Effect,
     Promise,
+    ReadReady,
     SaveConflictCopies,
     Send,
     SendUnicast,
     ShareCountdowns,
     Store,
 )
-from totemd.files.core.entry import Entry, entry_from
+from totemd.files.core.entry import ROOT, Entry, entry_from
 from totemd.files.core.errors import FileError
 from totemd.files.core.extensions import AGAIN_S, POLLS, Extensions
 from totemd.files.core.extensions import TIMEOUT_S as PRESENCE_S
 from totemd.files.core.locks import Locks
 from totemd.files.core.operation_bytes import unpack
 from totemd.files.core.operations import Acquire, Change, Operation, Release, Renew
+from totemd.files.core.reads.committed import CommittedView, Overlay, Scope
+from totemd.files.core.reads.waiting import PLAIN_WAIT_S
 from totemd.files.core.replica import Identity, Replica
-from totemd.files.core.state import State, Stored
-from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.rights import targets_of
+from totemd.files.core.state import EPOCH_BITS, State, Stored
+from totemd.files.core.steps import CheckLock, MakeDirectory, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import bucket_of
 from totemd.files.core.witness import PEER_STUCK_S, WITNESS_KEYS, WitnessVote
 from totemd.ids import NodeId
@@ -40,6 +46,7 @@ from totemd.services.cmap.tracking import CmapChanged
 from totemd.services.cpg import CpgDelivered, CpgMembershipChanged, CpgWhispered
 from totemd.services.cpg.run import CpgRun
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
+from totemd.sim.checkers.reads import LEASED_PREFIX, ReadChecker
 from totemd.sim.host import Host
 from totemd.sim.simulation import Daemon, Simulation
 from totemd.sim.witness.configuration import identity_of
@@ -87,6 +94,8 @@ class Disk:
         self.version = 0
         self.entries: dict[int, bytes] = {}
         self.items: dict[str, bytes] = {}
+        self.overlay: Overlay | None = None
+        self.committed = 0
 
     def write(self, batch: list[Store | Promise]) -> None:
         """Write a batch of file changes and replication metadata to the simulated database."""
@@ -141,6 +150,9 @@ class FileChecker:
         self.caught_up = 0
         """The number of times that an outdated replica has caught up by a state transfer."""
         self.answers = 0
+        self.reads = ReadChecker(sim.violated)
+        self._replica_sets: dict[int, frozenset[bytes]] = {}
+        """The replicas that counted towards the majority at each version."""
 
     def current_stores(self) -> list["SimulatedStore"]:
         """Return the latest simulated totemd-files process (even if killed) of each running daemon, by node id."""
@@ -184,17 +196,37 @@ class FileChecker:
                     f"before nodes {late} had applied it"
                 )
                 self._sim.violated("files are the same everywhere", "FIL-2", text)
-            copies = store.replica.state.copies
-            durable = [disk for disk in self.disks.values() if disk.copy in copies and disk.version >= version]
             self.check_witness(store)
-            if len(copies) == 2 and durable == [self.disk(store.life.host)] and self._may_write_alone(store):
-                self.answers_alone += 1
-            elif 2 * len(durable) <= len(copies):
+            durable = self._disks_with(store, version)
+            self.answers_alone += durable == 1 and len(store.replica.state.copies) == 2
+            if not durable:
                 text = (
                     f"node {store.nodeid} acknowledged file system version {version} too early, "
-                    f"while only {len(durable)} of {len(copies)} replicas had it on disk"
+                    "before a majority of the replicas had it on disk"
                 )
                 self._sim.violated("what was answered stays", "FIL-3", text)
+
+    def reached(self, state: State, before: int) -> None:
+        """Record a state that a replica has reached from the version `before`."""
+        self._replica_sets.setdefault(state.version, frozenset(state.copies))
+        self.reads.applied(state, before)
+
+    def shows(self, store: "SimulatedStore") -> None:
+        """Check that what a store shows to its clients now is committed."""
+        view = store.replica.reads.view
+        if view.version > self.reads.newest and not self._disks_with(store, view.version):
+            self.reads.not_committed(f"node {store.nodeid} shows version {view.version} before a majority has it")
+        self.reads.shows(store.nodeid, view)
+
+    def _disks_with(self, store: "SimulatedStore", version: int) -> int:
+        """Return how many replicas have `version` on disk, or 0 if they are too few to commit it."""
+        # The store that announced the commit may not have applied the latest change of the replicas.
+        for copies in (store.replica.state.copies, self._replica_sets.get(version, ())):
+            nodes = [nodeid for nodeid, disk in self.disks.items() if disk.copy in copies and disk.version >= version]
+            is_alone = len(copies) == 2 and len(nodes) == 1 and self._may_write_alone(self.stores[nodes[0]])
+            if is_alone or 2 * len(nodes) > len(copies):
+                return len(nodes)
+        return 0
 
     def _witness_record(self, store: "SimulatedStore") -> WitnessRecord | None:
         server, settings = self._witness_server, store.life.node.configuration.quorum.witness
@@ -297,6 +329,7 @@ class FileChecker:
                 "FIL-3",
                 f"{len(lost)} acknowledged operations were lost, for example {lost[0]}",
             )
+        self.reads.check(counts)
         done = {name for version, name in self._applied.items() if counts(version)}
         if done & self._refused:
             self._sim.violated(
@@ -365,16 +398,22 @@ class SimulatedStore:
         """The fencing tokens of the locks that this node's clients hold, by lock name."""
         self._known_tokens: set[int] = set()
         """The fencing tokens already issued to this store's clients, kept so that each acquisition is handled once."""
+        state = self._disk.state()
+        view = CommittedView(state, self._disk.overlay)
+        view.restore(self._disk.committed)
+        self._writing_overlay: Overlay | None = None
         self.replica = Replica(
             self.identity,
-            self._disk.state(),
+            state,
             store=self._disk.store,
             promised=self._disk.promised,
             emit=self._emit,
             randbytes=self._random.randbytes,
             wall_ns=lambda: round(life.sim.now * 1e9),
             now=life.sim.now,
+            committed_view=view,
         )
+        self.readers = SimulatedReaders(self, witness, Random(f"{life.sim.schedule.seed} readers {number}"))
         self.replica.set_listed(range(1, len(life.sim.hosts) + 1), life.sim.now)
         self._pending: dict[int, tuple[float, Operation]] = {}
         """The clients' file and lock operations that await a result, as request id -> (submission time, operation)."""
@@ -383,6 +422,7 @@ class SimulatedStore:
         self._written_callbacks: dict[int, Callable[[int], None]] = {}
         self._timer_at = inf
         self._file_checker.stores[life.nodeid] = self
+        self._file_checker.shows(self)
 
     @property
     def alive(self) -> bool:
@@ -568,6 +608,12 @@ class SimulatedStore:
             self._unwritten.append(effect)
             if not self._writing:
                 self._write()
+        elif isinstance(effect, Committed):
+            if effect.changes.version >> EPOCH_BITS <= self._disk.version >> EPOCH_BITS:
+                self._disk.committed = effect.changes.version
+            self.readers.published(effect.changes)
+        elif isinstance(effect, ReadReady):
+            self.readers.ready(effect)
         elif isinstance(effect, Answer):
             self._answered(effect)
         elif isinstance(effect, SaveConflictCopies):
@@ -595,6 +641,7 @@ class SimulatedStore:
             self._file_checker.check_witness(self)
 
     def _applied(self, changes: Stored) -> None:
+        self.readers.applied()
         for name, value in changes.items.items():
             if name.startswith("outcome/") and value is not None:
                 match unpack(value):
@@ -645,6 +692,7 @@ class SimulatedStore:
 
     def _write(self) -> None:
         self._writing, self._unwritten = self._unwritten, []
+        self._writing_overlay = self.replica.reads.view.overlay_for(self.replica.state.version)
         self._sim.at(self._sim.now + self.life.host.draw_write_latency_s(), self._written)
 
     def _written(self) -> None:
@@ -656,6 +704,7 @@ class SimulatedStore:
             return
         batch, self._writing = self._writing, []
         self._disk.write(batch)
+        self._disk.overlay = self._writing_overlay
         for effect in batch:
             if isinstance(effect, Promise):
                 self.replica.promised(effect.epoch, sim.now)
@@ -673,6 +722,7 @@ class SimulatedStore:
         # If the process was killed earlier, kill() has already completed or discarded the write.
         if survives and not self._is_killed:
             self._disk.write(self._writing)
+            self._disk.overlay = self._writing_overlay or self._disk.overlay
 
     def _set_timer(self) -> None:
         deadline = self.replica.next_deadline()
@@ -700,6 +750,7 @@ class SimulatedStore:
             return
         for _ in range(count):
             self.submit(self._random_operation())
+        self.readers.work(self._random_path, self._locks)
         notes, random = self.replica.notes, self._random
         if random.random() < 0.1:
             notes.say("info", f"node {self.nodeid} does something")
@@ -768,9 +819,9 @@ class SimulatedStore:
             case _:
                 return SetRights(path, mode=random.choice((0o600, 0o644)))
 
-    def _random_path(self) -> str:
+    def _random_path(self, random: Random | None = None) -> str:
         """Return a random path in the shared files, usually in an existing directory."""
-        random, tree = self._random, self.replica.state.tree
+        random, tree = random or self._random, self.replica.state.tree
         directory = random.choice(_DIRECTORIES)
         if tree.find(directory) is None and random.random() < 0.8:
             directory = ""
@@ -780,6 +831,8 @@ class SimulatedStore:
         since, operation = self._pending.pop(answer.number)
         outcome = answer.outcome
         self._file_checker.answered(self, answer.number, outcome.version, outcome.code)
+        if outcome.version:
+            self.readers.returned(operation, outcome.version)
         if answer.number in self._written_callbacks:
             self._written_callbacks.pop(answer.number)(0 if outcome.code else outcome.version)
         granted = self._granted.pop(answer.number, None)
@@ -806,13 +859,84 @@ class SimulatedStore:
         replica = self.replica
         # With a witness, an idle store keeps polling its daemon.
         unread = any(not isinstance(event, StoreView) for _, event in self._inbox)
-        idle = not (self._pending or self._outbox or self._writing or self._unwritten or unread)
+        idle = not (self._pending or self._outbox or self._writing or self._unwritten or unread or self.readers.waiting)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):
             return False
         if replica.reason == "no_quorum" and self.life.node.ring.core.detector.lease.withheld:
             # Quorum may come when a restarted node stops withholding its vote.
             return False
         return replica.reason != "" or (replica.committed == replica.state.version and not len(replica.state.locks))
+
+
+class SimulatedReaders:
+    """The clients of one simulated store that read files, watch them, and write leased ones."""
+
+    def __init__(self, store: SimulatedStore, checker: FileChecker, random: Random) -> None:
+        self._store = store
+        self._checker = checker
+        self._random = random
+        self._applied = store.replica.state.version
+        self._published = store.replica.reads.view.version
+        self.promised = 0
+        """The newest write that has returned with the promise that this store shows it."""
+        self._is_stalled = False
+        self.waiting: dict[int, tuple[str, int, bool, float]] = {}
+        """By number: a read's path, the version that it must not miss, whether it is consistent, and its start."""
+
+    def applied(self) -> None:
+        """Record the state that the replica has just reached."""
+        self._checker.reached(self._store.replica.state, self._applied)
+        self._applied = self._store.replica.state.version
+
+    def published(self, changes: Stored) -> None:
+        """Check a change as a watcher gets it, and all that can be read with it."""
+        self._checker.reads.published(self._store.nodeid, changes, self._published)
+        self._checker.shows(self._store)
+        self._published, self._is_stalled = changes.version, False
+
+    def work(self, draw_path: Callable[[Random], str], locks: Mapping[str, int]) -> None:
+        """Read some files, and bind one to each of `locks`."""
+        self.read(draw_path(self._random), is_consistent=True)
+        self.read(draw_path(self._random), is_consistent=False)
+        for name, token in sorted(locks.items()):
+            put = Put(draw_path(self._random), LEASED_PREFIX + b"%d" % token, lock=name, token=token)
+            self._store.submit(Change(self._random.choice(((put,), (CheckLock(name, token), put)))))
+
+    def returned(self, operation: Operation, version: int) -> None:
+        """Read a write back on some node, as soon as it has returned on this one."""
+        for other in self._store.companions():
+            other.readers.promised = max(other.readers.promised, version)
+        targets = targets_of(operation.steps[-1]) if isinstance(operation, Change) else ()
+        if targets and isinstance(targets[-1], str) and self._random.random() < 0.5:
+            other = self._random.choice(self._checker.current_stores() or [self._store])
+            read = partial(other.readers.read, targets[-1], is_consistent=self._random.random() < 0.3)
+            other.when_running(self._store.life.sim.now, read)
+
+    def read(self, path: str, *, is_consistent: bool) -> None:
+        """Begin a read of the entry at `path`."""
+        replica, now = self._store.replica, self._store.life.sim.now
+        path = "/" + path.strip("/")
+        read = path, self._checker.reads.newest if is_consistent else self.promised, is_consistent, now
+        with suppress(FileError):
+            if number := replica.read(Scope(ROOT, path.rstrip("/"), 1), now, TIMEOUT_S if is_consistent else None):
+                self.waiting[number] = read
+                self._checker.reads.waits += 1
+            else:
+                self._answer(*read)
+
+    def ready(self, effect: ReadReady) -> None:
+        """Finish a read that had to wait."""
+        read = self.waiting.pop(effect.number)
+        if not effect.code:
+            self._answer(*read)
+
+    def _answer(self, path: str, floor: int, is_consistent: bool, began: float) -> None:
+        store = self._store
+        if not is_consistent:
+            self._is_stalled |= store.life.sim.now >= began + PLAIN_WAIT_S
+            if self._is_stalled or store.replica.reason not in ("", "comparing"):
+                floor = 0
+        self._checker.reads.read(store.nodeid, store.replica.reads.view, path, floor, is_consistent=is_consistent)
 
 
 class SimulatedPresence:

@@ -5,7 +5,16 @@ from math import inf
 from random import Random
 
 from totemd.errors import BadPacket
-from totemd.files.core.effects import Answer, Promise, SaveConflictCopies, Send, SendUnicast, Store
+from totemd.files.core.effects import (
+    Answer,
+    Committed,
+    Promise,
+    ReadReady,
+    SaveConflictCopies,
+    Send,
+    SendUnicast,
+    Store,
+)
 from totemd.files.core.fragments import split
 from totemd.files.core.messages import decode_message, encode_message
 from totemd.files.core.operations import Change
@@ -33,6 +42,9 @@ class Member:
         self.disk_stands = False
         self.answers = {}
         self.aside = []
+        self.events = []
+        self.ready = {}
+        """The error code of each read that has finished waiting, by number."""
         random = Random(f"{nodeid} {life}")
         self.replica = Replica(
             Identity(life.to_bytes(8, "big"), disk.copy, nodeid, f"n{nodeid}"),
@@ -56,6 +68,10 @@ class Member:
             self.unwritten.append(effect)
         elif isinstance(effect, Answer):
             self.answers[effect.number] = effect.outcome
+        elif isinstance(effect, Committed):
+            self.events += effect.changes.events
+        elif isinstance(effect, ReadReady):
+            self.ready[effect.number] = effect.code
         elif isinstance(effect, SaveConflictCopies):
             self.aside += [path for path, _ in effect.files]
         elif isinstance(effect, StoreReport):

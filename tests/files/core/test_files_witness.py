@@ -288,7 +288,13 @@ given_back = test_the_vote_is_not_used_once_the_daemon_may_release_it
         ),
         (WitnessVote, "replied", " and is_reserved", "", partial(given_back, True)),
         (WitnessVote, "report", "view.floor, False", "view.floor, view.has_vote", partial(given_back, False)),
-        (WitnessVote, "_assess", " <= min(saved, own.stored)", "", test_the_vote_is_kept_while_the_other_disk_lacks_the_last_write),
+        (
+            WitnessVote,
+            "_assess",
+            " <= min(saved, own.stored)",
+            "",
+            test_the_vote_is_kept_while_the_other_disk_lacks_the_last_write,
+        ),
     ],
 )
 def test_planted_faults_are_found(where, function, old, new, test):

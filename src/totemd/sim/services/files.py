@@ -27,8 +27,7 @@ def is_writable(store: SimulatedStore) -> bool:
 
 def read(store: SimulatedStore, previous: Snapshot | None = None) -> Snapshot:
     """Read the definitions and state of all highly available services from one node's replica of the shared files."""
-    # The tree includes writes that have been applied, but not yet acknowledged to their clients.
-    tree = store.replica.state.tree
+    tree = store.replica.reads.view.tree
     root = tree.find(ROOT)
     entries = () if root is None else tree.below(root)
     return Snapshot({tree.path_of(entry): (entry.version, entry.data) for entry in entries if entry.data}, previous)

@@ -169,10 +169,10 @@ class SimulatedRunner:
     def _watch(self) -> None:
         store, read_at = self._files.stores[self._me.nodeid], self._systemd.now
         again = partial(self._later, self._random.uniform(*WATCH_S), self._watch, steps=False)
-        if store.is_frozen or not is_writable(store) or store.replica.state.version == self._read_version:
+        if store.is_frozen or not is_writable(store) or store.replica.reads.view.version == self._read_version:
             again()
             return
-        self._read_version = store.replica.state.version
+        self._read_version = store.replica.reads.view.version
         self._snapshot = snapshot = read(store, self._snapshot)
 
         def received() -> None:

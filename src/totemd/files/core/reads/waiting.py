@@ -53,6 +53,8 @@ class Reads:
         self._has_vote = has_vote
         self._reads: dict[int, _Read] = {}
         self._last_number = 0
+        self._overdue = 0
+        """The newest change for which a plain read has waited in vain. Later reads do not wait for it again."""
         # The round, while this store is up to date in it.
         self._round = b""
         self._me: Member = (0, 0)
@@ -96,6 +98,7 @@ class Reads:
         assert self._first_version <= version <= self._state.version
         if self._has_listeners and not is_announced and (self.view.has_own_change(version) or self._has_vote()):
             self._multicast(CommitPoint(self._round, version))
+        self._overdue = 0
         self.view.commit(version, self._publish)
         self.advance(now)
 
@@ -107,7 +110,9 @@ class Reads:
     def add_plain(self, scope: Scope, now: float) -> int:
         """Return 0 if a plain read can be answered now. Otherwise return the number of its `ReadReady`."""
         version = self.view.newest_change(scope, self.reported, with_own=False)
-        return self._add(_Read(scope, now + PLAIN_WAIT_S, self._serial + 1, version), now) if version else 0
+        if version <= self._overdue:
+            return 0
+        return self._add(_Read(scope, now + PLAIN_WAIT_S, self._serial + 1, version), now)
 
     def add_consistent(self, scope: Scope, now: float, timeout_s: float) -> int:
         """Return 0 if a consistent read can be answered now. Otherwise return the number of its `ReadReady`."""
@@ -149,8 +154,11 @@ class Reads:
             read.version = self.view.newest_change(read.scope, upto, with_own=True)
         if read.version <= self.view.version:
             return True
+        if read.is_consistent or self.view.version < self._first_version:
+            # The submitter of a change from an earlier round may be gone.
+            return False
         # If no store knew the change to be committed, its writer had no reply yet.
-        return not read.is_consistent and all(
+        return all(
             member == self._me or self._has_answered(member, read.serial)
             for member, peer in self._peers.items()
             if peer.synced
@@ -173,6 +181,8 @@ class Reads:
 
     def _give_up(self, number: int, code: str, text: str) -> None:
         read = self._reads.pop(number)
+        if code == "busy" and not read.is_consistent:
+            self._overdue = max(self._overdue, read.version)
         self._emit(ReadReady(number, code, text) if read.is_consistent else ReadReady(number))
 
     def handle_timer(self, now: float) -> None:
