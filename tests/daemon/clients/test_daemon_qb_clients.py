@@ -1,8 +1,11 @@
 """The libqb sockets with real connections: no client blocks the ring or other clients."""
 
 import os
+import re
 import select
+import shutil
 import socket
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
@@ -23,9 +26,11 @@ from totemd.daemon.clients.qb_memory import SharedMemory, check_semaphore_suppor
 from totemd.daemon.clients.qb_sockets import QbSockets, abstract_address
 from totemd.errors import MachineError
 from totemd.ipc.libqb.codec import response
+from totemd.ipc.libqb.handshake import ConnectionType
 from totemd.ipc.libqb.session import QbSession
 from totemd.ipc.native import backlog
 from totemd.ipc.native.ports import Credentials
+from totemd_lab.requirements import refuse
 from worlds.trio_node import TrioNode
 
 WAIT_S = 8.0
@@ -265,12 +270,40 @@ def test_sweep_survives_invalid_pids(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 def test_missing_memfd_support_is_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(name: str) -> int:
+    def fail(name: str) -> int:
         raise OSError(38, "Function not implemented")
 
-    monkeypatch.setattr(qb_memory, "anonymous_file", refuse)
+    monkeypatch.setattr(qb_memory, "anonymous_file", fail)
     with pytest.raises(MachineError, match="Function not implemented"):
         check_semaphore_support()
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+@pytest.mark.parametrize("compiler", ["gcc", "musl-gcc"])
+async def test_shared_memory_is_offered_only_if_posts_arrive(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, compiler: str
+) -> None:
+    """The daemon's semaphore functions are replaced by those of the compiler's C library."""
+    if shutil.which(compiler) is None:
+        refuse("needs gcc and musl-tools")
+    program = tmp_path / "semaphore_call"
+    subprocess.run([compiler, Path(__file__).parents[2] / "lab/semaphore_call.c", "-o", program], check=True)
+
+    def call(name: str, memory: Any, *_: object) -> int:
+        done = subprocess.run([program, name], input=memory.raw, capture_output=True, check=False)
+        memory.raw = done.stdout
+        return -done.returncode
+
+    for name in ("sem_init", "sem_timedwait", "sem_trywait"):
+        monkeypatch.setattr(qb_memory._LIBC, name, partial(call, name))
+    version = subprocess.run(["sh", "-c", "/lib/ld-musl-*.so.1"], capture_output=True, text=True, check=False).stderr
+    loses_posts = compiler == "musl-gcc" and re.search(r"Version 1\.(1\.|2\.[0-3]\b)", version) is not None
+    async with running() as world:
+        client, _ = await world.connect()
+        client.close()
+    assert client.kind == (ConnectionType.SOCKET if loses_posts else ConnectionType.SHARED_MEMORY)
+    assert any("musl 1.2.4 or newer" in line for line in world.log) == loses_posts
 
 
 @pytest.mark.parametrize("page_size", [4096, 16384, 65536])

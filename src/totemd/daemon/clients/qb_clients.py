@@ -17,7 +17,7 @@ from totemd.daemon.clients.native import connections_max, peer_credentials
 from totemd.daemon.clients.qb_connection import MemoryChannel, MemoryConnection, QbConnection
 from totemd.daemon.clients.qb_datagrams import DatagramConnection, Datagrams
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
-from totemd.daemon.clients.qb_memory import SharedMemory, check_semaphore_support, sweep
+from totemd.daemon.clients.qb_memory import SharedMemory, check_semaphore_support, semaphores_can_be_posted, sweep
 from totemd.daemon.clients.qb_sockets import DIRECTORIES, SOCKET_FILES_MARKER, QbSockets, receive_with_credentials
 from totemd.daemon.clients.shared_buffers import OPEN_MAX
 from totemd.errors import BadRing, MachineError
@@ -69,6 +69,14 @@ class QbClients:
         self._node = node
         self._sockets = sockets
         wants_sockets = node.configuration.system.qb_ipc_type == "socket"
+        if sockets is not None and not wants_sockets and not semaphores_can_be_posted():
+            wants_sockets = True
+            node.log(
+                "notice",
+                "IPC",
+                "libqb clients use sockets, because shared memory would lose messages with this host's C library. "
+                "For the faster shared memory, use glibc, or musl 1.2.4 or newer",
+            )
         self._kind = ConnectionType.SOCKET if wants_sockets else ConnectionType.SHARED_MEMORY
         self._pump = pump
         self._epoll = epoll

@@ -174,6 +174,17 @@ def new_semaphore(value: int = 0) -> bytes:
     return memory.raw
 
 
+def semaphores_can_be_posted() -> bool:
+    """Return whether adding to a semaphore's first word is a post, also while a client sleeps on it."""
+    # musl before 1.2.4 stores -1 there before it sleeps, so a post would be lost. A wait that times out leaves the
+    # same mark.
+    memory = ctypes.create_string_buffer(new_semaphore(), ring.SEMAPHORE_SIZE)
+    long_ago = (ctypes.c_int64 * 2)(0, 0)
+    _LIBC.sem_timedwait(memory, long_ago)
+    ctypes.c_uint32.from_buffer(memory).value += 1
+    return bool(_LIBC.sem_trywait(memory) == 0)
+
+
 def check_semaphore_support() -> None:
     """Raise MachineError if the semaphores shared with libqb clients cannot be updated with futex(2) on this host."""
     if FUTEX_NUMBER < 0 or sys.byteorder != "little":
