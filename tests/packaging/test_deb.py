@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+import tomllib
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -25,10 +26,45 @@ BUILD_S = 400
 """Build timeout. A build takes one minute, or several on a busy host."""
 PYTHON_WITHOUT_PIP = """\
 #!/bin/sh
-mkdir -p "$3/bin" && cd "$3/bin" && ln -s /lab/bin/totem* . && ln -s /bin/true pip && ln -s /bin/true python
-touch ../pyvenv.cfg
+case $1 in
+-m)
+    mkdir -p "$3/bin" && cd "$3/bin" && ln -s /lab/bin/totem* . && ln -s "$0" pip && ln -s /bin/true python
+    touch ../pyvenv.cfg ;;
+wheel) mkdir "$6" && touch "$6/totemd.whl" ;;
+-Ic) exec /usr/bin/python3 "$@" ;;
+esac
 """
-"""A fake python whose `-m venv DIRECTORY` installs the lab's totemd. test_new_machines.py covers pip."""
+"""A fake python and pip whose `-m venv DIRECTORY` installs the lab's totemd. test_new_machines.py covers pip."""
+AS_NOBODY = ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "env", "-i", "--chdir=/tmp")
+MODULES = """
+import pkgutil, sys
+from importlib.util import find_spec
+exec(sys.argv[1])
+for name in sorted({"anyio", "attr", "msgpack", "trio", *(one.name for one in pkgutil.iter_modules())} - {"totemd"}):
+    print(name, getattr(find_spec(name), "origin", None))
+"""
+"""Runs its argument, then prints the file from which each top-level module would be imported."""
+BLOCKING_PROGRAM = """
+from totemd.client import blocking, open_files
+import dataclasses, msgpack
+with blocking.connect() as client, open_files() as files:
+    assert dataclasses.asdict(client.status())["quorate"]
+    with files.watch("/nobody") as changes, files.lock("nobody/lock"):
+        files.put("/nobody/file", b"by the system's Python")
+        assert next(iter(changes)).path == "/nobody/file"
+    assert files.get("/nobody/file").data == b"by the system's Python"
+print(msgpack.__file__)
+"""
+WHOLE_PROGRAM = """
+import asyncio, trio
+from totemd.client import *
+from totemd.testing import Cluster
+async def main():
+    async with open_client() as client, open_files_async() as files:
+        assert (await client.status()).quorate and (await files.get("/nobody/file")).data
+asyncio.run(main())
+trio.run(main)
+"""
 pytestmark = [
     pytest.mark.root,
     pytest.mark.systemd,
@@ -218,6 +254,51 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     told(first, "totemctl", "status")
 
 
+def test_an_ordinary_user_programs_with_the_installed_client(packages: dict[str, Path], room: MachineRoom) -> None:
+    machine = boot(room, 1, 0)
+
+    def python(*arguments: str) -> str:
+        return told(machine, *AS_NOBODY, "/usr/bin/python3", "-c", *arguments)
+
+    def python_files() -> str:
+        return told(machine, "sh", "-c", "find /usr/lib/python3* /usr/local/lib -name '*totemd*'")
+
+    told(machine, "dpkg", "--purge", "--force-depends", "python3-msgpack", "python3-anyio")
+    modules = python(MODULES, "")
+    told(machine, "apt-get", "install", "--yes", put(machine, packages["totemd"]))
+    assert python(MODULES, "") == modules
+    changed = set(python(MODULES, "import totemd.client.blocking").splitlines()) - set(modules.splitlines())
+    assert [line.split()[0] for line in changed] == ["msgpack"]
+
+    told(machine, "totemctl", "cluster", "create", "sea", "--node-name", NAMES[0])
+    allow = 'mkdir -p "$0" && printf "uidgid {\nuid: nobody\n}\n" >"$0/nobody"'
+    told(machine, "sh", "-c", allow, "/etc/corosync/uidgid.d")
+    told(machine, "systemctl", "restart", "totemd.service")
+    told(machine, "totemctl", "files", "wait", "--no-mount", "--timeout", "30")
+    told(machine, "totemctl", "files", "mkdir", "--mode", "777", "/nobody")
+    assert python(BLOCKING_PROGRAM).startswith("/usr/lib/totemd/")
+
+    # Debian's own libraries are older than ours, and take precedence.
+    ran(ROOT / "tests/lab/fetch-debs", "python")
+    told(machine, "sh", "-c", "dpkg --install /lab/source/build/debs/python/*.deb")
+    assert python(BLOCKING_PROGRAM).startswith("/usr/lib/python3/dist-packages/")
+
+    # The host has no network, so a directory stands in for pip's index. It has nothing that needs a compiler.
+    wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    ran("/usr/bin/python3", "-m", "venv", machine.out / "pip")
+    ran(machine.out / "pip/bin/pip", "download", "--only-binary=:all:", "--dest", machine.out / "index", *wanted)
+    (command,) = re.findall("^python3 -m venv .*", (ROOT / "docs/service.md").read_text(), re.MULTILINE)
+    settings = ("HOME=/tmp", "PATH=/usr/bin", "CC=false", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/lab/out/index")
+    told(machine, *AS_NOBODY, *settings, "PIP_COMPILE=false", "sh", "-c", command)
+    told(machine, *AS_NOBODY, "/tmp/app/bin/python", "-c", WHOLE_PROGRAM)
+
+    # Root could leave bytecode behind.
+    told(machine, "/usr/bin/python3", "-Oc", "import totemd.client.blocking")
+    told(machine, "dpkg", "--remove", "totemd")
+    assert python_files() == ""
+    told(machine, "sh", "-c", "! test -e /usr/lib/totemd && ! test -e /usr/share/totemd")
+
+
 def test_package_replaces_corosync(packages: dict[str, Path], room: MachineRoom) -> None:
     machine = boot(room, 1, 1)
     both = [put(machine, packages[name]) for name in ("totemd", "totemd-corosync")]
@@ -256,6 +337,7 @@ def test_package_and_make_install_can_replace_each_other(packages: dict[str, Pat
     assert status != 0
     (command,) = re.findall("^  (rm -r .*)$", text, re.MULTILINE)
     told(machine, "sh", "-c", f"{command} /lab/bin")
+    assert told(machine, "find", "/usr/local", "-name", "totemd*", "!", "-type", "d") == ""
     # Install with apt-get, as users do.
     assert "totemd was restarted" in told(machine, "apt-get", "install", "--yes", package)
     pid = machine.property("totemd.service", "MainPID")

@@ -54,6 +54,8 @@ tar --create --directory=/lab/source --exclude=./.venv* --exclude=./.git --exclu
     --exclude=./.*_cache --exclude=./.hypothesis --exclude=__pycache__ . | tar --extract
 PIP_COMPILE=false PIP_NO_INDEX=1 PIP_FIND_LINKS=/lab/out/wheels make install PYTHON={PYTHON}
 totemd --version | grep "plain Python: "
+setpriv --reuid=nobody --clear-groups {PYTHON} -Ic 'from totemd.client import blocking, open_files'
+ls /usr/local/share/totemd/wheel/totemd-*-py3-none-any.whl
 totemctl replace-corosync
 apt-get install --yes --no-install-recommends {" ".join(OF_CLUSTERS)} pcs
 ! pgrep -x corosync
@@ -82,7 +84,7 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     fetched(PYTHON, "-m", "venv", directory / "python")
     wheels = directory / "wheels"
     pip = ("env", "TOTEMD_COMPILE=0", directory / "python/bin/pip")
-    fetched(*pip, "wheel", "--quiet", "--wheel-dir", wheels, f"{ROOT}[web]", "hatchling>=1.25", "shtab>=1.14.2")
+    fetched(*pip, "wheel", "--quiet", "--wheel-dir", wheels, f"{ROOT}[web]", "hatchling>=1.27", "shtab>=1.14.2")
     shutil.rmtree(directory / "python")
     for name in ("packages", "lists"):
         (directory / name / "partial").mkdir(parents=True)
