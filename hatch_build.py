@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from importlib.util import find_spec
+from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,9 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SWITCH = "TOTEMD_COMPILE"
 SOURCE = "src"
-TOOLS = ["mypy>=1.14", "setuptools>=70"]
+MYPY = "2.5"
+"""The only series of mypy that may compile totemd: each one generates other code. Also named in pyproject.toml."""
+TOOLS = [f"mypy=={MYPY}.*", "setuptools>=70"]
 """The packages needed for compilation, besides a C compiler."""
 
 WHY_PLAIN = "totemd/why_plain.txt"
@@ -94,14 +96,20 @@ def compile_hot_modules(root: Path, into: Path, tools: Path) -> str:
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1", "TMPDIR": str(tools.parent)}
     # Check for a C compiler before downloading anything.
     obstacle = last_line([*script, "--check"], environment)
-    if not obstacle and find_spec("mypyc") is None:
+    if not obstacle and not has_tools():
         # Use this Python's own pip and its settings. The build environment hides it unless -I is given.
         pip = [sys.executable, "-I", "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
         # Fail fast if no package index is reachable.
         if last_line([*pip, "--retries=1", "--timeout=15", "--target", str(tools), *TOOLS], environment):
-            return "pip cannot fetch mypy"
+            return f"pip cannot fetch mypy {MYPY}"
         environment["PYTHONPATH"] = os.pathsep.join([str(tools), *filter(None, [environment.get("PYTHONPATH")])])
     return obstacle or last_line([*script, str(into)], environment)
+
+
+def has_tools() -> bool:
+    """Return whether the build environment has setuptools and the right mypy."""
+    mypy, setuptools = (next(iter(distributions(name=name)), None) for name in ("mypy", "setuptools"))
+    return mypy is not None and mypy.version.startswith(f"{MYPY}.") and setuptools is not None
 
 
 def last_line(command: list[str], environment: dict[str, str]) -> str:

@@ -3,11 +3,9 @@
 The extension modules are written to DIRECTORY, laid out like site-packages. On failure, the last line of standard error
 gives the reason. --check only tests whether the C compiler can build a Python extension.
 
-mypyc compiles plain classes well, but does not understand totemd's dataclass-like decorator `@record`. It therefore
-gets a copy of the source in which each such class is expanded into the equivalent plain class.
+mypyc gets a copy of the source, rewritten by record_expansion.py.
 """
 
-import ast
 import os
 import shlex
 import shutil
@@ -21,6 +19,8 @@ from importlib.metadata import distribution
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+from record_expansion import CannotExpand, expand_records
 
 if TYPE_CHECKING:
     from setuptools import Extension
@@ -58,9 +58,6 @@ HOT: Final = (
     "client/protocol.py",
 )
 """The modules to compile: those that handle each message, token or replicated file write. Others would gain nothing."""
-
-SUBCLASSABLE: Final = ("Seal", "SyncEngine")
-"""Public classes that were released uncompiled, so that plain Python must still be able to inherit from them."""
 
 IN_C: Final = ("daemon/_syscalls.c",)
 """The sources of the extension modules that are written directly in C."""
@@ -138,18 +135,20 @@ def _write_c(root: Path, scratch: Path) -> "list[Extension]":
 
     package = scratch / SOURCE / "totemd"
     shutil.copytree(root / SOURCE / "totemd", package, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
-    matches = {each: list(package.glob(each)) for pattern in HOT for each in _alternatives(pattern)}
-    assert all(matches.values()), f"HOT lists missing modules: {[each for each in matches if not matches[each]]}"
-    paths = sorted(path for found in matches.values() for path in found)
+    paths = hot_modules(package)
     for path in paths:
-        path.write_text(spell_out_records(path.read_text()))
+        try:
+            path.write_text(expand_records(path.read_text()))
+        except CannotExpand as error:
+            raise CannotCompile(f"{path.relative_to(scratch)}: {error}") from None
     options = ["--config-file=", "--ignore-missing-imports", "--explicit-package-bases", "--namespace-packages"]
+    options.append("--disable-error-code=used-before-def")  # The expansion puts its imports last.
     os.environ["MYPYPATH"] = str(scratch / SOURCE)
     before = Path.cwd()
-    # Give mypyc relative source paths, because they appear in tracebacks.
+    # Give mypyc relative source paths, which source_paths.c completes at run time.
     os.chdir(scratch)
     try:
-        return mypycify(
+        library, *shims = mypycify(
             [*options, f"--cache-dir={scratch}/cache", *(str(path.relative_to(scratch)) for path in paths)],
             opt_level=EFFORT,
             debug_level="0",
@@ -161,6 +160,16 @@ def _write_c(root: Path, scratch: Path) -> "list[Extension]":
         raise CannotCompile("mypyc refuses the source") from None
     finally:
         os.chdir(before)
+    library.sources.append(shutil.copy(str(root / "packaging/source_paths.c"), str(scratch)))
+    library.extra_link_args.append("-Wl,--wrap=PyCode_NewEmpty")
+    return [library, *shims]
+
+
+def hot_modules(package: Path) -> list[Path]:
+    """Return the source files in the directory `package` that HOT selects."""
+    matches = {each: list(package.glob(each)) for pattern in HOT for each in _alternatives(pattern)}
+    assert all(matches.values()), f"HOT lists missing modules: {[each for each in matches if not matches[each]]}"
+    return sorted(path for found in matches.values() for path in found)
 
 
 def _written_in_c(package: Path) -> "list[Extension]":
@@ -232,7 +241,7 @@ def _link(extension: "Extension", into: Path) -> Path:
     library = into / f"{extension.name.replace('.', '/')}{sysconfig.get_config_var('EXT_SUFFIX')}"
     library.parent.mkdir(parents=True, exist_ok=True)
     # LDSHARED starts with the compiler's name. Keep only its flags.
-    wanted = shlex.split(sysconfig.get_config_var("LDSHARED"))[1:]
+    wanted = shlex.split(sysconfig.get_config_var("LDSHARED"))[1:] + extension.extra_link_args
     _run(*c_compiler(), *wanted, *(_object(Path(source)) for source in extension.sources), "-o", library)
     return library
 
@@ -241,61 +250,6 @@ def _run(*command: str | Path) -> None:
     done = subprocess.run(command, stdout=sys.stderr, check=False)
     if done.returncode:
         raise CannotCompile(f"the C compiler ({command[0]}) fails")
-
-
-def spell_out_records(source: str) -> str:
-    """Return the module `source` with each `@record` class expanded into a plain class with explicit methods."""
-    tree = ast.parse(source)
-    found = False
-    for node in ast.walk(tree):
-        if isinstance(node, ast.ClassDef):
-            kept = [one for one in node.decorator_list if not (isinstance(one, ast.Name) and one.id == "record")]
-            if len(kept) < len(node.decorator_list):
-                node.decorator_list = kept
-                _spell_out(node)
-                found = True
-            if node.name in SUBCLASSABLE:
-                node.decorator_list.append(ast.parse("mypyc_attr(allow_interpreted_subclasses=True)", mode="eval").body)
-                found = True
-    if not found:
-        return source
-    # Insert the import after the module's docstring.
-    tree.body[1:1] = ast.parse(
-        "from typing import TYPE_CHECKING, ClassVar\nif TYPE_CHECKING: from mypy_extensions import mypyc_attr"
-    ).body
-    return ast.unparse(tree)
-
-
-def _spell_out(node: ast.ClassDef) -> None:
-    fields = [one for one in node.body if isinstance(one, ast.AnnAssign) and isinstance(one.target, ast.Name)]
-    parameters, settings, names = [], [], []
-    for field in fields:
-        assert isinstance(field.target, ast.Name)
-        name = field.target.id
-        default = "" if field.value is None else f" = {ast.unparse(field.value)}"
-        parameters.append(f"{name}: {ast.unparse(field.annotation)}{default}")
-        settings.append(f"        self.{name} = {name}")
-        names.append(name)
-        field.value = None
-    mine = "".join(f"self.{name}, " for name in names)
-    equal = " and ".join(f"self.{name} == other.{name}" for name in names) or "True"
-    shown = ", ".join(f"{name}={{self.{name}!r}}" for name in names)
-    methods = f"""class _:
-    __match_args__: ClassVar[tuple[str, ...]] = {tuple(names)!r}
-    def __init__(self, {", ".join(parameters)}) -> None:
-{chr(10).join(settings) or "        pass"}
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, {node.name}):
-            return NotImplemented
-        return {equal}
-    def __hash__(self) -> int:
-        return hash(({mine}))
-    def __repr__(self) -> str:
-        return f"{node.name}({shown})"
-"""
-    (made,) = ast.parse(methods).body
-    assert isinstance(made, ast.ClassDef)
-    node.body += made.body
 
 
 def main() -> int:

@@ -19,6 +19,7 @@ GATED = {
     "files": "tests/files/",
     "services": "tests/integration/systemd/test_service_runner.py",
     "corosync": "tests/integration/corosync/",
+    "compiled client": "tests/compiled/test_compiled_client.py",
     "upgrade": f"test_upgrade_and_downgrade_under_load[{RELEASES[-1][:7]}]",
 }
 """For each area that every change must pass, a part of the id of one of its system tests."""

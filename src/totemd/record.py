@@ -23,8 +23,6 @@ def record(cls: type[T]) -> type[T]:
     """
     make: Callable[[type[T]], Any] = dataclass(init=False, repr=False, eq=False, slots=True)
     made = make(cls)
-    names = tuple(field.name for field in fields(made))
-    values = _getter(names)
     compared = _getter(tuple(field.name for field in fields(made) if field.compare))
 
     def __eq__(self: object, other: object) -> bool:  # noqa: N807 - becomes the class's method
@@ -33,11 +31,42 @@ def record(cls: type[T]) -> type[T]:
     def __hash__(self: object) -> int:  # noqa: N807
         return hash(compared(self))
 
-    made._record_places = {name: place for place, name in enumerate(names)}
-    made._record_values = staticmethod(values)
-    made.__init__, made.__eq__, made.__hash__, made.__repr__ = _constructor(made), __eq__, __hash__, _repr
+    _add_shared_members(made)
+    made.__init__, made.__eq__, made.__hash__ = _constructor(made), __eq__, __hash__
     result: type[T] = made
     return result
+
+
+def complete_compiled(cls: Any, declaration: str, module: dict[str, Any], subclassable: bool) -> None:
+    """Make a record that mypyc has compiled as a plain class behave like one from `record`.
+
+    Only the compiled build calls this (packaging/record_expansion.py). `declaration` is the source of the class without
+    its methods, and `module` has the names that it uses.
+    """
+    declared: dict[str, Any] = {}
+    exec(declaration, module, declared)
+    model = dataclass(init=False, repr=False, eq=False)(declared[cls.__name__])
+    for name in ("__doc__", "__annotations__", "__dataclass_fields__", "__dataclass_params__", "__replace__"):
+        if hasattr(model, name):
+            setattr(cls, name, getattr(model, name))
+    cls.__slots__ = model.__match_args__
+    _add_shared_members(cls)
+    if subclassable:
+        # Use the state of a class with slots, so that each build reads the other's pickles. pickle would refuse an
+        # extension type whose method is object's own.
+        cls.__getstate__ = lambda self: object.__getstate__(self)
+        del cls.__setstate__
+    else:
+        # mypyc creates no instance of such a class without calling its constructor.
+        cls.__reduce__ = lambda self: (cls, tuple(getattr(self, name) for name in cls.__slots__))
+
+
+def _add_shared_members(made: Any) -> None:
+    """Add the members that are the same in both builds."""
+    names = tuple(field.name for field in fields(made))
+    made._record_places = {name: place for place, name in enumerate(names)}
+    made._record_values = staticmethod(_getter(names))
+    made.__repr__ = _repr
 
 
 if TYPE_CHECKING:

@@ -5,14 +5,15 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
+from importlib import metadata
 from pathlib import Path
 
 import pytest
 
-from compiling import spell_out_records
 from totemd import __version__
 from totemd_lab.places import PYTHON
-from totemd_lab.requirements import refuse
+from totemd_lab.requirements import refuse, require_compiled
 
 ROOT = Path(__file__).parents[2]
 GENERATED = r"\.dist-info/|/man8/|/__pycache__/"
@@ -57,34 +58,6 @@ print(len(compiled) > 50)
 """
 """A script that finds code that mypyc compiles without warning but that fails at run time."""
 
-RECORDS = """
-from totemd.record import record
-
-@record
-class Place:
-    '''Where.'''
-
-    street: str
-    number: int = 1
-
-    def __str__(self) -> str:
-        return f"{self.street} {self.number}"
-"""
-
-
-def test_record_decorator_is_expanded() -> None:
-    plain: dict[str, type] = {}
-    spelled: dict[str, type] = {}
-    exec(RECORDS, plain)
-    exec(spell_out_records(RECORDS), spelled)
-    assert "@record" not in spell_out_records(RECORDS)
-    for place in (plain["Place"], spelled["Place"]):
-        assert place("a", 2) == place("a", number=2) != place("a")
-        assert hash(place("a")) == hash(place("a", 1))
-        assert place("a") != ("a", 1)
-        assert repr(place("b")) == "Place(street='b', number=1)"
-        assert str(place("b")) == "b 1"
-
 
 def build_wheel(into: Path, **environment: str) -> subprocess.CompletedProcess[str]:
     """Build the wheel with pip, as users do, and unpack it into `into`/unpacked."""
@@ -120,6 +93,31 @@ def test_required_compilation_fails_without_a_compiler(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
+def test_another_series_of_mypy_does_not_compile(tmp_path: Path) -> None:
+    info = tmp_path / "other/mypy-99.0.dist-info"
+    info.mkdir(parents=True)
+    (info / "METADATA").write_text("Name: mypy\nVersion: 99.0\n")
+    done = build_wheel(tmp_path, PYTHONPATH=str(info.parent), PIP_NO_INDEX="1", PIP_FIND_LINKS=str(tmp_path))
+    assert done.returncode == 0, done.stderr
+    # The series that the tests run with, by the extra "dev".
+    tested = ".".join(metadata.version("mypy").split(".")[:2])
+    assert version(tmp_path / "unpacked").endswith(f"(plain Python: pip cannot fetch mypy {tested})\n")
+
+
+def test_the_oldest_allowed_hatchling_builds_the_wheel(tmp_path: Path) -> None:
+    (wanted,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
+    oldest = tmp_path / "oldest"
+    pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile", "--target", str(oldest)]
+    done = subprocess.run([*pip, wanted.replace(">=", "==")], capture_output=True, text=True, check=False)
+    if done.returncode and "Failed to establish a new connection" in done.stderr:
+        refuse("needs pip's package index")
+    done = build_wheel(tmp_path, PYTHONPATH=str(oldest), TOTEMD_COMPILE="0")
+    assert done.returncode == 0, done.stderr
+    (info,) = tmp_path.glob("unpacked/*.dist-info")
+    assert f"Generator: hatchling {wanted.partition('>=')[2]}" in (info / "WHEEL").read_text()
+    assert "License-File: LICENSE" in (info / "METADATA").read_text()
+
+
 def test_plain_python_build_can_be_requested(tmp_path: Path) -> None:
     done = build_wheel(tmp_path, TOTEMD_COMPILE="0")
     assert done.returncode == 0, done.stderr
@@ -134,12 +132,6 @@ def unwatched(wheel: Path) -> list[Path]:
     watched = {(ROOT / name).read_bytes() for name in names if "__pycache__" not in name}
     copied = [file for file in wheel.rglob("*") if file.is_file() and not re.search(GENERATED, str(file))]
     return [file for file in copied if file.read_bytes() not in watched]
-
-
-def require_compiled() -> None:
-    installed = subprocess.run([PYTHON, "-m", "totemd.cli.ctl", "--version"], capture_output=True, text=True).stdout
-    if installed != f"totemctl {__version__} (compiled)\n":
-        refuse(f"`make test-system` with a C compiler installs the compiled form; here is {installed.strip()}")
 
 
 def play(python: str) -> list[str]:

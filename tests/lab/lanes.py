@@ -22,7 +22,8 @@ class Lane(Enum):
 
 
 INSTALLING: Final = (
-    "tests/compiled/",
+    "tests/compiled/test_compiled.py",
+    "tests/compiled/test_rebuild.py",
     "tests/integration/systemd/test_new_machines.py",
     "tests/integration/systemd/test_migration.py",
     "tests/integration/systemd/test_crmsh.py",
@@ -64,6 +65,7 @@ DAEMONS: Final = (
     "tests/ha/test_ha_checks.py",
     "tests/ha/test_ha_host.py",
     "tests/client/",
+    "tests/compiled/test_compiled_client.py",
     "tests/files/store/",
     "tests/cli/",
     "tests/web/",

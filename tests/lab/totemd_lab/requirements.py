@@ -5,11 +5,14 @@ A test that cannot run is skipped with the reason. If CI is set, every test must
 
 import os
 import shutil
+import subprocess
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
+from totemd import __version__
+from totemd_lab.places import PYTHON
 from totemd_lab.stack.device import missing_programs
 
 
@@ -31,6 +34,13 @@ def require_mounts() -> None:
         refuse("needs root, who mounts")
     if not Path("/dev/fuse").exists():
         refuse("needs /dev/fuse")
+
+
+def require_compiled() -> None:
+    """Skip the current test, or fail it in CI, unless the lab's daemons come from the compiled build."""
+    installed = subprocess.run([PYTHON, "-m", "totemd.cli.ctl", "--version"], capture_output=True, text=True).stdout
+    if installed != f"totemctl {__version__} (compiled)\n":
+        refuse(f"`make test-system` with a C compiler installs the compiled form; here is {installed.strip()}")
 
 
 def _missing(item: pytest.Item) -> str | None:

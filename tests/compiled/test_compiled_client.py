@@ -1,0 +1,55 @@
+"""tests/client passes on the compiled build too: the tests, their programs and their daemons all import that build."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from totemd_lab.booted import INSTALLED
+from totemd_lab.requirements import require_compiled
+
+ROOT = Path(__file__).parents[2]
+FILES = sorted(path.name for path in ROOT.glob("tests/client/test_*.py"))
+GATED = tuple(f"test_client_{name}.py" for name in ("async", "blocking", "decoding", "files", "protocol", "testing"))
+"""The files whose basic tests run for every change."""
+
+PYTEST = """
+import sys, pytest, totemd.ids
+assert totemd.ids.__file__.endswith(".so"), totemd.ids.__file__
+sys.exit(pytest.main(sys.argv[1:]))
+"""
+
+
+def run_compiled(names, *options):
+    require_compiled()
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    environment["PYTHONPATH"] = str(INSTALLED)
+    paths = [f"tests/client/{name}" for name in names]
+    command = [sys.executable, "-c", PYTEST, "-q", "-p", "no:cacheprovider", *options, *paths]
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-2000:]
+
+
+@pytest.mark.gate
+def test_the_main_tests():
+    run_compiled(GATED, "--suite=basic", "--hypothesis-profile=quick")
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_all_tests(name):
+    run_compiled([name])
+
+
+@pytest.mark.gate
+def test_a_python_without_libraries_imports_it_through_the_link(tmp_path):
+    """tests/packaging checks this on a booted host, but with plain Python."""
+    require_compiled()
+    (tmp_path / "system-python").mkdir()
+    shutil.copy(ROOT / "packaging/system_python.py", tmp_path / "system-python/__init__.py")
+    (tmp_path / "lib").symlink_to(Path(INSTALLED).parents[1])
+    (tmp_path / "totemd").symlink_to("system-python")
+    program = "from totemd.client import blocking, open_files, protocol; assert protocol.__file__.endswith('.so')"
+    subprocess.run([sys.executable, "-ESc", program], cwd=tmp_path, check=True)
