@@ -11,13 +11,17 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import TypeAlias
-from urllib.request import urlopen
+from contextlib import closing, suppress
+from http.client import HTTPConnection
+from typing import Any, TypeAlias
 
 Write: TypeAlias = Callable[[bytes], object]
 
 FILES = 16
 """Number of files that each writer cycles through."""
+
+BEGIN_S = 20.0
+"""Timeout for etcd's first election, and for another program's first write."""
 
 
 def to_store(socket: str, number: int) -> Write:
@@ -25,7 +29,7 @@ def to_store(socket: str, number: int) -> Write:
     from totemd.client import open_files
 
     files = open_files(socket)
-    turns = _Turns(f"/bench-{number}-")
+    turns = Turns(f"/bench-{number}-")
     return lambda data: files.put(turns.next(), data)
 
 
@@ -36,34 +40,41 @@ def to_mount(directory: str, number: int) -> Write:
         with open(turns.next(), "wb", buffering=0) as file:
             file.write(data)
 
-    turns = _Turns(f"{directory}/bench-{number}-")
+    turns = Turns(f"{directory}/bench-{number}-")
     return write
 
 
 def to_etcd(addresses: str, number: int) -> Write:
     """Return a writer that sends to the etcd leader over gRPC."""
+    put = etcd_channel(addresses).unary_unary("/etcdserverpb.KV/Put")
+    turns = Turns(f"/bench-{number}-")
+    # PutRequest has the key as its first field, and the value as its second.
+    return lambda data: put(field(1, turns.next().encode()) + field(2, data), timeout=20)
+
+
+def etcd_channel(addresses: str) -> Any:
+    """Open a gRPC connection of its own to the leader among these etcd members."""
     import grpc  # type: ignore[import-not-found,import-untyped,unused-ignore]
 
-    channel = grpc.insecure_channel(
-        f"{_leader(addresses.split(','))}:2379", options=[("grpc.use_local_subchannel_pool", 1)]
-    )
-    put = channel.unary_unary("/etcdserverpb.KV/Put")
-    turns = _Turns(f"bench-{number}-")
-    # PutRequest has the key as its first field, and the value as its second.
-    return lambda data: put(_field(1, turns.next().encode()) + _field(2, data), timeout=20)
+    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+    return grpc.insecure_channel(f"{_leader(addresses.split(','))}:2379", options=options)
 
 
 def _leader(addresses: list[str]) -> str:
     """Find the etcd leader, to which other members would forward the writes."""
-    while True:
+    deadline = time.monotonic() + BEGIN_S
+    while time.monotonic() < deadline:
         for address in addresses:
-            with urlopen(f"http://{address}:2379/metrics", timeout=5) as answer:
-                if b"\netcd_server_is_leader 1\n" in answer.read():
+            # A member that is still starting does not answer.
+            with suppress(OSError), closing(HTTPConnection(address, 2379, timeout=5)) as connection:
+                connection.request("GET", "/metrics")
+                if b"\netcd_server_is_leader 1\n" in connection.getresponse().read():
                     return address
         time.sleep(0.1)
+    raise TimeoutError(f"etcd has no leader after {BEGIN_S:g} s")
 
 
-def _field(number: int, data: bytes) -> bytes:
+def field(number: int, data: bytes) -> bytes:
     """Encode a length-delimited protobuf field."""
     length, size = bytearray(), len(data)
     while size > 0x7F:
@@ -72,7 +83,9 @@ def _field(number: int, data: bytes) -> bytes:
     return bytes([number << 3 | 2, *length, size]) + data
 
 
-class _Turns:
+class Turns:
+    """Cycles through the names of FILES files."""
+
     def __init__(self, name: str) -> None:
         self._name = name
         self._turn = 0

@@ -4,7 +4,7 @@ Start with --table main, which `make bench` runs: encrypted clusters under mixed
 
 Nodes run in network namespaces on one bridge, with the same corosync.conf (--transport) and the same libcpg client;
 totemd's native socket is also measured. One ring runs at a time. Needs root, corosync, libcpg-dev, libquorum-dev, gcc
-and nftables. Plots need matplotlib; --work files needs etcd-server and grpcio.
+and nftables. Plots need matplotlib; --work files needs etcd-server, grpcio and protobuf.
 """
 
 import signal
@@ -75,6 +75,8 @@ examples:
   ... --work fail-off --python .venv/bin/python --engine before=@47938df
                                                          an earlier commit against the current one
   ... --work files                                       the shared files against etcd (not run by default)
+  ... --work files --python .venv/bin/python --engine before=@e84ac978
+                                                         and their plain reads and writes against that commit
   ... --json run.json --plots pictures --markdown report.md
   ... --report run.json --markdown report.md   show an earlier run; nothing is measured
 
@@ -300,7 +302,8 @@ def missing(options: Options) -> str | None:
     absent += [f"lib{name}-dev" for name in headers]
     if ETCD in options.engines:
         absent += [] if shutil.which("etcd") else ["etcd (etcd-server)"]
-        absent += [] if find_spec("grpc") else ["grpcio (pip install 'totemd[bench]')"]
+        has_client = find_spec("grpc") and find_spec("google") and find_spec("google.protobuf")
+        absent += [] if has_client else ["grpcio and protobuf (pip install 'totemd[bench]')"]
     return f"needs {', '.join(absent)}" if absent else None
 
 

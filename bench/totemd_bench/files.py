@@ -1,4 +1,4 @@
-"""Write benchmarks for the shared files and etcd. All replicas share one disk."""
+"""Write and read benchmarks for the shared files and etcd. All replicas share one disk."""
 
 import signal
 import sys
@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 from totemd.client import TotemdClientError, open_files
 from totemd_bench.figures import Figures, percentile
@@ -17,6 +17,7 @@ from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import LabError, Place, Process, run
 
 PROGRAM: Final = SOURCES / "write_files.py"
+READER: Final = SOURCES / "read_files.py"
 BEGIN_S: Final = 30.0
 """Timeout for the replicas to become writable."""
 
@@ -24,25 +25,35 @@ POLL_S: Final = 0.05
 PATIENCE_S: Final = 30.0
 """Time allowed in addition to the write phase."""
 
+Client: TypeAlias = tuple[Place, tuple[str, str]]
+"""Where a client runs, and its arguments KIND and PLACE."""
 
-def written(ring: Ring, cell: Cell, seconds: float) -> Figures:
-    """Measure writes to the shared files. Raises RingError or LabError."""
+
+def measure(ring: Ring, cell: Cell, seconds: float) -> Figures:
+    """Measure writes to the shared files, or reads. Raises RingError or LabError."""
     with _stores(ring) as sockets:
         node, python = ring.nodes[0], ring.engine.python
+        if cell.reads:
+            reader, writer = ((ring.nodes[end].place, ("store", str(sockets[end]))) for end in (0, -1))
+            return _read(reader, writer, python, cell, seconds, node.directory)
         if not cell.mounted:
-            return _write(node.place, python, ("store", str(sockets[0])), cell, seconds, node.directory)
+            return _write(node.place, python, ("store", str(sockets[0])), cell, seconds)
         with _mount(node.place, python, sockets[0], node.directory) as directory:
-            return _write(node.place, python, ("mount", str(directory)), cell, seconds, node.directory)
+            return _write(node.place, python, ("mount", str(directory)), cell, seconds)
 
 
-def written_to_etcd(stage: Stage, directory: Path, cell: Cell, seconds: float) -> Figures:
-    """Write into an etcd with a member on each node. Raises RingError or LabError."""
+def measure_etcd(stage: Stage, directory: Path, cell: Cell, seconds: float) -> Figures:
+    """Write to or read from an etcd with a member on each node. Raises RingError or LabError."""
     members = list(zip(stage.members, stage.places, strict=False))
     peers = ",".join(f"{member.name}=http://{member.address}:2380" for member, _ in members)
     directory.mkdir(parents=True, exist_ok=True)
-    with _running([(place, _etcd(member, peers, directory)) for member, place in members], directory):
+    commands = [(place, _etcd(member, peers, directory)) for member, place in members]
+    # After SIGTERM the leader would spend seconds on handing over to a member that has ended.
+    with _running(commands, directory, signal.SIGKILL):
         where = "etcd", ",".join(member.address for member, _ in members)
-        return _write(members[0][1], sys.executable, where, cell, seconds, directory)
+        if cell.reads:
+            return _read((members[0][1], where), (members[-1][1], where), sys.executable, cell, seconds, directory)
+        return _write(members[0][1], sys.executable, where, cell, seconds)
 
 
 def _etcd(member: Member, peers: str, directory: Path) -> list[str]:
@@ -73,19 +84,31 @@ def delivered_meanwhile(ring: Ring, cell: Cell, deliver: Callable[[], Figures]) 
     return found
 
 
-def _write(place: Place, python: str, where: tuple[str, str], cell: Cell, seconds: float, directory: Path) -> Figures:
+def _write(place: Place, python: str, where: tuple[str, str], cell: Cell, seconds: float) -> Figures:
     argv = [python, str(PROGRAM), *where, str(cell.writers), str(cell.file_bytes), str(seconds)]
+    return request_figures("write", _latencies(place, argv, seconds), cell.writers)
+
+
+def _read(reader: Client, writer: Client, python: str, cell: Cell, seconds: float, directory: Path) -> Figures:
+    load = "none" if not cell.writers else "same" if cell.reads_written else "other"
+    writing = [python, str(PROGRAM), *writer[1], str(cell.writers), str(cell.file_bytes), str(seconds + PATIENCE_S)]
+    reading = [python, str(READER), *reader[1], cell.reads, load, str(cell.file_bytes), str(seconds)]
+    with _running([(writer[0], writing)] if cell.writers else [], directory):
+        return request_figures("read", _latencies(reader[0], reading, seconds), 1)
+
+
+def _latencies(place: Place, argv: list[str], seconds: float) -> list[int]:
     result = run(place, argv, timeout_s=seconds + PATIENCE_S, check=False)
     if result.returncode != 0 or not result.stdout.strip():
-        raise RingError(f"the writers failed: {(result.stderr.strip().splitlines() or ['?'])[-1][-200:]}")
-    return write_figures(list(map(int, result.stdout.split())), cell.writers)
+        raise RingError(f"the client failed: {(result.stderr.strip().splitlines() or ['?'])[-1][-200:]}")
+    return list(map(int, result.stdout.split()))
 
 
-def write_figures(took_ns: Sequence[int], writers: int) -> Figures:
-    """Compute one round's metrics from write latencies. Each writer always has one write in flight."""
+def request_figures(request: str, took_ns: Sequence[int], clients: int) -> Figures:
+    """Compute one round's metrics from the latencies of "write" or "read". Each client always has one in flight."""
     ascending = sorted(took_ns)
-    found: Figures = {"writes": writers * len(ascending) / (sum(ascending) / 1e9)}
-    for name, share in (("write_p50", 0.5), ("write_p99", 0.99)):
+    found: Figures = {f"{request}s": clients * len(ascending) / (sum(ascending) / 1e9)}
+    for name, share in ((f"{request}_p50", 0.5), (f"{request}_p99", 0.99)):
         value = percentile(ascending, share)
         if value is not None:
             found[name] = value / 1e6
@@ -133,7 +156,9 @@ def _mount(place: Place, python: str, socket: Path, directory: Path) -> Iterator
 
 
 @contextmanager
-def _running(commands: Sequence[tuple[Place, list[str]]], directory: Path) -> Iterator[None]:
+def _running(
+    commands: Sequence[tuple[Place, list[str]]], directory: Path, stop: signal.Signals = signal.SIGTERM
+) -> Iterator[None]:
     """Run background processes during the context. Raises RingError if one exits early."""
     processes: list[Process] = []
     try:
@@ -147,7 +172,7 @@ def _running(commands: Sequence[tuple[Place, list[str]]], directory: Path) -> It
                 raise RingError(f"a process has ended: {(lines or ['?'])[-1][-200:]}")
     finally:
         for process in processes:
-            process.signal(signal.SIGTERM)
+            process.signal(stop)
         for process in processes:
             _end(process)
 

@@ -75,6 +75,10 @@ class Cell:
     file_bytes: int = 0
     mounted: bool = False
     """Whether the writers use the mount."""
+    reads: str = ""
+    """The kind of read that is measured instead of the writes: "plain", "consistent" or "tree"."""
+    reads_written: bool = False
+    """Whether the reader reads the files that the writers write."""
     beside: str = ""
     """The cell of the other engine that it is compared with; empty: the same."""
     smallest_bytes: int = 0
@@ -111,8 +115,16 @@ MIXED: Final = "mixed"
 ETCD: Final = Engine("etcd")
 """The baseline for the shared files workload."""
 
+BEFORE: Final = "before"
+"""The label of an earlier build, whose plain reads and writes are a second baseline for the shared files."""
+
 BIG: Final = 1_000_000
 """Bytes. A round number below the 1047552 that cpg_max_atomic_msgsize_get gives, so libcpg does not split it."""
+
+
+def _reading(name: str, title: str, reads: str, writers: int = 0, *, written: bool = False) -> Cell:
+    return Cell(name, FILES, title, writers=writers, file_bytes=100, reads=reads, reads_written=written)
+
 
 CELLS: Final = {
     cell.name: cell
@@ -154,6 +166,12 @@ CELLS: Final = {
         Cell("file-32", FILES, "100 B written by each of 32", writers=32, file_bytes=100),
         Cell("file-500k", FILES, "500 kB written by one", writers=1, file_bytes=500_000),
         Cell("file-mount", FILES, "100 B by a mount", writers=1, file_bytes=100, mounted=True, beside="file-100"),
+        _reading("read", "plain read", "plain"),
+        _reading("read-busy", "plain read, other files written", "plain", 1),
+        _reading("read-hot", "plain read, same files written", "plain", 1, written=True),
+        _reading("consistent", "consistent read", "consistent"),
+        _reading("consistent-hot", "consistent read, same files written", "consistent", 1, written=True),
+        _reading("tree", "consistent read of 500 files", "tree"),
         Cell("latency-file-100", FILES, "64 B at 1000/s beside files of 100 B", 64, 1000, writers=1, file_bytes=100),
         Cell("latency-file-1m", FILES, "64 B at 1000/s beside files of 1 MiB", 64, 1000, writers=1, file_bytes=1 << 20),
         Cell("start", "start", "cold start of all"),
@@ -358,6 +376,8 @@ def takes_part(engine: Engine, cell: Cell) -> bool:
         return cell.mixed and cell.rate_per_s > 0
     if engine == ETCD:
         return cell.work == FILES and not cell.loads and not cell.mounted
+    if engine.label == BEFORE and cell.reads not in ("", "plain"):
+        return False
     return cell.work != FILES or bool(engine.python)
 
 

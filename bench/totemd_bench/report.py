@@ -1,13 +1,13 @@
 """Tables that compare the results with the performance targets."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from totemd_bench.figures import KINDS, OVER_ALL, kind_of, medians, ratio
-from totemd_bench.plan import BASELINE, DETECT, ETCD, FILES, LIBCPG, LOSSY, MIXED, cell_named, choose
+from totemd_bench.plan import BASELINE, BEFORE, DETECT, ETCD, FILES, LIBCPG, LOSSY, MIXED, cell_named, choose
 from totemd_bench.suite import Key, Results
 
 FORMED: Final = "formed"
@@ -36,6 +36,7 @@ SHOWN: Final = {
     "disturbed": ("all_disturbances", "all_cost_a_member", "all_cost_quorum", "rings_for_nothing"),
     LOSSY: ("far_p50", "far_p99", "waited_max"),
     "files": ("write_p50", "write_p99", "writes"),
+    "reads": ("read_p50", "read_p99", "reads"),
     "meanwhile": ("far_p50", "far_p99", "slowed"),
     "start": (FORMED, "from_start", "from_first_packet", "from_last_packet", "start_cpu"),
 }
@@ -96,11 +97,19 @@ TARGETS: Final = (
     Target(("idle",), ("idle_cpu",), 1.5),
     Target(("idle",), ("rss",), 40.0, relative=False),
     Target(("file-100", "file-500k"), ("write_p50", "write_p99"), 1.0),
-    Target(("file-32",), ("writes",), 1.0, at_most=False),
+    Target(("file-100", "file-32"), ("writes",), 1.0, at_most=False),
+    Target(("consistent", "consistent-hot", "tree"), ("read_p50",), 1.0),
     Target(("file-mount",), ("write_p50", "write_p99"), 1.5),
     Target(("latency-file-100",), ("far_p99",), 2_000.0, relative=False),
     Target(("latency-file-1m",), ("far_p99",), 20_000.0, relative=False),
 )
+
+TARGETS_BEFORE: Final = (
+    Target(("read", "read-busy", "read-hot"), ("read_p50",), 1.15),
+    Target(("read", "read-busy", "read-hot"), ("reads",), 0.85, at_most=False),
+    Target(("file-100", "file-32"), ("writes",), 0.85, at_most=False),
+)
+"""How much the shared files may lose against the engine BEFORE."""
 
 
 @dataclass(frozen=True)
@@ -155,7 +164,7 @@ def figures_of(cell_name: str) -> Sequence[str]:
     """The figures that a cell's rows show."""
     cell = cell_named(cell_name)
     if cell.work == FILES:
-        return SHOWN["meanwhile" if cell.loads else FILES]
+        return SHOWN["meanwhile" if cell.loads else "reads" if cell.reads else FILES]
     if cell.name == LOSSY:
         return SHOWN[LOSSY]
     if cell.rate_per_s:
@@ -167,11 +176,11 @@ def figures_of(cell_name: str) -> Sequence[str]:
     return SHOWN["memory" if cell.name == "memory" else cell.work]
 
 
-def target_of(cell: str, figure: str, client: str) -> Target | None:
+def target_of(cell: str, figure: str, client: str, targets: Sequence[Target] = TARGETS) -> Target | None:
     """Return a row's target. Targets apply only to libcpg clients, which both daemons support."""
     if client != LIBCPG:
         return None
-    return next((target for target in TARGETS if cell in target.cells and figure in target.figures), None)
+    return next((target for target in targets if cell in target.cells and figure in target.figures), None)
 
 
 def baseline_of(results: Results, cell: str = "") -> str:
@@ -192,10 +201,24 @@ def ratios(results: Results, key: Key) -> dict[str, float]:
     return {name: value / base[name] for name, value in medians(results.figures(key)).items() if base.get(name)}
 
 
-def contestants(results: Results) -> list[tuple[str, str]]:
-    """Return the (engine, client) pairs in order of appearance, excluding the baseline."""
+def contestants(results: Results, cell: str = "") -> list[tuple[str, str]]:
+    """Return the (engine, client) pairs in order of appearance, excluding the baseline (of `cell`)."""
     pairs = list(dict.fromkeys((key.engine, key.client) for key in results.rounds if key.engine != ETCD.label))
-    return [pair for pair in pairs if pair != (baseline_of(results), LIBCPG)] or pairs
+    return [pair for pair in pairs if pair != (baseline_of(results, cell), LIBCPG)] or pairs
+
+
+def _comparisons(results: Results, cell: str, figure: str) -> Iterator[tuple[str, str, str, str, Target | None]]:
+    """Yield the name, engine, client, baseline and target of each row for this figure."""
+    baseline, pairs = baseline_of(results, cell), contestants(results, cell)
+    engines = {key.engine for key in results.rounds if key.cell == cell} - {baseline}
+    has_before = baseline == ETCD.label and engines > {BEFORE}
+    for engine, client in pairs:
+        name = engine if client == LIBCPG else f"{engine}, {client} client"
+        if has_before and engine == BEFORE:
+            continue
+        yield name, engine, client, baseline, target_of(cell, figure, client)
+        if has_before:
+            yield f"{name} : {BEFORE}", engine, client, BEFORE, target_of(cell, figure, client, TARGETS_BEFORE)
 
 
 def rows(results: Results) -> list[Row]:
@@ -205,27 +228,26 @@ def rows(results: Results) -> list[Row]:
     sizes = sorted({key.nodes for key in results.rounds})
     for cell in (cell.name for cell in cells):
         for figure in figures_of(cell):
-            for engine, client in contestants(results):
-                target = target_of(cell, figure, client)
+            for name, engine, client, baseline, target in _comparisons(results, cell, figure):
                 entries = [
-                    _entry(results, Key(cell, nodes, engine, client), figure, target)
+                    _entry(results, Key(cell, nodes, engine, client), baseline, figure, target)
                     for nodes in sizes
                     if Key(cell, nodes, engine, client) in results.rounds
                 ]
                 if any(entry.ours is not None or entry.failed for entry in entries):
-                    name = engine if client == LIBCPG else f"{engine}, {client} client"
                     absent = sorted(set(sizes) - {entry.nodes for entry in entries})
                     found.append(Row(cell, figure, name, target, entries, absent))
     return found
 
 
-def _entry(results: Results, key: Key, figure: str, target: Target | None) -> Entry:
-    baseline = baseline_of(results, key.cell)
-    theirs_key = Key(cell_named(key.cell).beside or key.cell, key.nodes, baseline, LIBCPG)
+def _entry(results: Results, key: Key, baseline: str, figure: str, target: Target | None) -> Entry:
+    beside = cell_named(key.cell).beside if baseline == ETCD.label else ""
+    theirs_key = Key(beside or key.cell, key.nodes, baseline, LIBCPG)
     ours, theirs = _value(results, key, figure), None
     if key != theirs_key:
         theirs = _value(results, theirs_key, figure)
     judged = met = None
+    is_files = cell_named(key.cell).work == FILES
     if target is not None and target.applies(key.nodes):
         values = [one[figure] for one in results.figures(key) if figure in one]
         judged = ours
@@ -233,7 +255,7 @@ def _entry(results: Results, key: Key, figure: str, target: Target | None) -> En
             judged = max(values) if target.at_most else min(values)
         if target.relative:
             judged = None
-            if ours is not None and theirs is not None and baseline in (BASELINE, ETCD.label):
+            if ours is not None and theirs is not None and (baseline == BASELINE or is_files):
                 judged = ratio(ours, theirs)
         if judged is not None:
             met = target.met(judged)
@@ -325,8 +347,9 @@ def failures(results: Results) -> list[str]:
 
 def how_to_read(results: Results) -> str:
     """Return the legend for the tables."""
+    baselines = " or ".join(dict.fromkeys(baseline_of(results, key.cell) for key in results.rounds))
     return (
-        f'Fields are "daemon : {baseline_of(results)} = ratio", medians of the rounds. '
+        f'Fields are "daemon : {baselines or BASELINE} = ratio", medians of the rounds. '
         '"At the farthest" is the latest delivery of a message on any node. A p99 needs a hundred failures.\n'
     )
 

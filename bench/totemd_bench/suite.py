@@ -165,7 +165,7 @@ class Suite:
             key = Key(cell.name, len(ring.nodes), ring.engine.label, step.client)
             return failures.failure(ring, options, cell, len(self.results.rounds.get(key, ())))
         if cell.work == FILES and not cell.loads:
-            return files.written(ring, cell, options.seconds)
+            return files.measure(ring, cell, options.seconds)
 
         def load() -> Figures:
             return LoadRun(ring, step, options.sending_s(step), str(self.serial())).run()
@@ -229,7 +229,7 @@ class _Life:
     def _outcome(self, step: Step) -> Outcome:
         try:
             if self._task.engine == ETCD:
-                return files.written_to_etcd(
+                return files.measure_etcd(
                     self._stage, self._directory / step.cell.name, step.cell, self._suite.options.seconds
                 )
             if self._task.cold:

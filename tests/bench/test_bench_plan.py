@@ -60,8 +60,13 @@ def test_file_benchmarks_use_etcd_where_it_has_an_equivalent() -> None:
     options = Options(engines=(*ENGINES, ETCD), nodes=(3,), cells=choose(["files", "latency-100"]), clients=(LIBCPG,))
     cells = {task.engine.label: {step.cell.name for step in task.steps} for task in schedule(options)}
     assert cells["corosync"] == {"latency-100"}
-    assert cells["etcd"] == {"file-100", "file-32", "file-500k"}
+    assert cells["etcd"] == {"file-100", "file-32", "file-500k"} | {cell.name for cell in options.cells if cell.reads}
     assert cells["totemd"] > cells["etcd"] | {"file-mount", "latency-100"}
+
+
+def test_the_earlier_build_is_not_asked_for_consistent_reads() -> None:
+    options = Options(engines=(Engine("before", "python"),), nodes=(3,), cells=choose(["read", "consistent", "tree"]))
+    assert {step.cell.name for task in schedule(options) for step in task.steps} == {"read"}
 
 
 def test_one_off_measurements_run_only_in_the_first_round() -> None:

@@ -47,6 +47,24 @@ def test_writes_through_the_mount_are_compared_with_etcd() -> None:
     assert "etcd" not in {one.contestant for one in report.rows(run)}
 
 
+def test_plain_reads_are_also_compared_with_the_earlier_build() -> None:
+    found: dict[tuple[str, int, str, str], list[Outcome]] = {
+        ("read", 3, "totemd", "libcpg"): [{"read_p50": 1.2}],
+        ("read", 3, "before", "libcpg"): [{"read_p50": 1.0}],
+        ("read", 3, "etcd", "libcpg"): [{"read_p50": 2.4}],
+        ("tree", 3, "totemd", "libcpg"): [{"read_p50": 3.0}],
+        ("tree", 3, "etcd", "libcpg"): [{"read_p50": 4.0}],
+    }
+    expected = [
+        ("read", "totemd", 0.5, ""),
+        ("read", "totemd : before", 1.2, "missed at 3"),
+        ("tree", "totemd", 0.75, "met"),
+    ]
+    for order in (found, dict(reversed(found.items()))):
+        rows = report.rows(results(order))
+        assert [(one.cell, one.contestant, one.entries[0].ratio, one.verdict) for one in rows] == expected
+
+
 def test_all_met() -> None:
     found = row(results(rates(2, [{"rate": 2.0}], [{"rate": 1.0}])), "rate-64", "rate")
     assert found.verdict == "met"
