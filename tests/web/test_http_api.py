@@ -126,6 +126,35 @@ def test_a_file_is_restored_with_its_deleted_directories(api):
     assert (gone["mode"], gone["owner"]) == (0o700, "app")
 
 
+def test_viewers_read_consistently_and_see_leases(cluster, api):
+    old = api("PUT", "/files/d/leased", b"permanent").body["version"]
+    api("DELETE", "/files/d/leased")
+    wait_until(lambda: api("GET", "/file-versions/d/leased").body, 30, "the deleted file is kept")
+    with open_files(cluster.stores[1].socket) as other, other.lock("registered") as lock:
+        version = other.put("/d/leased", b"here", lease=lock)
+        assert api("GET", "/files/d/leased?consistent=true", role="viewer").body == b"here"
+        assert api("HEAD", "/files/d/leased?consistent=true", role="viewer").headers["ETag"] == f'"{version}"'
+        entries = api("GET", "/files?path=/d&consistent=true", role="viewer").body["entries"]
+        assert {one["path"]: one["lease"] for one in entries if one["lease"]} == {"/d/leased": lock.token}
+        assert lock.token in [one["token"] for one in api("GET", "/locks?consistent=true", role="viewer").body["locks"]]
+        assert api("POST", f"/file-versions/d/leased?version={old}", status=409).body["code"] == "leased"
+    api("GET", "/files/d/leased?consistent=true", status=404)
+    api("GET", "/files?consistent=perhaps", status=400)
+
+
+def test_consistent_reads_fail_while_the_other_replica_is_away(cluster, api):
+    api("PUT", "/files/d/lonely", b"x")
+    cluster.stores[1].close()
+    try:
+        wait_until(lambda: not cluster.stores[0].is_writable(), 30, "the majority is lost")
+        for path in ("/files/d/lonely", "/files", "/locks"):
+            api("GET", path, role="viewer")
+            api("GET", f"{path}?consistent=true", role="viewer", status=503)
+    finally:
+        cluster.stores[1].start()
+        wait_until(lambda: all(store.is_writable() for store in cluster.stores), 60, "the replica is back")
+
+
 def test_a_waiter_that_disconnects_leaves_the_queue(cluster, api):
     def waiting():
         return next(lock["waiting"] for lock in api("GET", "/locks").body["locks"] if lock["name"] == "queue")

@@ -58,6 +58,20 @@ def failed(capsys, *words):
     return status, capsys.readouterr().err
 
 
+@pytest.mark.parametrize("words", ["ls /d", "ls -r", "get /d/f", "get -r /d {local}", "locks"])
+def test_only_consistent_reads_need_quorum(lonely, files, told, capsys, tmp_path, words):
+    words = words.format(local=tmp_path / "local").split()
+    files.make_directory("/d")
+    files.put("/d/f", b"x")
+    expected = told(*words)
+    assert told(*words, "--consistent") == expected
+    lonely.set_quorate(False)
+    assert wait_until(lambda: files.status()["reason"] == "no_quorum", 10)
+    assert told(*words) == expected
+    status, error = failed(capsys, *words, "--consistent")
+    assert (status, "quorum" in error) == (2, True)
+
+
 def everything(files):
     """Return all entries except the store's built-in directories."""
     return {

@@ -13,7 +13,7 @@ import sys
 import tarfile
 import zlib
 from argparse import Namespace
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from pathlib import Path
 from typing import IO, Any, Final
@@ -111,7 +111,7 @@ def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file:
 
     `outdated` says why the replica may lack recent writes, or is "" if the replica is current.
     """
-    is_empty = status["entries"] <= 2 and all(entry.path == f"/{PRIVATE}" for entry in files.list(whole=True))
+    is_empty = _has_nothing_to_save(files, status)
     if is_empty and outdated:
         raise CommandError(
             "no backup was written, because this node's replica is empty and other nodes may have newer data "
@@ -127,6 +127,18 @@ def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file:
         return
     if file != "-" and _is_archive_with_entries(Path(file)):
         raise CommandError(f"refusing to replace the archive {file}, because {problem}: name a new file")
+
+
+def _has_nothing_to_save(files: Files, status: Mapping[str, Any]) -> bool:
+    """Return whether the replica has only its built-in directories and leased files."""
+    entries: Sequence[FileEntry] = ()
+    # The first listing is short, and usually decides.
+    for whole in (False, True):
+        entries = files.list(whole=whole)
+        if any(entry.path != f"/{PRIVATE}" and not entry.lease for entry in entries):
+            return False
+    # The count includes entries that this user may not list.
+    return bool(status["entries"] - sum(bool(entry.lease) for entry in entries) <= 2)
 
 
 def _is_archive_with_entries(path: Path) -> bool:
@@ -167,7 +179,7 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, i
     count = skipped = 0
     with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
         for entry in entries:
-            if is_staged(entry.path) or is_transient(entry.path):
+            if entry.lease or is_staged(entry.path) or is_transient(entry.path):
                 continue
             if entry.kind == "file" and entry.data is None:
                 skipped += 1
@@ -194,7 +206,7 @@ def _all_entries(files: Files, unreadable: list[str]) -> Iterator[FileEntry]:
     unreadable.extend(unreadable_directories(files, entries))
     for entry in (files.stat("/"), *entries):
         try:
-            yield files.get(entry.path) if entry.kind == "file" else entry
+            yield files.get(entry.path) if entry.kind == "file" and not entry.lease else entry
         except Refused as error:
             if error.code != "access":
                 raise

@@ -34,6 +34,7 @@ does not have every version.
 Contents, modes, owners and times are restored. A restore is a new change: the current content becomes an older version.
 Entries created later are kept, so a file that was renamed since then ends up under both names. TIME is this node's
 local time (2026-12-24 18:00, or 18:00 for today), or an age: 10m, 2h, 3d.
+Leased files are neither restored nor changed.
 
 If this node's history has a gap, the command restores the closest state that it knows, lists the paths that are missing
 or may differ, and exits with status 1. Try another node then.
@@ -74,7 +75,8 @@ def _add_archive_commands(commands: Commands) -> None:
         "Write a consistent snapshot of the shared files to a tar archive, with owners, modes and times.",
         f"""\
 A backup made by root includes the secrets, so protect it accordingly. Other users get the files that they can read.
-The archive is compressed if FILE ends in .gz, .bz2 or .xz. Restore it with `totemctl files import`.
+The archive is compressed if FILE ends in .gz, .bz2 or .xz. Restore it with `totemctl files import`. Leased files
+are left out.
 
 Without quorum, the command saves this node's replica and warns that recent writes may be missing. An empty or damaged
 replica never replaces an archive that has entries.
@@ -108,7 +110,8 @@ examples:
     import_.add_argument(
         "--replace",
         action="store_true",
-        help="replace existing top-level files and directories that also occur in the imported source",
+        help="replace existing top-level files and directories that also occur in the imported source; leased files "
+        "in them are kept",
     )
     import_.add_argument(
         "--without-private",

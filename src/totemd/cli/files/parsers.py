@@ -51,6 +51,14 @@ def _add_if_version(parser: argparse.ArgumentParser, help_: str) -> None:
     parser.add_argument("--if-version", metavar="V", type=number(0, "version", _VERSION_MAX), help=help_)
 
 
+def _add_consistent(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--consistent",
+        action="store_true",
+        help="confirm with the other nodes that the result is current; fails without quorum",
+    )
+
+
 def _add_views(commands: Commands) -> None:
     commands.add(
         "status",
@@ -63,8 +71,9 @@ example:
   totemctl files status >/dev/null && echo writable""",
     )
     ls = commands.add("ls", "cli.files.reading:ls", "list a directory", epilog=EXIT)
-    ls.add_argument("-l", "--long", action="store_true", help="show mode, owner, group, size, time and version")
+    ls.add_argument("-l", "--long", action="store_true", help="show mode, owner, group, size, time, version and lease")
     ls.add_argument("-r", "--recursive", action="store_true", help="include subdirectories")
+    _add_consistent(ls)
     _add_top(ls)
     get = commands.add(
         "get",
@@ -76,7 +85,7 @@ content is saved there as well.
 
 With -r, FILE names a local directory, which receives the contents of the shared directory PATH (or PATH itself, if it
 is a file or a link). Symbolic links in the local directory are replaced, not followed. Shared directories that you may
-not read are skipped with a warning, and the exit status is then 1.
+not read are skipped with a warning, and the exit status is then 1. Leased files in a directory are not copied.
 
 {EXIT}
 
@@ -95,6 +104,7 @@ examples:
         type=number(1, "version", _VERSION_MAX),
         help="get this older version of the file, as listed by `totemctl files old` (requires root)",
     )
+    _add_consistent(get)
     add_path(get)
     get.add_argument("file", metavar="FILE", nargs="?", help="the local destination (default: standard output)")
 
@@ -279,7 +289,8 @@ Exit status: 0 all replicas are equal, 1 they differ or an error occurred, 2 no 
     log.add_argument(
         "text", metavar="TEXT", nargs="?", help="message to add to the cluster log (default: print the log)"
     )
-    commands.add("locks", "cli.files.reading:locks", "list the locks and the nodes that hold them", epilog=EXIT)
+    locks = commands.add("locks", "cli.files.reading:locks", "list the locks and the nodes that hold them", epilog=EXIT)
+    _add_consistent(locks)
     limits = commands.add(
         "limits",
         "cli.files.changing:limits",

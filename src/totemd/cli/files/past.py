@@ -125,7 +125,8 @@ class PastTree:
 
     def _undo(self, changed: Mapping[int, PastEntry]) -> None:
         last_ident = max([self._version, *(gap.version for gap in self._gaps if gap.since_ns <= self._time_ns)])
-        images: dict[int, EntryState] = {ident: entry for ident, (entry, _) in self._current.items()}
+        # A restored copy of a leased file would outlive the lease. The log has no such files either.
+        images: dict[int, EntryState] = {ident: entry for ident, (entry, _) in self._current.items() if not entry.lease}
         images.update(changed)
         children: dict[int, dict[str, EntryState]] = defaultdict(dict)
         # Around a gap two entries can claim the same name. Prefer one whose state is certain, then the older.

@@ -23,6 +23,15 @@ def parent(path: str) -> str:
     return path.rpartition("/")[0] or "/"
 
 
+def ancestors(path: str) -> list[str]:
+    """Return the directories above `path`, nearest first."""
+    found = []
+    while path != "/":
+        path = parent(path)
+        found.append(path)
+    return found
+
+
 def below(directory: str, name: str) -> str:
     """Return the path of `name` in `directory`."""
     return f"{directory.rstrip('/')}/{name}"

@@ -93,7 +93,7 @@ def _format_usage(used: int, limit: int) -> str:
 def ls(arguments: Namespace) -> int:
     """Run `totemctl files ls`."""
     with connected(arguments) as files:
-        entries = files.list(arguments.path, whole=arguments.recursive)
+        entries = files.list(arguments.path, whole=arguments.recursive, consistent=arguments.consistent)
     if arguments.json:
         print_json({"entries": entries})
         return 0
@@ -101,7 +101,8 @@ def ls(arguments: Namespace) -> int:
     for entry in entries:
         name = printable(entry.path.removeprefix(above))
         name += "/" if entry.kind == "directory" else f" -> {printable(entry.to or '')}" if entry.kind == "link" else ""
-        print(f"{_long_listing(entry)} {name}" if arguments.long else name)
+        lease = f" (lease {entry.lease})" if entry.lease else ""
+        print(f"{_long_listing(entry)} {name}{lease}" if arguments.long else name)
     return 0
 
 
@@ -118,12 +119,16 @@ def get(arguments: Namespace) -> int:
         if arguments.recursive:
             if target is None:
                 raise CommandError("-r requires a destination directory: totemctl files get -r PATH DIRECTORY")
-            count, unreadable = write_tree(files, arguments.path, target)
+            count, leased, unreadable = write_tree(files, arguments.path, target, consistent=arguments.consistent)
             report_unreadable(unreadable)
             if arguments.json:
-                print_json({"path": arguments.path, "directory": str(target), "files": count, "unreadable": unreadable})
+                counts = {"files": count, "leased": leased, "unreadable": unreadable}
+                print_json({"path": arguments.path, "directory": str(target), **counts})
+            elif leased:
+                text = f"skipped {counted(leased, 'leased file')}, because a copy would outlive the lease"
+                print(f"totemctl: {text}", file=sys.stderr)
             return 1 if unreadable else 0
-        entry = _entry(files, arguments.path, arguments.version)
+        entry = _entry(files, arguments.path, arguments.version, consistent=arguments.consistent)
     data = entry.data or b""
     if target is not None:
         write_file(target, data, local_mode(entry))
@@ -136,11 +141,11 @@ def get(arguments: Namespace) -> int:
     return 0
 
 
-def _entry(files: Files, path: str, version: int | None) -> FileEntry:
+def _entry(files: Files, path: str, version: int | None, *, consistent: bool) -> FileEntry:
     if version is None:
-        return files.get(path)
+        return files.get(path, consistent=consistent)
     try:
-        present = files.get(path)
+        present = files.get(path, consistent=consistent)
         if present.version == version:
             return present
     except Refused as error:
@@ -202,7 +207,7 @@ def outcome(arguments: Namespace) -> int:
 def locks(arguments: Namespace) -> int:
     """Run `totemctl files locks`."""
     with connected(arguments) as files:
-        held = files.locks()
+        held = files.locks(consistent=arguments.consistent)
         names = {replica["nodeid"]: replica["name"] for replica in files.status()["copies"]}
     if arguments.json:
         print_json({"locks": held})

@@ -13,7 +13,7 @@ from totemd.cli.command import CommandError, counted, print_result
 from totemd.cli.files.checks import Usage, check_items
 from totemd.cli.files.command import connected, kind_of
 from totemd.cli.files.past import Past, PastTree, current_content
-from totemd.cli.files.paths import below, parent
+from totemd.cli.files.paths import ancestors, below, parent
 from totemd.cli.files.progress import Progress
 from totemd.cli.files.sources import Item, constant
 from totemd.cli.files.times import format_time
@@ -49,6 +49,9 @@ _GONE: Final = Problem(
 _CHANGED: Final = Problem("changed", "file not restored, because it was changed during the restore; try again")
 _IN_THE_WAY: Final = Problem(
     "in_the_way", "file not restored, because a directory now has its name; move the directory away"
+)
+_LEASED: Final = Problem(
+    "leased", "path not restored, because a leased file is in its place; try again when the lease has ended"
 )
 
 _GAPS: Final = {
@@ -134,6 +137,7 @@ class _Plan:
         self._files = files
         self._progress = progress
         self._now = tree.now
+        self._leased = {path for path, entry in tree.now.items() if entry.lease}
         self._same_content: set[str] = set()
         self._non_empty = {parent(path) for path in tree.now if path != "/"}
         # A directory that has gained entries since then keeps its later modification time.
@@ -151,6 +155,10 @@ class _Plan:
 
     def _compare(self, path: str, past: Past) -> None:
         now = self._now.get(path)
+        if self._leased and not self._leased.isdisjoint((path, *ancestors(path))):
+            self.problems[path] = _LEASED
+            self._differing.add(parent(path))
+            return
         if past.kind != "directory" and path in self._non_empty:
             self.problems[path] = _IN_THE_WAY
             return

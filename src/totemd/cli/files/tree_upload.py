@@ -14,7 +14,7 @@ from totemd.cli.command import CommandError
 from totemd.cli.files import staging
 from totemd.cli.files.checks import Usage, check_items, listed
 from totemd.cli.files.command import kind_of
-from totemd.cli.files.paths import below, parent
+from totemd.cli.files.paths import ancestors, below, parent
 from totemd.cli.files.sources import Item
 from totemd.cli.files.uploading import KINDS, PRIVATE_PATH, Group, Step, Uploader, batches
 from totemd.client import FileEntry, Files
@@ -56,6 +56,7 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
     present = _by_path([files.stat(path), *files.list(path, whole=True)])
     # Keep the directory's mode and owner, because they also protect entries that are not in the source.
     wanted.pop(path, None)
+    _check_leases(wanted, present)
     non_empty = {parent(one) for one in present if one != "/"}
     in_the_way = sorted(one for one in non_empty & wanted.keys() if wanted[one].kind != DIRECTORY)
     if in_the_way:
@@ -64,6 +65,22 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
         )
     (Usage.of(wanted.values()) - Usage.of(present[one] for one in wanted if one in present)).check(status)
     uploader.write(wanted, present)
+
+
+def _leased_paths(present: Mapping[str, FileEntry]) -> set[str]:
+    """Return the leased files and the directories above them."""
+    return {one for path, entry in present.items() if entry.lease for one in (path, *ancestors(path))}
+
+
+def _check_leases(wanted: Mapping[str, Item], present: Mapping[str, FileEntry]) -> None:
+    """Raise CommandError if the upload would overwrite or remove a leased file."""
+    taken = _leased_paths(present) & wanted.keys()
+    in_the_way = sorted(one for one in taken if wanted[one].kind != DIRECTORY or present[one].lease)
+    if in_the_way:
+        raise CommandError(
+            f"nothing was changed because these paths are leased files, or contain some: {listed(in_the_way)}; "
+            "remove them, or wait until their leases have ended"
+        )
 
 
 def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
@@ -102,6 +119,8 @@ class _TreeUpload:
         self._listing = _by_path(entry for one in existing for entry in files.list(one))
         self._conflicts = sorted(self._listing.keys() & set(self._top_level))
         self._present = _by_path(map(files.stat, existing)) | self._trees(self._conflicts)
+        # A lease's holder would not create its file again, so the upload leaves these paths alone.
+        self._leased = _leased_paths(self._present)
         self._prefix = staging.prefix_for(self._top_level)
         staged = [one for one in self._listing if staging.is_staged(one)]
         self._leftovers = [one for one in staged if _name(one).startswith(self._prefix)]
@@ -132,11 +151,16 @@ class _TreeUpload:
             raise CommandError(
                 f"nothing was changed because these paths already exist: {listed(self._conflicts)}{replace_hint}"
             )
+        _check_leases(self._wanted, self._present)
         if not replaces and _has_other_entries(self._listing, self._wanted):
             self._wanted.pop("/", None)
 
+    def _replaced(self) -> set[str]:
+        """Return the existing paths that the upload overwrites or removes."""
+        return self._present.keys() - {*self._containers, *(self._leased - self._wanted.keys())}
+
     def _matches_source(self) -> bool:
-        taken = self._present.keys() - set(self._containers)
+        taken = self._replaced()
         # In the source's order, because a compressed archive is slow to read in any other.
         pairs = ((self._present[path], item) for path, item in self._wanted.items() if path in taken)
         return taken <= self._wanted.keys() and all(self._is_same(*pair) for pair in pairs)
@@ -152,7 +176,7 @@ class _TreeUpload:
 
         `status` is the status reply of totemd-files, which is used to check the size limits.
         """
-        replaced = Usage.of(entry for path, entry in self._present.items() if path not in self._containers)
+        replaced = Usage.of(self._present[path] for path in self._replaced())
         new = (item for path, item in self._wanted.items() if path not in self._containers or path not in self._present)
         growth = Usage.of(new) - replaced - Usage.of(self._trees(self._leftovers).values())
         growth.check(status)
@@ -160,7 +184,9 @@ class _TreeUpload:
             one: below(one, staging.new_name(self._prefix)) for one in sorted(set(map(parent, self._top_level)))
         }
         staged = self._staged(staging_paths)
-        if not (growth + replaced + Usage(len(staging_paths))).fits(status):
+        if self._leased:
+            obstacle = "an atomic upload replaces whole directories, which would remove the leased files in them"
+        elif not (growth + replaced + Usage(len(staging_paths))).fits(status):
             obstacle = (
                 "an atomic upload needs a temporary copy of the files, which would exceed the size limits (see "
                 "totemctl files limits)"
@@ -222,8 +248,8 @@ class _TreeUpload:
     def _write_in_place(self, markers: Sequence[str]) -> None:
         self._begin(markers)
         directories = {path for path, item in self._wanted.items() if item.kind == DIRECTORY}
-        surplus = [path for path in self._present if path not in self._wanted and path not in self._containers]
-        remove = [path for path in surplus if parent(path) in directories]
+        surplus = sorted(self._replaced() - self._wanted.keys())
+        remove = [path for path in surplus if parent(path) in directories or parent(path) in self._leased]
         self._uploader.write(self._wanted, self._present, remove=remove)
         self._uploader.commit([self._last_steps(markers)])
 

@@ -72,19 +72,25 @@ def report_unreadable(directories: Sequence[str]) -> None:
         print(f"totemctl: skipped the contents of {printable(path)}: permission denied", file=sys.stderr)
 
 
-def write_tree(files: Files, path: str, target: Path) -> tuple[int, list[str]]:
+def write_tree(files: Files, path: str, target: Path, *, consistent: bool) -> tuple[int, int, list[str]]:
     """Download `path` from the shared files into the local directory `target`. For a directory, copy its contents.
 
-    Return the number of files copied, and the directories skipped for lack of permission. Existing symbolic links below
-    `target` are replaced, never followed.
+    Return the number of files copied, the number of leased files skipped, and the directories skipped for lack of
+    permission. Existing symbolic links below `target` are replaced, never followed.
     """
-    top = files.stat(path)
-    entries = files.list(path, whole=True)
+    top = files.stat(path, consistent=consistent)
+    entries = files.list(path, whole=True, consistent=consistent)
     is_directory = top.kind == "directory"
     target.mkdir(exist_ok=True, mode=local_mode(top) | stat.S_IRWXU if is_directory else 0o777)
     directories = {top.path if is_directory else parent(top.path): target}
-    count = 0
-    for entry in entries:
+    count = leased = 0
+    for listed in entries:
+        # A leased file may be gone by now, and another file may have got a lease.
+        is_read = listed.kind == "file" and not (listed.lease and is_directory)
+        entry = files.get(listed.path, consistent=consistent) if is_read else listed
+        if entry.lease and is_directory:
+            leased += 1
+            continue
         if parent(entry.path) not in directories:
             # A link can become a directory between two pages of the listing.
             raise CommandError(
@@ -100,6 +106,6 @@ def write_tree(files: Files, path: str, target: Path) -> tuple[int, list[str]]:
             destination.unlink(missing_ok=True)
             destination.symlink_to(entry.to or "")
         else:
-            write_file(destination, files.get(entry.path).data or b"", local_mode(entry))
+            write_file(destination, entry.data or b"", local_mode(entry))
             count += 1
-    return count, unreadable_directories(files, entries)
+    return count, leased, unreadable_directories(files, entries)

@@ -23,6 +23,10 @@ _Path = Annotated[str, Meta(max_length=PATH_BYTES_MAX, pattern=r"^[^\x00]+$", de
 _Mode = Annotated[str, Meta(pattern="^0?[0-7]{3}$", description="Octal permissions, such as 640.")]
 _User = Annotated[str, Meta(pattern="^[A-Za-z0-9_.@-]{1,64}$")]
 _Version = Annotated[int, Meta(ge=1, le=2**63 - 1)]
+_Consistent = Annotated[
+    bool,
+    Meta(description="Confirm with the other nodes that the result is current. Without quorum, the status is 503."),
+]
 
 
 class LockRequest(Body):
@@ -54,25 +58,29 @@ async def get_replicas(call: Call) -> StoreStatus:
     return decode(StoreStatus, await (await call.store()).status())
 
 
-async def list_files(call: Call, path: _Path = "/", recursive: bool = False, after: _Path = "") -> Part:
+async def list_files(
+    call: Call, path: _Path = "/", recursive: bool = False, after: _Path = "", consistent: _Consistent = False
+) -> Part:
     """List a directory.
 
     With `recursive`, the contents of subdirectories are included. If the response has `more` set, the listing is
     incomplete. To get the next page, pass the last entry's path as `after`.
+
+    An entry's `lease` is the fencing token of the lock that the file vanishes with, or 0.
     """
-    return await (await call.store()).call(files.entries(path, whole=recursive, after=after))
+    return await (await call.store()).call(files.entries(path, whole=recursive, after=after, consistent=consistent))
 
 
-async def get_file(call: Call, path: _Path, version: _Version = 0) -> Download:
+async def get_file(call: Call, path: _Path, version: _Version = 0, consistent: _Consistent = False) -> Download:
     """Get a file's content from this node's replica.
 
-    The ETag is the file's version. With `version`, get an earlier version instead.
+    The ETag is the file's version. With `version`, get an earlier version instead, on which `consistent` has no effect.
     """
     store = await call.store()
     if version:
         call.set_etag(version)
         return Download(await store.old_content(f"/{path}", version))
-    entry = await store.get(f"/{path}")
+    entry = await store.get(f"/{path}", consistent=consistent)
     if entry.kind != "file":
         raise Refused(
             "not_a_file",
@@ -137,6 +145,8 @@ async def restore_file(call: Call, path: _Path, version: _Version, if_match: ETa
     rights = await _old_rights(store, path, "file", version)
     if rights is None:
         raise Refused("not_found", f"version {version} of {path} is not kept on this node")
+    if await _is_leased(store, path):
+        raise Refused("leased", f"{path} is now a leased file: try again when its lease has ended")
     steps: list[dict[str, object]] = []
     for parent in map(str, reversed(PurePosixPath(path).parents[:-1])):
         # A directory whose permissions are no longer known must not expose the file.
@@ -145,6 +155,15 @@ async def restore_file(call: Call, path: _Path, version: _Version, if_match: ETa
     with _precondition(if_match) as expected:
         steps.append({"do": "put", "data": await store.old_content(path, version), "if_version": expected, **rights})
         return Written(await store.change([*steps, {"do": "rights", **rights}]))
+
+
+async def _is_leased(store: AsyncFiles, path: str) -> bool:
+    try:
+        return bool((await store.stat(path)).lease)
+    except Refused as refusal:
+        if refusal.code != "not_found":
+            raise
+        return False
 
 
 async def _old_rights(store: AsyncFiles, path: str, kind: str, version: int | None = None) -> dict[str, object] | None:
@@ -177,12 +196,12 @@ async def watch_files(call: Call, path: _Path = "/", last_event_id: Number = -1)
     return EventStream(str(since), next_event)
 
 
-async def list_locks(call: Call, after: Name = "") -> LockPart:
+async def list_locks(call: Call, after: Name = "", consistent: _Consistent = False) -> LockPart:
     """List the locks that are held.
 
     If `more` is true, request the next page with the last lock's name as `after`.
     """
-    return await (await call.store()).call(files.lock_list(after))
+    return await (await call.store()).call(files.lock_list(after, consistent=consistent))
 
 
 async def acquire_lock(call: Call, name: Name, body: LockRequest) -> LockGrant:
