@@ -1,32 +1,63 @@
 """A short chaos run: five real daemons under faults, verified by the simulator's checkers.
 
-Client operations on the shared files must be linearizable. `make chaos` runs for longer.
+Writes and consistent reads of the shared files must be linearizable, and no read may show an uncommitted write.
+ `make chaos` runs for longer.
 """
 
 import os
 import secrets
+import shutil
+from typing import Any
 
 import pytest
 
-from totemd_chaos.results import summary
+from totemd_chaos.file_reads import WEIGHTS
+from totemd_chaos.results import Result, summary
 from totemd_chaos.run import MIXED, PURE, Plan, Run
+from totemd_lab.released import THIRD_RELEASE, NoHistoryError, install_released
+from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
 
 IN_CI = os.environ.get("CI") == "true"
 
+ONLY_CUTS = {"only_cuts": True, "rate_per_s": 2.0, "round_s": 25.0}
+"""With few other messages, most cuts leave a node with a write that only it has."""
 
-def endure(kinds: str, seconds: float) -> None:
+
+def play(kinds: str, seconds: float, **options: Any) -> Result:
     seed = os.environ.get("TOTEMD_CHAOS_SEED") or secrets.token_hex(4)
-    result = Run(Plan(kinds, seconds, seed), print).run()
+    result = Run(Plan(kinds, seconds, seed, **options), print).run()
     print(summary(result))
-    assert result.ok, "\n".join([f"seed {seed}; recordings in {result.kept}", *result.violations])
+    return result
+
+
+def endure(kinds: str, seconds: float, **options: Any) -> None:
+    result = play(kinds, seconds, **options)
+    assert result.ok, "\n".join([f"seed {result.seed}; recordings in {result.kept}", *result.violations])
     assert all(one.deliveries > one.accepted for one in result.rounds)
     assert all(one.asked for one in result.rounds)
+    assert {how for one in result.rounds for how in one.views} >= {*WEIGHTS, "watch", "consistent get"}
 
 
 def test_totemd_endures_chaos() -> None:
     endure(PURE, 60.0 if IN_CI else 20.0)
+
+
+def test_nodes_that_are_cut_off_show_only_committed_writes() -> None:
+    endure("TTT", 25.0, **ONLY_CUTS)
+
+
+def test_the_checker_finds_the_uncommitted_reads_of_the_third_release() -> None:
+    try:
+        release = install_released(THIRD_RELEASE, plain=True)
+    except NoHistoryError as error:
+        refuse(str(error))
+    # The run ends after the first round with a violation.
+    result = play("TTT", 150.0, release=release, **ONLY_CUTS)
+    print(*result.violations, sep="\n")
+    assert any(text.startswith("committed reads: ") for text in result.violations)
+    shutil.rmtree(result.kept)
 
 
 @pytest.mark.corosync

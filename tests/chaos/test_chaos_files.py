@@ -1,4 +1,4 @@
-"""The linearizability checker for the shared files rejects exactly the impossible histories."""
+"""The checkers for the shared files reject exactly the impossible histories."""
 
 from itertools import permutations
 from math import inf
@@ -10,16 +10,17 @@ from hypothesis import strategies as st
 
 from totemd_chaos.file_histories import (
     Clash,
+    Doubt,
     Freed,
     Histories,
     Kept,
     Lost,
     Put,
-    Read,
     Took,
     file_after,
     lock_after,
 )
+from totemd_chaos.file_views import ABSENT, Read, View
 from totemd_chaos.linearizable import Call, unexplained
 
 
@@ -46,7 +47,7 @@ VALUES = st.sampled_from("abc")
 ACTIONS = st.one_of(
     st.builds(Put, VALUES, st.integers(0, 3), st.sampled_from((None, "", "a", "b"))),
     st.builds(Clash, VALUES),
-    st.builds(Read, VALUES, st.integers(0, 3)),
+    st.builds(Read, VALUES | st.none(), st.integers(0, 3)),
 )
 TIMES = st.integers(0, 6)
 
@@ -120,3 +121,42 @@ def test_a_violation_is_reported_with_the_preceding_operations():
     (text,) = histories.judge()
     assert "file /a: 4.000000 to 5.000000 Read(data='x', version=1) cannot be" in text
     assert "Put(data='y'" in text
+
+
+def violated(view, receipt=ABSENT):
+    """Judge a view of a history with the writes 2, 4 and 6, and a doubtful one whose receipt ends up as given."""
+    histories = Histories()
+    histories.files["/a"] = [Call(0.0, 1.0, Put("x", 2)), Call(4.0, 5.0, Put("z", 6))]
+    histories.files["/b"] = [Call(2.0, 3.0, Put("y", 4))]
+    histories.doubts.append(Doubt("/b", 6.0, Put("d"), "/receipt"))
+    histories.views.append(view)
+    histories.resolve({"/receipt": receipt})
+    return [text.partition(":")[0] for text in histories.judge()]
+
+
+@pytest.mark.parametrize(
+    ("files", "options", "expected"),
+    [
+        ({"/a": Read("x", 2)}, {}, []),
+        ({"/a": ABSENT}, {}, []),
+        ({"/a": Read("undone", 3)}, {}, ["committed reads"]),
+        ({"/a": Read("undone", 2)}, {}, ["committed reads"]),
+        ({"/a": Read(None, 4)}, {}, ["committed reads"]),
+        ({"/a": Read("x", 2), "/b": Read(None, 4)}, {"version": 5}, []),
+        ({"/a": Read("x", 2), "/b": Read(None, 4)}, {"version": 6}, ["one version"]),
+        ({"/a": Read("z", 6), "/b": Read(None, 4)}, {"version": 5}, ["one version"]),
+        ({"/a": Read("z", 6), "/b": ABSENT}, {}, ["one version"]),
+        ({"/a": Read(None, 6)}, {"since": 4}, []),
+        ({"/a": Read(None, 6)}, {"since": 2}, ["every event once"]),
+        ({"/a": Read(None, 6)}, {"since": 6}, ["every event once"]),
+    ],
+)
+def test_a_view_may_be_old_but_must_show_a_committed_state(files, options, expected):
+    assert violated(View("read", 1, 9.0, files, **options)) == expected
+
+
+@pytest.mark.parametrize("seen", [Read("d", 8), Read(None, 8)])
+def test_the_receipt_decides_whether_a_doubtful_write_may_be_seen(seen):
+    view = View("read", 1, 9.0, {"/b": seen})
+    assert violated(view, Read("d", 7)) == []
+    assert violated(view, Read("y", 3)) == violated(view) == ["committed reads"]

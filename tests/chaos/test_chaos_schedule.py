@@ -1,11 +1,13 @@
 """Fault schedules: determinism for a seed, bounds, and effects on the network."""
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd_chaos.network import rules_of
-from totemd_chaos.schedule import Action, Fault, Terrain, draw_schedule
+from totemd_chaos.schedule import CUTS, Action, Fault, Terrain, draw_schedule
 
 TERRAIN = Terrain("TCTCT", 0.6, anchor=1)
 ADDRESSES = {node: f"10.78.0.{node}" for node in (1, 2, 3)}
@@ -27,6 +29,15 @@ def test_anchor_is_never_stopped_and_corosync_nodes_keep_their_interface() -> No
         assert TERRAIN.anchor not in action.nodes or action.fault not in ENDS
         if action.fault is Fault.INTERFACE:
             assert all(TERRAIN.kinds[node - 1] == "T" for node in action.nodes)
+
+
+def test_stores_are_restarted_while_their_node_is_cut_off() -> None:
+    schedule = draw_schedule("cuts", 200.0, replace(TERRAIN, faults=CUTS))
+    restarts = [action for action in schedule if action.fault not in CUTS]
+    assert {action.fault for action in restarts} == {Fault.STORE}
+    for restart in restarts:
+        active = [cut for cut in schedule if cut.at_s < restart.at_s < cut.at_s + cut.lasts_s]
+        assert any(set(restart.nodes) <= set(cut.nodes) for cut in active)
 
 
 @pytest.mark.parametrize(

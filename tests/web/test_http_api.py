@@ -131,7 +131,7 @@ def test_viewers_read_consistently_and_see_leases(cluster, api):
     api("DELETE", "/files/d/leased")
     wait_until(lambda: api("GET", "/file-versions/d/leased").body, 30, "the deleted file is kept")
     with open_files(cluster.stores[1].socket) as other, other.lock("registered") as lock:
-        version = other.put("/d/leased", b"here", lease=lock)
+        version = other.put("/d/leased", b"here", lease=("registered", lock.token))
         assert api("GET", "/files/d/leased?consistent=true", role="viewer").body == b"here"
         assert api("HEAD", "/files/d/leased?consistent=true", role="viewer").headers["ETag"] == f'"{version}"'
         entries = api("GET", "/files?path=/d&consistent=true", role="viewer").body["entries"]

@@ -1,10 +1,11 @@
 """Histories of client calls on shared files and locks, and their linearizability check."""
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
 from math import inf
 from typing import TypeAlias
 
+from totemd_chaos.file_views import Read, View, wrong_views
 from totemd_chaos.linearizable import Call, Do, unexplained
 
 SHOWN = 8
@@ -29,11 +30,14 @@ class Clash:
 
 
 @dataclass(frozen=True)
-class Read:
-    """A read and its result (empty: no file)."""
+class Doubt:
+    """A write whose outcome its client never learned."""
 
-    data: str
-    version: int
+    path: str
+    began: float
+    put: Put
+    receipt: str
+    """A file that got the same unique content in the step before, and is never written again."""
 
 
 FileState: TypeAlias = tuple[str, int]
@@ -49,6 +53,8 @@ def file_after(state: FileState, action: Put | Clash | Read) -> FileState | None
             return (action.data, action.version or version) if is_right else None
         case Clash():
             return state if action.over != data else None
+        case Read(data=None):
+            return state if action.version == version else None
         case Read():
             return (data, action.version) if action.data == data and action.version >= version else None
 
@@ -105,15 +111,28 @@ class Histories:
     def __init__(self) -> None:
         self.files: dict[str, list[Call]] = {}
         self.locks: dict[str, list[Call]] = {}
+        self.doubts: list[Doubt] = []
+        self.views: list[View] = []
+
+    def resolve(self, receipts: Mapping[str, Read]) -> None:
+        """Add the doubtful writes that were committed, according to the final state of the receipts."""
+        for doubt in self.doubts:
+            found = receipts.get(doubt.receipt)
+            if found is not None and found.data == doubt.put.data:
+                self.files[doubt.path].append(Call(doubt.began, inf, replace(doubt.put, version=found.version + 1)))
 
     def count(self) -> tuple[int, int]:
         """Return the number of answered requests and the number of writes with an unknown outcome."""
         calls = [call for history in (*self.files.values(), *self.locks.values()) for call in history]
-        unknown = sum(call.ended == inf and isinstance(call.action, Put) for call in calls)
-        return sum(call.ended < inf for call in calls), unknown
+        return sum(call.ended < inf for call in calls), len(self.doubts)
 
     def judge(self) -> Iterator[str]:
-        """Yield a description of each linearizability violation."""
+        """Yield a description of each violation. Call `resolve` first."""
+        committed = {
+            path: {call.action.version: call.action.data for call in calls if isinstance(call.action, Put)}
+            for path, calls in self.files.items()
+        }
+        yield from wrong_views(self.views, committed)
         for path, calls in self.files.items():
             yield from _judge(f"file {path}", calls, ("", 0), file_after)
         for name, calls in self.locks.items():

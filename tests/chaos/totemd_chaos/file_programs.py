@@ -1,11 +1,12 @@
-"""Clients that write files and take locks concurrently on all nodes, and record the results."""
+"""Clients that write, read and watch files and take locks concurrently on all nodes, and record the results."""
 
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
-from hashlib import blake2b
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from itertools import cycle, permutations, product
 from math import inf
 from pathlib import Path
 from random import Random
@@ -13,7 +14,9 @@ from typing import Any
 
 from totemd.client import Files, Refused, TotemdClientError, Undecided, files, open_files
 from totemd.client.requests import Request
-from totemd_chaos.file_histories import Clash, Freed, Histories, Kept, Lost, Put, Read, Took
+from totemd_chaos.file_histories import Clash, Doubt, Freed, Histories, Kept, Lost, Put, Took
+from totemd_chaos.file_reads import Reads, identity
+from totemd_chaos.file_views import Read, View
 from totemd_chaos.linearizable import Call
 
 FILES = LOCKS = 3
@@ -32,86 +35,119 @@ LEASE_S = 1.5
 SIZES = (*(0,) * 80, *(3_000,) * 19, 300_000)
 """Sizes of the padding that follows each write's unique prefix."""
 
-LOOKS_MAX = 5
-"""Maximum attempts to read a file that other clients keep changing."""
+RUN_UP_S = 0.1
+"""How long a node writes without a pause before it is cut off."""
+
+SLOW_S = 1.0
+"""A write that takes this long may return without a stalled store."""
 
 SOON = frozenset({"no_quorum", "busy", "locked"})
 """Error codes which guarantee that the request was not applied and never will be."""
 
 
+@dataclass(frozen=True)
+class Site:
+    """What the clients on one node share."""
+
+    node: int
+    socket: Path
+    histories: Histories
+    reads: Reads
+    receipts: str
+    """The directory of the files that tell which writes were committed."""
+    ends: threading.Event
+    may_write: threading.Event
+    """Cleared while a node is being cut off, so that only its Racers ask for the token."""
+
+
 class Program(threading.Thread):
     """A client thread that runs operations in a loop until it is stopped."""
 
-    def __init__(self, socket: Path, histories: Histories, tag: str, ends: threading.Event) -> None:
+    def __init__(self, site: Site, tag: str) -> None:
         super().__init__(name=tag, daemon=True)
         self.fault = ""
         """The traceback, if the thread ended early."""
-        self._socket = socket
-        self._histories = histories
+        self._site = site
         self._random = Random(tag)
-        self._ends = ends
+        self._ends = site.ends
 
     def run(self) -> None:
+        socket = self._site.socket
         while not self._ends.wait(self._random.uniform(0.0, PAUSE_S)):
-            with suppress(TotemdClientError), open_files(self._socket, name=self.name, timeout_s=ANSWER_S) as store:
+            with suppress(TotemdClientError), open_files(socket, name=self.name, timeout_s=ANSWER_S) as store:
                 try:
-                    while not self._ends.wait(self._random.uniform(0.0, PAUSE_S)):
+                    while self.pause():
                         self.work(store)
-                except TotemdClientError:
-                    raise
+                except TotemdClientError as error:
+                    if not isinstance(error, Refused) or error.code in SOON:
+                        raise
+                    self.fault = traceback.format_exc()
+                    return
                 except Exception:
                     self.fault = traceback.format_exc()
                     return
 
+    def pause(self) -> bool:
+        """Wait until the next operation is due. Return False at the end."""
+        return not self._ends.wait(self._random.uniform(0.0, PAUSE_S))
+
     def work(self, store: Files) -> None:
-        """Run one operation. Connection errors may propagate."""
+        """Run one operation. Connection errors and the refusals in SOON may propagate."""
         raise NotImplementedError
 
 
 class Writer(Program):
-    """Reads and writes files."""
+    """Writes files, and reads them consistently."""
 
-    def __init__(self, socket: Path, histories: Histories, tag: str, ends: threading.Event) -> None:
-        super().__init__(socket, histories, tag, ends)
+    def __init__(self, site: Site, tag: str) -> None:
+        super().__init__(site, tag)
         self._number = 0
-        self._undecided: list[tuple[str, str, float, Put]] = []
-        """Writes with an unknown outcome: change id, path, start time and operation."""
+        self._receipts = 0
+        self._undecided: list[tuple[str, Doubt]] = []
+        """Writes with an unknown outcome, and their change ids."""
 
     def work(self, store: Files) -> None:
+        self._site.may_write.wait(PATIENCE_S)
         while self._undecided:
             self._ask(store)
-        path = self._random.choice(list(self._histories.files))
+        path = self._random.choice(list(self._site.histories.files))
         if self._random.random() < 0.5:
             self._put(store, path, None)
-        else:
-            found = read(store, self._histories, path)
-            if found is not None and self._random.random() < 0.7:
-                self._put(store, path, found)
+            return
+        found = read_consistently(self._site, store, self._site.reads.choose(self._random, consistent=True), path)
+        if found.data is not None and self._random.random() < 0.7:
+            self._put(store, path, found)
 
     def _put(self, store: Files, path: str, over: Read | None) -> None:
         self._number += 1
         data = f"{self.name} {self._number}".encode() + bytes(self._random.choice(SIZES))
-        put = Put(_identity(data), over=None if over is None else over.data)
-        note = self._histories.files[path].append
+        put = Put(identity(data), over=None if over is None else over.data)
+        receipt = f"{self._site.receipts}/{self.name} {self._receipts}"
+        steps: list[dict[str, object]] = [
+            {"do": "put", "path": receipt, "data": put.data.encode()},
+            {"do": "put", "path": path, "data": data, "if_version": None if over is None else over.version},
+        ]
+        note = self._site.histories.files[path].append
         began = time.monotonic()
         try:
-            version = store.put(path, data, if_version=None if over is None else over.version, timeout_s=PATIENCE_S)
+            version = store.change(steps, timeout_s=PATIENCE_S)
         except Undecided as error:
-            self._undecided.append((error.change, path, began, put))
+            self._receipts += 1
+            self._undecided.append((error.change, Doubt(path, began, put, receipt)))
         except Refused as error:
-            if error.code in ("conflict", "exists") and over is not None:
-                note(Call(began, time.monotonic(), Clash(over.data)))
-            elif error.code not in SOON:
-                raise AssertionError(f"{path}: {error}") from error
+            if error.code not in ("conflict", "exists") or put.over is None:
+                raise
+            note(Call(began, time.monotonic(), Clash(put.over)))
         except TotemdClientError:
-            note(Call(began, inf, put))
+            self._receipts += 1
+            self._site.histories.doubts.append(Doubt(path, began, put, receipt))
             raise
         else:
             note(Call(began, time.monotonic(), Put(put.data, version, put.over)))
 
     def _ask(self, store: Files) -> None:
         """Query the outcome of the oldest undecided write."""
-        change, path, began, put = self._undecided[0]
+        change, doubt = self._undecided[0]
         try:
             found = store.outcome(change, timeout_s=PATIENCE_S)
         except Refused:
@@ -119,63 +155,84 @@ class Writer(Program):
                 self.give_up()
             return
         del self._undecided[0]
-        note = self._histories.files[path].append
+        note, put = self._site.histories.files[doubt.path].append, doubt.put
         if found.state == "done":
-            note(Call(began, time.monotonic(), Put(put.data, found.version, put.over)))
+            note(Call(doubt.began, time.monotonic(), Put(put.data, found.version, put.over)))
         elif found.state == "refused" and put.over is not None:
-            note(Call(began, time.monotonic(), Clash(put.over)))
+            note(Call(doubt.began, time.monotonic(), Clash(put.over)))
         elif found.state == "unknown":
-            note(Call(began, inf, put))
+            self._site.histories.doubts.append(doubt)
 
     def give_up(self) -> None:
         """Stop querying, and record the remaining writes as having an unknown outcome."""
-        for _, path, began, put in self._undecided:
-            self._histories.files[path].append(Call(began, inf, put))
+        self._site.histories.doubts += [doubt for _, doubt in self._undecided]
         self._undecided.clear()
 
 
-def _identity(data: bytes) -> str:
-    """Return a short hash that distinguishes the content from other or truncated content."""
-    return blake2b(data, digest_size=6).hexdigest()
+class Racer(Writer):
+    """Writes without a pause until `until`, a time on the monotonic clock."""
+
+    def __init__(self, site: Site, tag: str) -> None:
+        super().__init__(site, tag)
+        self.until = 0.0
+        self.woken = threading.Event()
+
+    def race(self, until: float) -> None:
+        self.until = until
+        self.woken.set()
+
+    def pause(self) -> bool:
+        while time.monotonic() > self.until and not self._ends.is_set():
+            self.woken.wait(PAUSE_S)
+            self.woken.clear()
+        return not self._ends.is_set()
+
+    def work(self, store: Files) -> None:
+        self._put(store, self._random.choice(list(self._site.histories.files)), None)
 
 
-def look(store: Files, path: str) -> Read:
-    """Read the file from the local replica, without a barrier."""
-    try:
-        found = store.get(path)
-    except Refused as error:
-        if error.code != "not_found":
-            raise
-        return Read("", 0)
-    return Read(_identity(found.data or b""), found.version)
-
-
-def read(store: Files, histories: Histories, path: str) -> Read | None:
-    """Do a linearizable read. Return None if that is currently impossible.
-
-    A node may expose a change shortly before it is committed, so the reads before and after a barrier must agree.
-    """
+def read_consistently(site: Site, store: Files, how: str, path: str) -> Read:
+    """Do a linearizable read, record all that it shows, and return the state of `path`."""
     began = time.monotonic()
-    before = look(store, path)
-    for _ in range(LOOKS_MAX):
-        try:
-            store.barrier(timeout_s=PATIENCE_S)
-        except Refused:
-            return None
-        found = look(store, path)
-        if found == before:
-            histories.files[path].append(Call(began, time.monotonic(), found))
-            return found
-        before = found
-    return None
+    found, version = site.reads.read(store, how, path, consistent=True)
+    view = View(f"consistent {how}", site.node, time.monotonic(), found, version)
+    site.histories.views.append(view)
+    for shown, read in found.items():
+        site.histories.files[shown].append(Call(began, view.time, read))
+    return found[path]
+
+
+class Reader(Program):
+    """Reads from the local replica in every way. It never writes, so it goes on without quorum."""
+
+    def work(self, store: Files) -> None:
+        site = self._site
+        how = site.reads.choose(self._random, consistent=False)
+        found, version = site.reads.read(store, how, self._random.choice(site.reads.paths), consistent=False)
+        site.histories.views.append(View(how, site.node, time.monotonic(), found, version))
+
+
+class Watcher(Program):
+    """Follows the changes of the files, across restarts of the store."""
+
+    def work(self, store: Files) -> None:
+        site = self._site
+        with store.watch(site.reads.directory) as watch:
+            while not self._ends.is_set():
+                since = watch.version
+                change = watch.next_change(PAUSE_S)
+                if change is not None and change.what == "put":
+                    found = {change.path: Read(None, change.version)}
+                    site.histories.views.append(View("watch", site.node, time.monotonic(), found, since=since))
 
 
 class Locker(Program):
     """Acquires locks, holds them for a while, then releases or abandons them."""
 
     def work(self, store: Files) -> None:
-        name = self._random.choice(list(self._histories.locks))
-        note = self._histories.locks[name].append
+        self._site.may_write.wait(PATIENCE_S)
+        name = self._random.choice(list(self._site.histories.locks))
+        note = self._site.histories.locks[name].append
         began = time.monotonic()
         try:
             token = store.call(
@@ -222,40 +279,94 @@ class Locker(Program):
 
 
 class FilePrograms:
-    """Runs a Writer and a Locker on each node until `end` is called."""
+    """Runs the clients on each node until `end` is called."""
 
-    def __init__(self, sockets: Iterable[Path], tag: str) -> None:
-        """Prefix file and lock names with `tag`, because the state of existing ones is unknown."""
+    def __init__(self, sockets: Mapping[int, Path], tag: str, *, released: bool = False) -> None:
+        """Work below `/tag`, which must be new. `released`: the stores have no consistent or subtree reads."""
         self.histories = Histories()
-        self.histories.files |= {f"/{tag}-{number}": [] for number in range(FILES)}
+        self._top = f"/{tag}"
+        self._receipts = f"{self._top}/receipts"
+        directory = f"{self._top}/files"
+        reads = Reads(directory, tuple(f"{directory}/{number}" for number in range(FILES)), released)
+        self.histories.files |= {path: [] for path in reads.paths}
         self.histories.locks |= {f"{tag}-{number}": [] for number in range(LOCKS)}
-        self._sockets = list(sockets)
         self._ends = threading.Event()
-        self._programs: Sequence[Program] = [
-            kind(socket, self.histories, f"{tag} {kind.__name__} {number}", self._ends)
-            for number, socket in enumerate(self._sockets)
-            for kind in (Writer, Locker)
+        self._may_write = threading.Event()
+        self._may_write.set()
+        self._sites = [
+            Site(node, socket, self.histories, reads, self._receipts, self._ends, self._may_write)
+            for node, socket in sockets.items()
         ]
+        with open_files(self._sites[0].socket) as store:
+            store.change([{"do": "directory", "path": path} for path in (self._top, self._receipts, directory)])
+        self._early = {site.node: Racer(site, f"{tag} early {site.node}") for site in self._sites}
+        self._late = {site.node: Racer(site, f"{tag} late {site.node}") for site in self._sites}
+        self._programs: list[Program] = [*self._early.values(), *self._late.values()]
+        for site, kind in product(self._sites, (Writer, Reader, Watcher, Locker)):
+            self._programs.append(kind(site, f"{tag} {kind.__name__} {site.node}"))
         for program in self._programs:
             program.start()
 
+    @contextmanager
+    def writing_on(self, nodes: Iterable[int]) -> Iterator[None]:
+        """Write on `nodes` before, during and right after the block, which cuts them off.
+
+        The early writes draw the token to a node, so that it can still order a write that no other node receives.
+        The late write has its own client, because the early one is then waiting for a reply.
+        """
+        self._may_write.clear()
+        ours = [node for node in nodes if node in self._early]
+        for node in ours:
+            self._early[node].race(inf)
+        time.sleep(RUN_UP_S)
+        try:
+            yield
+        finally:
+            self._may_write.set()
+            for node in ours:
+                self._early[node].race(0.0)
+                self._late[node].race(time.monotonic() + RUN_UP_S)
+
     def end(self) -> list[str]:
         """Stop the clients and return the violations in their histories. Call after the cluster has recovered."""
+        faults: list[str] = []
+        try:
+            with ExitStack() as stack:
+                stores = [stack.enter_context(open_files(site.socket, timeout_s=ANSWER_S)) for site in self._sites]
+                faults += self._stale_reads(stores)
+                faults += self._stop()
+                for site, store in zip(self._sites, stores, strict=True):
+                    for path in site.reads.paths:
+                        read_consistently(site, store, "get", path)
+                receipts = [stores[0].get(entry.path) for entry in stores[0].list(self._receipts)]
+        except TotemdClientError as error:
+            return [*faults, *self._stop(), f"files: after the faults: {error}"]
+        self.histories.resolve({one.path: Read((one.data or b"").decode(), one.version) for one in receipts})
+        return [*faults, *self.histories.judge()]
+
+    def _stale_reads(self, stores: list[Files]) -> Iterator[str]:
+        """While the clients run, check that a write that has returned is readable on each other node at once."""
+        path = f"{self._top}/fresh"
+        reads = Reads(self._top, (path,), self._sites[0].reads.released)
+        pairs = permutations(zip(self._sites, stores, strict=True), 2)
+        for ((_, writer), (site, reader)), how in zip(pairs, cycle(("get", "list", "stat"))):
+            # Writing on the reading node first shows that it has caught up.
+            reader.put(path, b"")
+            began = time.monotonic()
+            version = writer.put(path, b"")
+            took_s = time.monotonic() - began
+            found = reads.read(reader, how, path, consistent=False)[0][path]
+            if found.version != version and took_s < SLOW_S:
+                yield f"returned writes: {how} on node {site.node} shows {found} after version {version} returned"
+
+    def _stop(self) -> Iterator[str]:
         self._ends.set()
-        faults = []
-        for program in self._programs:
+        while self._programs:
+            program = self._programs.pop()
             program.join(PATIENCE_S + 2 * ANSWER_S)
             if program.is_alive():
-                faults.append(f"files: {program.name} waits for an answer")
+                yield f"files: {program.name} waits for an answer"
             elif program.fault:
-                faults.append(f"files: {program.name}: {program.fault}")
+                yield f"files: {program.name}: {program.fault}"
             if isinstance(program, Writer):
                 program.give_up()
-        for socket in self._sockets:
-            try:
-                with open_files(socket, timeout_s=ANSWER_S) as store:
-                    unread = [path for path in self.histories.files if read(store, self.histories, path) is None]
-                faults += [f"files: {path} cannot be read by {socket}" for path in unread]
-            except TotemdClientError as error:
-                faults.append(f"files: {error}")
-        return [*faults, *self.histories.judge()]

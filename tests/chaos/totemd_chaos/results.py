@@ -1,5 +1,6 @@
 """The results of a chaos run, as text and as JSON."""
 
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from typing import Any
@@ -29,6 +30,8 @@ class Round:
     """Number of file and lock requests that were answered."""
     unanswered: int = 0
     """Number of requests with an unknown outcome."""
+    views: dict[str, int] = field(default_factory=dict)
+    """Number of replies and watch events that were compared with the committed writes, by kind."""
     torn: int = 0
     """Number of messages from corosync nodes that new members of a ring could not deliver."""
     violations: list[str] = field(default_factory=list)
@@ -89,12 +92,14 @@ def summary(result: Result) -> str:
     silence = max((one.longest_silence_s for one in rounds), default=0.0)
     settled = max((one.settled_s for one in rounds), default=0.0)
     unanswered = sum(one.unanswered for one in rounds)
+    views = sum((Counter(one.views) for one in rounds), Counter[str]())
     kinds = f"nodes {result.kinds} (T: totemd, C: corosync)"
     lines = [
         f"{kinds}, seed {result.seed}, {len(rounds)} rounds, {result.seconds:.0f} s",
         f"messages: {accepted} accepted, {deliveries} deliveries",
         f"membership: {rings} rings, {changes} changes of views, {result.daemons_started} daemons started",
         f"files and locks: {sum(one.asked for one in rounds)} requests answered, {unanswered} open",
+        "reads and events checked: " + "; ".join(f"{count} x {how}" for how, count in sorted(views.items())),
         f"longest silence under faults {silence:.1f} s; one ring at most {settled:.1f} s after their end",
         "faults: " + "; ".join(f"{count} x {name}" for name, count in sorted(result.faults.items())),
     ]

@@ -6,15 +6,16 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from totemd.client import TotemdClientError, blocking
 from totemd.client.protocol import ClientProtocol
 from totemd.client.requests import cpg_join
 from totemd_chaos import recorder
 from totemd_chaos.network import Network
-from totemd_chaos.schedule import STORM_PERIOD_S, Action, Fault
+from totemd_chaos.schedule import CUTS, STORM_PERIOD_S, Action, Fault
 from totemd_chaos.stores import Store, stores_of
 from totemd_lab import native
 from totemd_lab.configuration import RingSettings
@@ -191,8 +192,17 @@ class ChaosRing:
 
     # the faults
 
-    def play(self, schedule: list[Action], seconds: float, progress: Callable[[str], None]) -> None:
-        """Inject one round's faults. Returns after `seconds`, when some faults may still be active."""
+    def play(
+        self,
+        schedule: list[Action],
+        seconds: float,
+        progress: Callable[[str], None],
+        around_cut: Callable[[tuple[int, ...]], AbstractContextManager[None]],
+    ) -> None:
+        """Inject one round's faults. Returns after `seconds`, when some faults may still be active.
+
+        Nodes are cut off inside the context `around_cut(nodes)`.
+        """
         begin = time.monotonic()
         ends: list[tuple[float, Action]] = []
         waiting = list(schedule)
@@ -200,7 +210,8 @@ class ChaosRing:
             while waiting and waiting[0].at_s <= now:
                 action = waiting.pop(0)
                 progress(str(action))
-                self._begin(action)
+                with around_cut(action.nodes) if action.fault in CUTS else nullcontext():
+                    self._begin(action)
                 ends.append((action.at_s + action.lasts_s, action))
             for entry in [entry for entry in ends if entry[0] <= now]:
                 ends.remove(entry)
@@ -267,6 +278,16 @@ class ChaosRing:
                     self.stores[nodeid].free_disk()
             case Fault.GUEST:
                 self._guests.pop(action, None)
+        if action.readmits:
+            self._readmit(action.nodes)
+
+    def _readmit(self, nodeids: tuple[int, ...]) -> None:
+        """Ask another node to end the quarantine of these. Other faults may prevent that."""
+        others = (node for node in self.lab.running() if isinstance(node, TotemdNode) and node.nodeid not in nodeids)
+        if (other := next(others, None)) is not None:
+            for nodeid in nodeids:
+                with suppress(TotemdClientError), blocking.connect(other.socket, timeout_s=0.5) as client:
+                    client.readmit(nodeid)
 
     def _stop_and_go(self, node: Node) -> None:
         """Suspend or resume the node's daemon and store according to the active faults."""

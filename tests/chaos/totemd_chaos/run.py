@@ -4,9 +4,10 @@ import os
 import shutil
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from totemd.ids import NodeId
@@ -18,10 +19,12 @@ from totemd_chaos.real_nodes import torn_messages, without
 from totemd_chaos.recordings import Recordings, read_recordings
 from totemd_chaos.results import Result, Round, measure
 from totemd_chaos.ring import ChaosRing
-from totemd_chaos.schedule import Terrain, draw_schedule
+from totemd_chaos.schedule import CUTS, Terrain, draw_schedule
 from totemd_chaos.stores import differences
 from totemd_lab.configuration import RingSettings
+from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import LabError
+from totemd_lab.released import Installed
 from totemd_lab.ring import wait_until
 
 PURE = "TTTTT"
@@ -67,6 +70,10 @@ class Plan:
     """The duration of one round's fault phase. A history is checked as a whole, so it must be bounded."""
     keep: bool = False
     sealed: bool = False
+    only_cuts: bool = False
+    """No other faults than clean cuts, and restarts of the stores that are cut off."""
+    release: Installed | None = None
+    """An earlier release that runs the daemons and stores, to show that the checkers find its faults."""
 
     def settings(self, directory: Path) -> RingSettings:
         """Return the ring's settings. For an encrypted ring, create a new key in `directory`."""
@@ -79,7 +86,8 @@ class Plan:
         return RingSettings(token_ms=self.token_ms, token_coefficient_ms=0, totem=totem)
 
     def terrain(self) -> Terrain:
-        return Terrain(self.kinds, self.token_ms / 1000, self.kinds.index("T") + 1)
+        terrain = Terrain(self.kinds, self.token_ms / 1000, self.kinds.index("T") + 1)
+        return replace(terrain, faults=CUTS, clean_cuts=1.0) if self.only_cuts else terrain
 
 
 class Run:
@@ -116,6 +124,9 @@ class Run:
 
     def _rounds(self, ring: ChaosRing) -> None:
         plan, result = self._plan, self._result
+        for node in ring.lab.nodes:
+            if plan.release is not None and isinstance(node, TotemdNode):
+                node.python = plan.release.python
         ring.start_all()
         ring.lab.wait_formed()
         if not self._has_files(ring):
@@ -136,8 +147,9 @@ class Run:
         self._result.rounds.append(one)
         self._progress(f"round {number + 1}: {len(schedule)} faults in {seconds:.0f} s")
         paths = ring.start_recorders(f"-{number}", number * LIVES_PER_ROUND)
-        programs = FilePrograms((store.socket for store in ring.stores.values()), f"{plan.seed}-{number}")
-        ring.play(schedule, seconds, self._progress)
+        sockets = {nodeid: store.socket for nodeid, store in ring.stores.items()}
+        programs = FilePrograms(sockets, f"{plan.seed}-{number}", released=plan.release is not None)
+        ring.play(schedule, seconds, self._progress, programs.writing_on)
         ring.calm()
         calm = Calm(time.monotonic(), tuple(node.nodeid for node in ring.lab.nodes))
         formed_at = self._formed_at(ring)
@@ -196,6 +208,7 @@ class Run:
             yield f"files: they cannot be changed everywhere {self._plan.settle_s:.0f} s after the faults"
         found = programs.end()
         one.asked, one.unanswered = programs.histories.count()
+        one.views = dict(Counter(view.how for view in programs.histories.views))
         for text in (*found, *differences(ring.stores.values())):
             self._progress(f"VIOLATION: {text}")
             yield text

@@ -48,6 +48,15 @@ WEIGHTS = {
     Fault.DISK: 2,
 }
 
+CUTS = (Fault.SPLIT, Fault.INTERFACE, Fault.CABLE)
+"""The faults that cut their nodes off. Clients write on those nodes at that moment."""
+
+RECOVERY_S = 1.5
+"""The time that the cluster gets to become writable before a clean cut."""
+
+RESTART_S = 3.0
+"""The time that a store gets to start and serve reads while its node is still cut off."""
+
 STORM_PERIOD_S = 2.0
 """The interval between a node's starts during a restart storm."""
 
@@ -63,6 +72,8 @@ class Action:
     """The affected nodes. SPLIT: one side. BRIDGE: both ends. DEAF: the receiver, then the blocked sender."""
     percent: int = 0
     """The packet loss rate, for LOSS."""
+    readmits: bool = False
+    """Whether the nodes are readmitted afterwards. Otherwise each cut doubles their time in quarantine."""
 
     def __str__(self) -> str:
         share = f" {self.percent} %" if self.fault is Fault.LOSS else ""
@@ -80,6 +91,10 @@ class Terrain:
     """The token timeout."""
     anchor: int
     """A node whose daemon is never terminated, so that its memory use can be tracked over the whole run."""
+    faults: tuple[Fault, ...] = tuple(Fault)
+    """The kinds of faults to draw."""
+    clean_cuts: float = 0.4
+    """The share of cuts that hit a working cluster, and last until the other nodes go on without the victims."""
 
     @property
     def nodes(self) -> range:
@@ -93,18 +108,29 @@ def draw_schedule(seed: str, seconds: float, terrain: Terrain) -> list[Action]:
 
 
 def _draw(source: random.Random, seconds: float, terrain: Terrain) -> Iterator[Action]:
-    at_s = 0.0
+    at_s = calm_at_s = 0.0
     while True:
-        # Often one fault at a time; sometimes the next begins before the ring has recovered.
-        at_s += source.choice((source.uniform(0.05, 0.5), source.uniform(0.3, 1.5), source.uniform(1.0, 3.0)))
-        fault = source.choices(tuple(WEIGHTS), tuple(WEIGHTS.values()))[0]
-        lasts_s = _duration(source, fault, terrain.token_s)
+        fault = source.choices(terrain.faults, [WEIGHTS[fault] for fault in terrain.faults])[0]
         nodes = _victims(source, fault, terrain)
         percent = source.choice((1, 5, 20, 50))
+        is_clean_cut = fault in CUTS and source.random() < terrain.clean_cuts
+        if is_clean_cut:
+            at_s, lasts_s = calm_at_s + RECOVERY_S, source.uniform(3.0, 4.0) * terrain.token_s
+        else:
+            # Often one fault at a time; sometimes the next begins before the ring has recovered.
+            at_s += source.choice((source.uniform(0.05, 0.5), source.uniform(0.3, 1.5), source.uniform(1.0, 3.0)))
+            lasts_s = _duration(source, fault, terrain.token_s)
         if at_s + 0.5 > seconds:
             return
+        stores = tuple(node for node in nodes if terrain.kinds[node - 1] == "T")
+        restart_at_s = at_s + source.uniform(0.3, 2.0) * terrain.token_s
+        if is_clean_cut and stores and restart_at_s < seconds and source.random() < 0.5:
+            # The disk may hold a write that will be undone, and without quorum the store cannot find out.
+            yield Action(restart_at_s, 0.0, Fault.STORE, stores)
+            lasts_s = restart_at_s - at_s + RESTART_S
         if nodes:
-            yield Action(at_s, min(lasts_s, seconds - at_s), fault, nodes, percent)
+            yield Action(at_s, min(lasts_s, seconds - at_s), fault, nodes, percent, readmits=is_clean_cut)
+            calm_at_s = max(calm_at_s, at_s + lasts_s)
 
 
 def _duration(source: random.Random, fault: Fault, token_s: float) -> float:

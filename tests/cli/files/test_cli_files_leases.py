@@ -60,7 +60,7 @@ def holder(socket):
             for do, path, *to in wanted:
                 with suppress(Refused):
                     if do == "lease":
-                        files.put(path, LEASED, lease=lock)
+                        files.put(path, LEASED, lease=("holder", lock.token))
                     elif do != "put":
                         more = {"remove": {"whole": True}, "rename": {"to": "".join(to)}}.get(do, {})
                         files.change([{"do": do, "path": path, **more}])
