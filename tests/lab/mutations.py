@@ -1140,7 +1140,7 @@ MUTATIONS = (
         "",
         ("reads are committed",),
         faults=PARTED_FILES,
-        nodes=(3, 5),
+        schedule="planted/write-while-cut-off.txt",
     ),
     Mutation(
         "a plain read does not wait for a write that has returned",
@@ -1188,7 +1188,7 @@ MUTATIONS = (
         "_decide",
         "self.store, self._promised = decision.store, decision.epoch",
         "self.store = decision.store",
-        ("one order of files", "what was answered stays"),
+        ("no exception escapes", "one order of files", "what was answered stays"),
         faults=FILES,
         nodes=(3, 5),
     ),

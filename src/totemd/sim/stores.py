@@ -550,7 +550,12 @@ class SimulatedStore:
             sim.at(self._stalled_until, self._read_inbox)
             return
         while self._inbox and self._inbox[0][0] <= sim.now:
-            self._handle(self._inbox.popleft()[1])
+            try:
+                self._handle(self._inbox.popleft()[1])
+            except AssertionError as error:
+                sim.report_exception(self.nodeid, error)
+                self.kill()
+                return
         self._set_timer()
 
     def _handle(self, event: object) -> None:

@@ -1,7 +1,10 @@
 """Hypothesis strategies for file steps and operations, and consistency checks for a tree."""
 
+from random import Random
+
 from hypothesis import strategies as st
 
+from totemd.files.core.entry import ROOT
 from totemd.files.core.operations import (
     REPLICA_ID_BYTES,
     Acquire,
@@ -16,7 +19,7 @@ from totemd.files.core.operations import (
 )
 from totemd.files.core.rights import ROOT_CALLER, Caller
 from totemd.files.core.state import State
-from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
+from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.core.tree import BUCKETS, Rights, bucket_of, digest_of
 
 names = st.sampled_from("abc")
@@ -54,7 +57,39 @@ others = st.one_of(
     st.builds(RemoveReplica, copies, st.sampled_from((0, 7))),
     st.builds(SetLimits, st.integers(0, 6), st.integers(1, 2**40), st.integers(1, 9)),
 )
-operations = changes | others
+conditions = st.builds(CheckVersion, paths, tokens) | st.builds(CheckLock, locks, tokens)
+leased_puts = st.builds(Put, paths, contents, lock=locks, token=tokens)
+operations = changes | others | st.builds(Change, st.tuples(conditions | steps, leased_puts), callers)
+
+
+def draw_operation(random: Random, state: State):
+    """Draw an operation that often succeeds in `state`, and often concerns a held lock."""
+    tree = state.tree
+    existing = [tree.path_of(entry) for entry in tree.below(tree.at(ROOT))]
+
+    def step():
+        old, new = random.choice(existing), f"{random.choice(existing)}/{random.choice('abc')}"
+        puts = [Put(path, random.randbytes(2)) for path in (old, new)]
+        others = MakeDirectory(new), Remove(old, whole=True), SetRights(old, 0o700)
+        return random.choice((*puts, *others, Rename(old, new), Rename(old, random.choice(existing))))
+
+    choices = [Change((step(),)), Change((step(),)), Change((step(), step()))]
+    choices.append(Acquire(random.choice("lm"), random.randint(1, 3), 500, True))
+    for name, lock in state.locks.all().items():
+        put = Put(f"{random.choice(existing)}/{random.choice('abc')}", b"", lock=name, token=lock.token)
+        end = random.choice((Release(name, lock.token), Expire(name, lock.token, random.randint(0, 1))))
+        choices.append(random.choice((Change((put,)), Change((put,)), Change((put, step())), end)))
+    return random.choice(choices)
+
+
+def shown(view) -> dict[str, object]:
+    """Return all that a client can read from a committed view."""
+    tree = view.tree
+    below = list(tree.below(tree.at(ROOT)))
+    assert sorted(one.ident for one in below) == sorted(one.ident for one in tree.entries())
+    assert all(tree.find(tree.path_of(one)) is one for one in below)
+    entries = {tree.path_of(one): (one, view.lease_of(one)) for one in below}
+    return {"version": view.version, "entries": entries, "locks": view.locks()}
 
 
 def new_state() -> State:
