@@ -39,6 +39,14 @@ def refusal_sentence(subject: str, text: str) -> str:
 class TotemdError(Exception):
     """Base class of all exceptions that totemd raises deliberately."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default, unpickling calls the constructor with the message alone, which most subclasses do not accept.
+        return _unpickle, (type(self), self.args), self.__dict__
+
+
+def _unpickle(kind: type[BaseException], arguments: tuple[object, ...]) -> BaseException:
+    return kind.__new__(kind, *arguments)
+
 
 class CallerError(TotemdError):
     """Base class of the errors caused by a local client, such as an invalid request."""

@@ -176,6 +176,22 @@ def test_an_ordinary_user_can_campaign_only_in_its_own_directory(single, node):
             win(election(node, "/forbidden"))
 
 
+@pytest.mark.root
+def test_a_user_without_access_to_the_daemon_can_ask_who_leads(single, node, path):
+    single.directory.chmod(0o755)
+    chosen = election(node, path)
+    with chosen.campaign("a") as leadership:
+        record = open_files(node.files_socket).get(path).data
+        with acting_as(NOBODY - 1):
+            with pytest.raises((Refused, CannotConnect)):
+                blocking.connect(node.socket)
+            assert chosen.leader() == Leader("a", node.nodeid, leadership.token)
+    # The file now names a leader that is not connected.
+    open_files(node.files_socket).put(path, record)
+    with acting_as(NOBODY - 1):
+        assert chosen.leader() is None
+
+
 @pytest.mark.slow
 def test_a_leader_survives_a_restart_of_its_node(single, node, path):
     chosen = election(node, path)
@@ -260,3 +276,19 @@ def test_no_takeover_where_quorum_can_overlap(caplog):
         with open_files(node.files_socket) as files:
             files.remove("/leader")
         assert rival.result()[0] > leadership.token
+
+
+def test_a_forked_child_does_not_lead_and_does_not_resign(node, path):
+    program = f"""
+import os, sys
+from totemd.client import Election
+election = Election({path!r}, grace_s=600, socket={str(node.socket)!r}, files_socket={str(node.files_socket)!r})
+with election.watch(), election.campaign("parent") as leadership:
+    if not (child := os.fork()):
+        sys.exit(leadership.is_held() or election.leader().value != "parent")
+    assert os.waitpid(child, 0)[1] == 0
+    assert election.leader().token == leadership.token
+"""
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
+    assert (done.returncode, done.stderr) == (0, "")

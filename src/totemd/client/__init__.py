@@ -18,6 +18,7 @@ This package exports every record type that appears in a reply or an event. Name
 that need only the blocking client do not pay for importing the async client.
 """
 
+from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -32,9 +33,11 @@ if TYPE_CHECKING:
     from totemd.client._election.api import AsyncElection, Election, LeaderWatch
     from totemd.client._election.candidate import Leadership
     from totemd.client._election.observer import Leader
-    from totemd.client._files import Files, Lock, open_files
-    from totemd.client._files_async import AsyncFiles, open_files_async
-    from totemd.client._plans import Lease
+    from totemd.client._files import Files, Watch, open_files
+    from totemd.client._files_async import AsyncFiles, AsyncWatch, open_files_async
+    from totemd.client._locks.acquisition import Lease
+    from totemd.client._locks.asynchronous import AsyncLease
+    from totemd.client._locks.blocking import Lock
     from totemd.client.api_tokens import ApiToken
     from totemd.client.config_records import (
         ChangeOutcome,
@@ -50,6 +53,7 @@ if TYPE_CHECKING:
         LeadershipLost,
         LockLost,
         NotApplied,
+        NotSent,
         ProtocolError,
         Refused,
         Rejected,
@@ -116,6 +120,8 @@ __all__ = [
     "ApiToken",
     "AsyncElection",
     "AsyncFiles",
+    "AsyncLease",
+    "AsyncWatch",
     "CannotConnect",
     "Cause",
     "ChangeOutcome",
@@ -169,6 +175,7 @@ __all__ = [
     "NodeReason",
     "NodeState",
     "NotApplied",
+    "NotSent",
     "OldVersion",
     "PathEvidence",
     "ProtocolError",
@@ -191,6 +198,7 @@ __all__ = [
     "VerifiedCopy",
     "Vitals",
     "Votes",
+    "Watch",
     "Welcome",
     "Whispered",
     "WitnessStatus",
@@ -199,33 +207,42 @@ __all__ = [
     "open_files_async",
 ]
 
-# The modules that import anyio come last, so that blocking scripts do not load it.
-_DEFINING_MODULES = (
+# The submodules that are searched, in order, when one of this package's public names is first used.
+_BLOCKING_MODULES = (
     "errors",
     "records",
     "config_records",
     "metrics",
     "api_tokens",
     "files",
-    "_plans",
-    "_async",
-    "_files_async",
-    "_election.api",
+    "_locks.acquisition",
+    "_files",
 )
-"""The submodules that are searched, in order, when one of this package's public names is first used."""
-
-# Listed separately so that async programs never import that client.
-_BLOCKING_FILES_NAMES = ("Files", "Lock", "open_files")
-"""The public names that this package imports on demand from the blocking client for the shared files."""
+_ANYIO_MODULES = ("_async", "_files_async", "_election.api")
 
 
 def __getattr__(name: str) -> object:
     if name in __all__:
-        for module_name in ("_files",) if name in _BLOCKING_FILES_NAMES else _DEFINING_MODULES:
+        for module_name in (*_BLOCKING_MODULES, *_ANYIO_MODULES):
+            if module_name == _ANYIO_MODULES[0]:
+                _require_anyio(name)
+            # The blocking client has a class of the same name.
+            if (module_name, name) == ("_files", "Subscription"):
+                continue
             module = import_module(f"{__name__}.{module_name}")
             if hasattr(module, name):
                 return getattr(module, name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def _require_anyio(name: str) -> None:
+    with suppress(ImportError):
+        if hasattr(import_module("anyio"), "NoEventLoopError"):
+            return
+    raise ImportError(
+        f"totemd.client.{name} needs anyio 4.12 or newer. "
+        "Install totemd into a virtual environment: see 'Python programs' in docs/service.md"
+    )
 
 
 def __dir__() -> list[str]:

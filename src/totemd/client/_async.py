@@ -19,6 +19,7 @@ pytest-asyncio.
 """
 
 import os
+import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -32,7 +33,7 @@ from totemd.client._background import in_background
 from totemd.client._connection import Backlog, Connection, open_connection
 from totemd.client._methods import awaited
 from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, Refused, TotemdClientError
-from totemd.client.protocol import EVENT_COST_BYTES, TOTEMD, ServerInfo, events_at_disconnect, socket_path
+from totemd.client.protocol import EVENT_COST_BYTES, TOTEMD, ServerInfo, events_at_disconnect, inherited, socket_path
 from totemd.client.records import (
     CmapEvent,
     DaemonRestarted,
@@ -44,6 +45,7 @@ from totemd.client.records import (
     Welcome,
 )
 from totemd.client.requests import Request
+from totemd.client.sockets import this_process
 
 T = TypeVar("T")
 E = TypeVar("E")
@@ -61,7 +63,7 @@ UNSUBSCRIBE_TIMEOUT_S = 2.0
 class Subscription(Generic[E]):
     """An ordered stream of events. Iterate over it, or call `await next_event()`.
 
-    Both raise an exception if the connection is lost.
+    Both raise an exception if the connection is lost. Iteration ends with the subscription's `async with` block.
     """
 
     def __init__(self, backlog: Backlog, begin: Request[Any], end: Request[None] | None = None) -> None:
@@ -73,6 +75,16 @@ class Subscription(Generic[E]):
         self._wakeup = anyio.Event()
         self._failure: TotemdClientError | None = None
         self._callback: Callable[[E], object] | None = None
+        self._process = this_process()
+        self._is_closed = False
+
+    def _attach(self, client: "BaseClient") -> None:
+        """Move a subscription that has not begun to another client."""
+        self._backlog = client._backlog
+
+    def _check_own(self) -> None:
+        if self._process is not this_process():
+            raise inherited()
 
     @property
     def end(self) -> Request[None]:
@@ -131,6 +143,7 @@ class Subscription(Generic[E]):
 
         If the connection has ended and the queue is empty, raise the exception that ended the connection.
         """
+        self._check_own()
         await checkpoint()
         while not self._queue:
             if self._failure is not None:
@@ -154,7 +167,12 @@ class Subscription(Generic[E]):
         return self
 
     async def __anext__(self) -> E:
-        return await self.next_event()
+        try:
+            return await self.next_event()
+        except ConnectionLost:
+            if self._is_closed:
+                raise StopAsyncIteration from None
+            raise
 
 
 class Group(Subscription[GroupEvent]):
@@ -169,6 +187,11 @@ class Group(Subscription[GroupEvent]):
         self.name = name
         self.members: tuple[GroupMember, ...] = ()
 
+    def _attach(self, client: "BaseClient") -> None:
+        assert isinstance(client, Client)
+        super()._attach(client)
+        self._client = client
+
     async def multicast(self, data: bytes, *, safe: bool = False) -> None:
         """Send `data` to all group members in total order.
 
@@ -177,6 +200,7 @@ class Group(Subscription[GroupEvent]):
         Returns when the daemon has queued the message. The call waits while the daemon's queue is full, so give it a
         deadline (asyncio.timeout, trio.fail_after). If the call is cancelled, the message may still be sent.
         """
+        self._check_own()
         await self._client.persist(requests.cpg_multicast(self.name, data, safe=safe))
 
     async def post(self, data: bytes, *, safe: bool = False) -> None:
@@ -189,6 +213,7 @@ class Group(Subscription[GroupEvent]):
         Raises Refused if the daemon rejected an earlier `post`. If the connection fails, unconfirmed messages may be
         lost. Call `Client.settle` to confirm that the daemon has accepted all messages.
         """
+        self._check_own()
         await self._client.post(self, data, safe)
 
     def post_now(self, data: bytes, *, only: int | None = None) -> bool:
@@ -198,6 +223,7 @@ class Group(Subscription[GroupEvent]):
         `Whispered` event, outside the total order, and delivery is not guaranteed. If a daemon involved does not
         support `only`, the whole group receives an ordinary multicast instead.
         """
+        self._check_own()
         return self._client.post_now(self, data, only)
 
     def track(self) -> AbstractAsyncContextManager[Subscription[TrackEvent]]:
@@ -239,6 +265,7 @@ class BaseClient:
         self._path = path
         self._name = name
         self._reconnect = reconnect
+        self._process, self._thread = this_process(), threading.get_ident()
         self._backlog = Backlog()
         self._connection: Connection | None = None
         self._posted_on: Connection | None = None
@@ -255,11 +282,31 @@ class BaseClient:
 
     async def call(self, request: Request[T]) -> T:
         """Send a request and return its reply. While reconnecting, wait for the connection first."""
+        if self._is_inherited():
+            async with self._own() as own:
+                return await own.call(request)
         return await (await self._connected()).call(request)
 
     async def persist(self, request: Request[T]) -> T:
         """Send a request and return its reply, retrying for as long as the daemon is busy (error code try_again)."""
+        if self._is_inherited():
+            async with self._own() as own:
+                return await own.persist(request)
         return await (await self._connected()).persist(request)
+
+    def _is_inherited(self) -> bool:
+        """Return whether this is a forked child. Raise RuntimeError in another thread of the process itself."""
+        if self._process is not this_process():
+            return True
+        if self._thread != threading.get_ident():
+            raise RuntimeError(
+                "an async totemd client works only in the thread that opened it: open another client in this thread"
+            )
+        return False
+
+    def _own(self) -> AbstractAsyncContextManager[Self]:
+        """Open a client for one call or subscription of a forked child, which lacks this one's background task."""
+        return connected(type(self)(self._path, self._name, reconnect=self._reconnect))
 
     async def _connected(self) -> Connection:
         while self._connection is None or self._connection.failure is not None:
@@ -270,6 +317,12 @@ class BaseClient:
 
     @asynccontextmanager
     async def _subscribed(self, subscription: S) -> AsyncIterator[S]:
+        if self._is_inherited():
+            async with self._own() as own:
+                subscription._attach(own)
+                async with own._subscribed(subscription):
+                    yield subscription
+            return
         connection = await self._connected()
         # Register before the reply arrives, so that a reconnect right after it renews the subscription.
         self._subscriptions.add(subscription)
@@ -283,16 +336,22 @@ class BaseClient:
             yield subscription
         finally:
             self._subscriptions.discard(subscription)
-            if self._connection is not None:
-                await self._unsubscribe(self._connection, subscription)
-            subscription.drop()
+            try:
+                if self._connection is not None and self._process is this_process():
+                    await self._unsubscribe(self._connection, subscription)
+            finally:
+                subscription.drop()
+                subscription._is_closed = True
+                subscription.fail(ConnectionLost("this subscription was closed"))
 
     async def _unsubscribe(self, connection: Connection, subscription: Subscription[Any]) -> None:
         if connection.sinks.get(subscription.id) is not subscription:
             return
-        with anyio.move_on_after(UNSUBSCRIBE_TIMEOUT_S, shield=True), suppress(TotemdClientError):
-            await connection.call(subscription.end)
-        connection.sinks.pop(subscription.id, None)
+        try:
+            with anyio.move_on_after(UNSUBSCRIBE_TIMEOUT_S, shield=True), suppress(TotemdClientError):
+                await connection.call(subscription.end, at_once=True)
+        finally:
+            connection.sinks.pop(subscription.id, None)
 
     async def _run(self, connection: Connection) -> None:
         """Run the connection's IO, reconnecting if that is enabled, until the client is closed or fails permanently."""
@@ -300,7 +359,7 @@ class BaseClient:
         try:
             while True:
                 failure = await self._serve(connection)
-                if not self._reconnect or isinstance(failure, ProtocolError):
+                if not self._reconnect or isinstance(failure, ProtocolError) or self._process is not this_process():
                     break
                 self._report_disconnect(connection)
                 connection = await self._reopen(connection.welcome, failure)
@@ -354,6 +413,8 @@ class BaseClient:
         delay_s = RECONNECT_DELAY_MIN_S
         while True:
             await anyio.sleep(delay_s)
+            if self._process is not this_process():
+                raise inherited()
             delay_s = min(2 * delay_s, RECONNECT_DELAY_MAX_S)
             try:
                 connection = await open_connection(
@@ -386,6 +447,8 @@ class Client(BaseClient):
         With `safe`, no member delivers the message until every node has received it. This method implements
         `Group.post`.
         """
+        if self._is_inherited():
+            raise inherited()
         connection = await self._connected()
         if connection.may_post:
             self._posted_on = self._posted_on or connection
@@ -400,7 +463,7 @@ class Client(BaseClient):
         such unicasts sends the message to the whole group instead.
         """
         connection = self._connection
-        if connection is None or not connection.may_post:
+        if self._is_inherited() or connection is None or not connection.may_post:
             return False
         self._posted_on = self._posted_on or connection
         if only is not None and connection.may_whisper:
@@ -413,6 +476,8 @@ class Client(BaseClient):
         Raises Refused if the daemon rejected any of them. Raises ConnectionLost if the connection failed before all of
         them were confirmed.
         """
+        if self._is_inherited():
+            return
         connection, self._posted_on = self._posted_on, None
         if connection is None:
             return

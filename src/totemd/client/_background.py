@@ -10,6 +10,8 @@ from typing import TypeAlias
 
 import anyio
 
+from totemd.client.sockets import this_process
+
 Job: TypeAlias = Callable[[], Awaitable[object]]
 
 
@@ -54,7 +56,7 @@ async def _in_asyncio_task(job: Job, until: Job) -> AsyncIterator[None]:
     # Imported lazily, so that trio programs do not load it.
     import asyncio
 
-    owner = asyncio.current_task()
+    owner, process = asyncio.current_task(), this_process()
     assert owner is not None
     block, ended = anyio.CancelScope(), asyncio.Event()
 
@@ -75,12 +77,13 @@ async def _in_asyncio_task(job: Job, until: Job) -> AsyncIterator[None]:
             try:
                 yield
             finally:
-                if owner.done():
-                    # The cancel scope ended with its task, and no other task may exit it.
+                if owner.done() or process is not this_process():
+                    # The cancel scope ended with its task or belongs to the parent, and no other task may exit it.
                     stack.pop_all()
     finally:
         ended.set()
-        with anyio.CancelScope(shield=True):
-            await asyncio.wait([supervisor])
-        if not supervisor.cancelled():
-            supervisor.result()
+        if process is this_process():
+            with anyio.CancelScope(shield=True):
+                await asyncio.wait([supervisor])
+            if not supervisor.cancelled():
+                supervisor.result()

@@ -1,14 +1,20 @@
-"""The synchronous client library's connection to the daemon, and its event subscriptions."""
+"""The synchronous client library's connection to the daemon, and its event subscriptions.
+
+Threads take turns at a connection, and give up their turn while they wait for events. An exception from a signal
+handler may strike anywhere: if it may have cost part of a frame, the connection ends.
+"""
 
 import os
 import select
 import socket
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from copy import copy
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeAlias, TypeVar
 
 from totemd.client import requests
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError, TryAgain
@@ -21,13 +27,14 @@ from totemd.client.protocol import (
     Ready,
     Reply,
     ServerInfo,
+    inherited,
     socket_path,
     too_many_events,
     why_not_connected,
 )
 from totemd.client.records import Welcome
 from totemd.client.requests import Request
-from totemd.client.sockets import new_socket
+from totemd.client.sockets import new_socket, reset_after_fork, this_process
 
 T = TypeVar("T")
 E = TypeVar("E")
@@ -40,6 +47,9 @@ READY_POLL_S = 1.0
 # that the allocation needs no system call.
 _RECEIVE_SIZE_BYTES = 120 * 1024
 """The maximum number of bytes read from the socket at once."""
+
+_ATOMIC_BYTES = 2048
+"""A Unix socket takes a frame of up to this size whole or not at all."""
 
 
 def open_socket(where: str, end: ServerInfo, timeout_s: float) -> socket.socket:
@@ -94,8 +104,9 @@ class Subscription(Closing, Generic[E]):
 
         Arrival numbers count across all of a client's subscriptions, so that their events can be read in order.
         """
-        self._refusal: Refused | None = None
-        """The daemon's error, if resubscribing after a reconnect failed. It is raised once the queue is empty."""
+        self._refusal: TotemdClientError | None = None
+        """Why the subscription was not renewed after a reconnect or a fork. It is raised once the queue is empty."""
+        self._is_closed = False
         self.id = 0
         self.begin: Request[Any] | None = None
         """The request that asked the daemon for these events, kept for resending after a reconnect; None until sent."""
@@ -129,11 +140,11 @@ class Subscription(Closing, Generic[E]):
         return event
 
     def next_event(self, timeout_s: float | None = None) -> E | None:
-        """Return the next event, or None if none arrives within `timeout_s`. By default, wait indefinitely."""
-        if not self._has_pending and not self._client._wait_for_events(lambda: self._has_pending, timeout_s):
-            return None
-        event: E = self._take()
-        return event
+        """Return the next event, or None after `timeout_s` or `close`. By default, wait indefinitely."""
+        with self._client._turn:
+            if not (self._has_pending or self._is_closed):
+                self._client._wait_for_events(lambda: self._has_pending or self._is_closed, timeout_s)
+            return self._take() if self._has_pending else None
 
     def __iter__(self) -> Iterator[E]:
         while (event := self.next_event()) is not None:
@@ -141,7 +152,12 @@ class Subscription(Closing, Generic[E]):
 
     def close(self) -> None:
         """Unsubscribe and discard any queued events."""
-        self._client._unsubscribe(self, self._end or requests.untrack(self.id))
+        with self._client._turn:
+            self._client._unsubscribe(self)
+
+    @property
+    def _end_request(self) -> Request[None]:
+        return self._end or requests.untrack(self.id)
 
 
 class BlockingConnection(Closing):
@@ -153,7 +169,7 @@ class BlockingConnection(Closing):
         where = socket_path(path, protocol.end)
         connection = open_socket(where, protocol.end, timeout_s)
         try:
-            return cls(connection, protocol, timeout_s)
+            client = cls(connection, protocol, timeout_s)
         except OSError as error:
             connection.close()
             raise CannotConnect(where, why_not_connected(where, error, protocol.end)) from None
@@ -163,8 +179,16 @@ class BlockingConnection(Closing):
         except BaseException:
             connection.close()
             raise
+        client._path = where
+        return client
 
     def __init__(self, connection: socket.socket, protocol: ClientProtocol, timeout_s: float) -> None:
+        self._path = ""
+        self._closed = False
+        self._is_inherited = False
+        self._mutex = threading.RLock()
+        self._sleepers: list[int] = []
+        """The pipes that wake the threads which have given up their turn."""
         self._timeout_s = timeout_s
         self._subscriptions: dict[int, Subscription[Any]] = {}
         self._replies: dict[int, Reply] = {}
@@ -187,6 +211,7 @@ class BlockingConnection(Closing):
         self._poll: select.epoll | None = None
         """An epoll object that watches the current socket, for callers that use `select`."""
         self._use(connection, protocol)
+        reset_after_fork(self)
         if not self._wait(lambda: protocol.welcome is not None, timeout_s):
             raise TimeoutError
         assert protocol.welcome is not None
@@ -197,21 +222,62 @@ class BlockingConnection(Closing):
         self._socket = connection
         self._protocol = protocol
         self._failure: TotemdClientError | None = None
+        self._is_torn = False
+        """Whether a frame is partly sent or received. It stays set if an exception interrupts that."""
         self._watch()
         with suppress(OSError):
             # The daemon may reject a client and close without reading the hello; its reason is read later.
             self._socket.sendall(protocol.hello())
+        self._socket.setblocking(False)
+
+    @property
+    def _turn(self) -> threading.RLock:
+        """The mutex that every public method holds."""
+        this_process()
+        return self._mutex
+
+    def _forked(self) -> None:
+        for subscription in self._subscriptions.values():
+            subscription._queue.clear()
+            subscription._refusal = inherited()
+        self._mutex, self._sleepers = threading.RLock(), []
+        self._subscriptions, self._replies, self._awaited, self._queued_bytes = {}, {}, set(), 0
+        self._refused = self._posted_on = None
+        self._protocol, self._is_torn = self._protocol.successor(), False
+        if self._poll is not None:
+            self._poll.close()
+            self._poll = None
+        self._failure = self._failure or inherited()
+        self._is_inherited = not self._closed
+
+    def _reconnect_child(self) -> None:
+        """Give a forked child a connection of its own."""
+        own = BlockingConnection.connected(self._path, self._protocol.successor(), self._timeout_s)
+        self._socket, self._protocol, self.welcome = own._socket, own._protocol, own.welcome
+        self._failure, self._is_inherited = None, False
+        self._watch()
 
     def _watch(self) -> None:
-        if self._poll is not None:
+        if self._poll is not None and self._failure is None:
             self._poll.register(self._socket, select.EPOLLIN)
 
     def close(self) -> None:
         """Close the connection. The daemon removes this client from its groups."""
-        self._socket.close()
-        if self._poll is not None:
-            self._poll.close()
+        turn = self._turn
+        self._closed, self._is_inherited = True, False
         self._failure = self._failure or ConnectionLost("this client was closed")
+        with suppress(OSError):
+            # This ends another thread's call, and any copy of the descriptor that a child made in C has kept.
+            self._socket.shutdown(socket.SHUT_RDWR)
+        with turn:
+            self._fail(self._failure)
+            if self._poll is not None:
+                self._poll.close()
+
+    def _stop_sending(self) -> None:
+        """Tell the server that this client has left. Replies that are under way can still be read."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_WR)
 
     def call(
         self, request: Request[T], subscription: Subscription[Any] | None = None, *, timeout_s: float | None = None
@@ -221,49 +287,76 @@ class BlockingConnection(Closing):
         If the request subscribes to events, pass the `subscription` that should receive them.
         """
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
-        self._ensure_connected(timeout_s)
-        return self._round_trip(request, subscription, timeout_s)
+        with self._turn:
+            self._ensure_connected(timeout_s)
+            return self._round_trip(request, subscription, timeout_s)
+
+    def _begin(self, request: Request[Any]) -> int:
+        """Send a request without waiting for the reply, and return the id to pass to `_finish`."""
+        request_id, frame = self._protocol.request(request)
+        self._send(frame)
+        self._awaited.add(request_id)
+        return request_id
+
+    def _finish(self, request_id: int, request: Request[T], timeout_s: float) -> T:
+        """Return the reply to a request if it has been read, and give up on it otherwise."""
+        self._awaited.discard(request_id)
+        reply = self._replies.pop(request_id, None)
+        if reply is None:
+            raise copy(self._failure) or self._protocol.timed_out(request, timeout_s)
+        if reply.error is not None:
+            raise reply.error
+        return request.decode(reply.value)
 
     def _round_trip(self, request: Request[T], subscription: Subscription[Any] | None, timeout_s: float) -> T:
         request_id, frame = self._protocol.request(request)
         if subscription is not None:
             subscription.id, subscription.begin = request_id, request
             self._subscriptions[request_id] = subscription
-        self._awaited.add(request_id)
+        protocol, sent_at = self._protocol, time.time()
         try:
+            self._awaited.add(request_id)
             self._send(frame)
-            if not self._wait(lambda: request_id in self._replies, timeout_s):
-                raise ConnectionLost(
-                    f"{self._protocol.end.called} did not answer {request.do!r} within {timeout_s:g} s"
-                )
-            reply = self._replies.pop(request_id)
-            if reply.error is not None:
-                raise reply.error
-            return request.decode(reply.value)
-        except BaseException:
+            self._wait(lambda: request_id in self._replies, timeout_s)
+            return self._finish(request_id, request, timeout_s)
+        except TotemdClientError as error:
             self._subscriptions.pop(request_id, None)
+            raise protocol.unanswered(request_id, request, sent_at, error) from None
+        except BaseException:
+            if self._subscriptions.pop(request_id, None) and subscription is not None:
+                # The daemon may have accepted a subscription that nobody will close.
+                with suppress(TotemdClientError):
+                    self._send(protocol.request(subscription._end_request)[1])
             raise
         finally:
             self._awaited.discard(request_id)
+            self._replies.pop(request_id, None)
 
     def _ensure_connected(self, timeout_s: float | None) -> None:
         """If the connection has ended, raise the error that ended it."""
         # A reconnecting client overrides this to wait up to `timeout_s` for a new connection.
+        if self._is_inherited:
+            self._reconnect_child()
         if self._failure is not None:
             raise self._failure
 
     def has_ended(self) -> bool:
         """Return whether the server has closed the connection or has said that it is closing it. Does not block."""
-        try:
-            self._wait(lambda: False, 0, at_least_once=True)
-        except TotemdClientError:
-            return True
-        return self._protocol.is_closing
+        self._read_arrived()
+        return self._failure is not None or self._protocol.is_closing
+
+    def _read_arrived(self) -> None:
+        """Read from the socket once without blocking. A failure is kept for the next call."""
+        with self._turn:
+            if not self._is_torn and self._receive(0.0):
+                with suppress(TotemdClientError):
+                    self._dispatch_all()
 
     def wait_closed(self, timeout_s: float) -> ConnectionLost | None:
         """Wait for the daemon to close the connection and return the reason, or None after `timeout_s`."""
         try:
-            self._wait(lambda: False, timeout_s)
+            with self._turn:
+                self._wait(lambda: False, timeout_s, at_least_once=True, shares=True)
         except ConnectionLost as error:
             return error
         return None
@@ -281,59 +374,79 @@ class BlockingConnection(Closing):
                 if deadline is not None and time.monotonic() >= deadline:
                     raise
             remaining_s = READY_POLL_S if deadline is None else min(READY_POLL_S, deadline - time.monotonic())
-            self._wait_for_events(lambda: self._ready, remaining_s)
+            with self._turn:
+                self._wait_for_events(lambda: self._ready, remaining_s)
 
-    def _push(self, frame: bytes, timeout_s: float | None) -> None:
-        """Send an encoded request. Raise TryAgain if not a single byte can be sent within `timeout_s`."""
-        # Incoming data is still read while the socket's send buffer is full.
+    def _push(self, frame: bytes, timeout_s: float | None, *, may_retry: bool = True) -> None:
+        """Send an encoded request. Raise TryAgain if not a single byte can be sent within `timeout_s`.
+
+        Without `may_retry`, the timeout applies to the whole frame, and ends the connection.
+        """
+        self._check_not_torn()
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
-        self._socket.settimeout(0.0)
         rest = memoryview(frame)
-        while rest:
-            try:
-                rest = rest[self._socket.send(rest) :]
-            except BlockingIOError:
-                if deadline is not None and time.monotonic() >= deadline and len(rest) == len(frame):
-                    raise TryAgain("try_again", "the message was not sent: the daemon is busy; retry later") from None
-                self._wait_writable(None if len(rest) < len(frame) else deadline)
-            except OSError:
-                raise self._end() from None
+        try:
+            while rest:
+                try:
+                    self._is_torn = len(frame) > _ATOMIC_BYTES
+                    rest = rest[self._socket.send(rest) :]
+                    continue
+                except BlockingIOError:
+                    self._is_torn = len(rest) < len(frame)
+                except OSError as error:
+                    if error.errno is None:
+                        raise
+                    self._is_torn = False
+                    raise self._end() from None
+                limit = None if may_retry and self._is_torn else deadline
+                if limit is not None and time.monotonic() >= limit:
+                    if may_retry:
+                        raise TryAgain("try_again", "the message was not sent: the daemon is busy; retry later")
+                    text = f"timed out sending the request: {self._protocol.end.called} is not reading from its socket"
+                    raise self._fail(ConnectionLost(text))
+                self._wait_writable(limit)
+            self._is_torn = False
+        finally:
+            self._fail_if_torn()
 
     def _wait_writable(self, deadline: float | None) -> None:
         """Wait until the socket is writable, reading meanwhile: the daemon disconnects clients that do not read."""
         poll = select.poll()
         poll.register(self._socket, select.POLLIN | select.POLLOUT)
-        remaining_ms = None if deadline is None else max(0.0, deadline - time.monotonic()) * 1000
-        if any(events & ~select.POLLOUT for _, events in poll.poll(remaining_ms)):
-            self._wait(lambda: False, 0.0, at_least_once=True)
-            self._socket.settimeout(0.0)
+        ready = poll.poll(_milliseconds(None if deadline is None else deadline - time.monotonic()))
+        if any(events & ~select.POLLOUT for _, events in ready):
+            self._receive(0.0)
+            self._dispatch_all()
+        if self._failure is not None:
+            raise self._failure
+
+    def _check_not_torn(self) -> None:
+        if self._is_torn:
+            raise self._failure or RuntimeError("a signal handler cannot use a client in the middle of another call")
+
+    def _fail_if_torn(self) -> None:
+        if self._is_torn:
+            self._fail(ConnectionLost("a call was interrupted in the middle of a message"))
 
     def _raise_rejected_post(self) -> None:
         refused, self._refused = self._refused, None
         if refused is not None:
             raise refused
 
-    def _unsubscribe(self, subscription: Subscription[Any], end: Request[None]) -> None:
-        if self._subscriptions.get(subscription.id) is subscription and self._failure is None:
-            with suppress(TotemdClientError):
-                self.call(end)
-        self._subscriptions.pop(subscription.id, None)
-        self._queued_bytes -= sum(cost_bytes for _, cost_bytes, _ in subscription._queue)
-        subscription._queue.clear()
+    def _unsubscribe(self, subscription: Subscription[Any]) -> None:
+        try:
+            if self._subscriptions.get(subscription.id) is subscription and self._failure is None:
+                with suppress(TotemdClientError):
+                    self.call(subscription._end_request)
+        finally:
+            self._subscriptions.pop(subscription.id, None)
+            self._queued_bytes -= sum(cost_bytes for _, cost_bytes, _ in subscription._queue)
+            subscription._queue.clear()
+            subscription._refusal, subscription._is_closed = None, True
+            self._wake_sleepers()
 
     def _send(self, frame: bytes) -> None:
-        self._socket.settimeout(self._timeout_s)
-        try:
-            self._socket.sendall(frame)
-        except TimeoutError:
-            # Part of the frame may have been sent, so the stream is no longer usable.
-            raise self._fail(
-                ConnectionLost(
-                    f"timed out sending the request: {self._protocol.end.called} is not reading from its socket"
-                )
-            ) from None
-        except OSError:
-            raise self._end() from None
+        self._push(frame, self._timeout_s, may_retry=False)
 
     def _end(self) -> TotemdClientError:
         """Handle a write error: mark the connection as failed, and return the exception for the caller to raise."""
@@ -344,21 +457,22 @@ class BlockingConnection(Closing):
     def _wait_for_events(self, done: Callable[[], bool], timeout_s: float | None) -> bool:
         """Read events from the socket, at least once, until `done()` is true. Return False if `timeout_s` passes
         first."""
-        return self._wait(done, timeout_s, at_least_once=True)
+        if self._is_inherited:
+            self._reconnect_child()
+        return self._wait(done, timeout_s, at_least_once=True, shares=True)
 
-    def _wait(self, done: Callable[[], bool], timeout_s: float | None, *, at_least_once: bool = False) -> bool:
+    def _wait(
+        self, done: Callable[[], object], timeout_s: float | None, *, at_least_once: bool = False, shares: bool = False
+    ) -> bool:
         """Read and handle the daemon's replies and events until `done()` is true. Return False on timeout.
 
-        With `at_least_once`, try one read before giving up, even if the timeout has already expired. If the connection
-        has ended, raise the error that ended it.
+        With `at_least_once`, try one read before giving up, even if the timeout has already expired. With `shares`, let
+        other threads have their turn meanwhile. If the connection has ended, raise the error that ended it.
         """
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
-            try:
-                while (incoming := self._protocol.take()) is not None:
-                    self._dispatch(incoming)
-            except TotemdClientError as error:
-                raise self._fail(error) from None
+            self._check_not_torn()
+            self._dispatch_all()
             if done():
                 return True
             if self._failure is not None:
@@ -367,24 +481,80 @@ class BlockingConnection(Closing):
             if remaining_s is not None and remaining_s <= 0 and not at_least_once:
                 return False
             at_least_once = False
-            self._receive(remaining_s)
+            self._receive(remaining_s, shares=shares)
 
-    def _receive(self, timeout_s: float | None) -> bool:
-        """Read from the socket once, waiting up to `timeout_s`. Return whether any data arrived."""
-        # Socket timeouts are limited to a few weeks; the caller checks the real deadline.
-        self._socket.settimeout(None if timeout_s is None else min(max(0.0, timeout_s), 86400.0))
+    def _dispatch_all(self) -> None:
+        if not self._protocol.has_data:
+            return
+        was_torn = self._is_torn
         try:
-            data = self._socket.recv(_RECEIVE_SIZE_BYTES)
-        except (TimeoutError, BlockingIOError):
+            self._is_torn = True
+            while (incoming := self._protocol.take()) is not None:
+                self._dispatch(incoming)
+            self._is_torn = was_torn
+        except TotemdClientError as error:
+            raise self._fail(error) from None
+        except BaseException:
+            self._fail_if_torn()
+            raise
+
+    def _receive(self, timeout_s: float | None, *, shares: bool = False) -> bool:
+        """Read from the socket once, waiting up to `timeout_s`. Return whether any data arrived."""
+        protocol, poll = self._protocol, select.poll()
+        if self._failure is not None:
             return False
-        except OSError as error:
-            self._fail(self._protocol.ended(error.strerror or str(error)))
+        poll.register(self._socket, select.POLLIN)
+        if shares and (timeout_s is None or timeout_s > 0) and not poll.poll(0):
+            self._sleep(poll, timeout_s)
+            if self._failure is not None or protocol is not self._protocol:
+                return False
+        elif not poll.poll(_milliseconds(timeout_s)):
             return False
-        if data:
-            self._protocol.append(data)
-        else:
-            self._fail(self._protocol.ended())
+        was_torn, data = self._is_torn, b""
+        try:
+            self._is_torn = True
+            try:
+                data = self._socket.recv(_RECEIVE_SIZE_BYTES)
+                if not data:
+                    self._fail(protocol.ended())
+            except BlockingIOError:
+                pass
+            except OSError as error:
+                # An error without a number is a TimeoutError from a signal handler.
+                if error.errno is None:
+                    raise
+                self._fail(protocol.ended(error.strerror or str(error)))
+            if data:
+                protocol.append(data)
+                self._wake_sleepers()
+            self._is_torn = was_torn
+        except BaseException:
+            self._fail_if_torn()
+            raise
         return bool(data)
+
+    def _sleep(self, poll: "select.poll", timeout_s: float | None) -> None:
+        """Give up the turn until `poll` is ready, another thread has read from the socket, or the time is up."""
+        # These are the methods with which `threading.Condition` releases a reentrant mutex.
+        mutex: Any = self._mutex
+        sleepers, held = self._sleepers, None
+        woken, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        try:
+            sleepers.append(wake)
+            poll.register(woken, select.POLLIN)
+            held = mutex._release_save()
+            poll.poll(_milliseconds(timeout_s))
+        finally:
+            if held is not None:
+                mutex._acquire_restore(held)
+            if wake in sleepers:
+                sleepers.remove(wake)
+            os.close(woken)
+            os.close(wake)
+
+    def _wake_sleepers(self) -> None:
+        while self._sleepers:
+            os.write(self._sleepers.pop(), b"!")
 
     def _dispatch(self, incoming: Incoming) -> None:
         if isinstance(incoming, Reply):
@@ -408,4 +578,14 @@ class BlockingConnection(Closing):
     def _fail(self, error: TotemdClientError) -> TotemdClientError:
         self._failure = self._failure or error
         self._socket.close()
+        self._wake_sleepers()
         return self._failure
+
+
+Open: TypeAlias = Callable[..., BlockingConnection]
+"""The type of a function that connects to totemd-files. Its optional argument overrides the timeout, in seconds."""
+
+
+def _milliseconds(timeout_s: float | None) -> float | None:
+    # The timeout of `poll` is limited to a few weeks; the caller checks the real deadline.
+    return None if timeout_s is None else min(max(0.0, timeout_s), 86400.0) * 1000

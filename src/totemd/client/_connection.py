@@ -8,8 +8,9 @@ so the reply arrives only after all earlier events. Pausing would deadlock an ap
 event.
 """
 
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, Protocol, TypeVar
 
 import anyio
@@ -164,8 +165,13 @@ class Connection:
         self.ready.set()
         self._emptied.set()
 
-    async def call(self, request: Request[T], sink: Sink | None = None) -> T:
-        """Send `request` and return the reply. The daemon may execute the request even if this call is cancelled."""
+    async def call(
+        self, request: Request[T], sink: Sink | None = None, *, timeout_s: float | None = None, at_once: bool = False
+    ) -> T:
+        """Send `request` and return the reply. The daemon may execute the request even if this call is cancelled.
+
+        With `at_once`, the request is queued even if the queue is full, so that a cancellation cannot drop it.
+        """
         if self.failure is not None:
             raise self.failure
         request_id, frame = self._protocol.request(request)
@@ -173,13 +179,19 @@ class Connection:
             sink.id = request_id
             self.sinks[request_id] = sink
         waiter = self._waiters[request_id] = _Waiter()
+        sent_at = time.time()
         try:
-            with self.reading():
-                await self._exchange(frame, waiter)
-            assert waiter.reply is not None
+            with self.reading(), nullcontext() if timeout_s is None else anyio.move_on_after(timeout_s):
+                await self._send(frame, at_once=at_once)
+                await waiter.done.wait()
+            if waiter.reply is None:
+                raise self.failure or self._protocol.timed_out(request, timeout_s or 0.0)
             if waiter.reply.error is not None:
                 raise waiter.reply.error
             return request.decode(waiter.reply.value)
+        except ConnectionLost as error:
+            self.sinks.pop(request_id, None)
+            raise self._protocol.unanswered(request_id, request, sent_at, error) from None
         except BaseException:
             self.sinks.pop(request_id, None)
             raise
@@ -236,20 +248,13 @@ class Connection:
         if refused is not None:
             raise refused
 
-    async def _send(self, frame: bytes) -> None:
-        while len(self._outbox) >= OUTBOX_FRAMES and self.failure is None:
+    async def _send(self, frame: bytes, *, at_once: bool = False) -> None:
+        while not at_once and len(self._outbox) >= OUTBOX_FRAMES and self.failure is None:
             await self._emptied.wait()
         if self.failure is not None:
             raise self.failure
         self._outbox.append(frame)
         self._filled.set()
-
-    async def _exchange(self, frame: bytes, waiter: _Waiter) -> None:
-        await self._send(frame)
-        await waiter.done.wait()
-        if waiter.reply is None:
-            assert self.failure is not None
-            raise self.failure
 
     @contextmanager
     def reading(self) -> Iterator[None]:

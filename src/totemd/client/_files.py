@@ -1,28 +1,25 @@
 """The blocking client for the shared files, the cluster's replicated file system."""
 
 import os
-import signal
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TypeVar
 
 from totemd.client import _plans, files
-from totemd.client._blocking_connection import BlockingConnection, Closing, Subscription
+from totemd.client._blocking_connection import BlockingConnection, Closing, Open, Subscription
+from totemd.client._locks.blocking import Lock
+from totemd.client._locks.keeper import Keeper
 from totemd.client._methods import answered
-from totemd.client._plans import ANSWER_S, LEASE_S, RELEASE_TIMEOUT_S, RETRY_DELAY_S, Lease, Plan, reply_timeout_s
-from totemd.client.errors import CannotConnect, ConnectionLost, LockLost, Refused, TotemdClientError
+from totemd.client._plans import ANSWER_S, LEASE_S, RETRY_DELAY_S, Plan, reply_timeout_s
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.protocol import ClientProtocol
 from totemd.client.requests import Request
+from totemd.client.sockets import reset_after_fork, this_process
 
 T = TypeVar("T")
-
-Open = Callable[..., BlockingConnection]
-"""The type of a function that connects to totemd-files. Its optional argument overrides the timeout, in seconds."""
 
 
 def open_files(
@@ -44,76 +41,92 @@ def open_files(
 def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> "Files":
     """Return a client for the shared files that connects on its first request. The arguments are those of
     `open_files`."""
-
-    def connect(within_s: float = timeout_s) -> BlockingConnection:
-        return BlockingConnection.connected(path, ClientProtocol(name, TOTEMD_FILES), within_s)
-
-    return Files(connect, timeout_s)
+    return Files(connector(path, name, timeout_s), timeout_s)
 
 
-def run_plan(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable[[float], object] = time.sleep) -> T:
-    """Run an operation that needs several requests, such as a paged listing, and return its result.
-
-    The operation is the generator `plan`. Each request that it yields is sent with `call`, and the reply is passed back
-    into the generator. If it yields a number instead, sleep for that many seconds.
-    """
-    try:
-        step = next(plan)
-        while True:
-            try:
-                answer = call(step) if isinstance(step, Request) else sleep(step)
-            except TotemdClientError as error:
-                step = plan.throw(error)
-            else:
-                step = plan.send(answer)
-    except StopIteration as end:
-        result: T = end.value
-        return result
+def connector(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> Open:
+    """Return a function that opens a connection to totemd-files."""
+    return lambda within_s=timeout_s: BlockingConnection.connected(path, ClientProtocol(name, TOTEMD_FILES), within_s)
 
 
 class Files(Closing):
-    """A client for the shared files, created by `open_files`. It is not thread-safe.
+    """A client for the shared files, created by `open_files`. Threads may share it, and it survives a fork.
 
-    A rejected request raises Refused. A lost connection raises ConnectionLost, in which case a write may or may not
+    A rejected request raises NotApplied. A lost connection raises ConnectionLost, in which case a write may or may not
     have been applied. The next request reconnects.
     """
 
     def __init__(self, connect: Open, timeout_s: float) -> None:
         self._connect = connect
         self._timeout_s = timeout_s
+        self._keeper = Keeper(connect)
+        self._forked()
+        reset_after_fork(self)
+
+    def _forked(self) -> None:
+        self._mutex = threading.RLock()
         self._connection: BlockingConnection | None = None
+        self._has_state = False
+        """Whether the store keeps something for this connection that a new one would silently lack."""
+
+    @property
+    def _turn(self) -> threading.RLock:
+        this_process()
+        return self._mutex
 
     def open(self) -> None:
         """Connect now instead of on the first request. Raises CannotConnect."""
-        self._connected()
+        with self._turn:
+            self._connected()
 
     def _connected(self) -> BlockingConnection:
+        if self._connection is not None and not self._has_state and self._connection.has_ended():
+            self._disconnect()
         if self._connection is None:
             self._connection = self._connect()
         return self._connection
 
+    def _disconnect(self) -> None:
+        connection, self._connection, self._has_state = self._connection, None, False
+        if connection is not None:
+            connection.close()
+
     def close(self) -> None:
-        """Close the connection. A later request reconnects."""
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = None
+        """Close the connection, and wait for unfinished releases of locks. A later request reconnects."""
+        with self._turn:
+            self._disconnect()
+        self._keeper.close()
 
     def has_ended(self) -> bool:
-        """Return whether totemd-files has closed the current connection, so that a request on it would fail."""
-        return self._connection is not None and self._connection.has_ended()
+        """Return whether totemd-files has closed the current connection."""
+        with self._turn:
+            return self._connection is not None and self._connection.has_ended()
 
     def call(self, request: Request[T], *, timeout_s: float | None = None) -> T:
         """Send `request` and return the reply. Build requests with the functions in `totemd.client.files`."""
-        connection = self._connected()
-        try:
-            return connection.call(
-                request, timeout_s=reply_timeout_s(request, self._timeout_s) if timeout_s is None else timeout_s
-            )
-        except Refused:
-            raise
-        except TotemdClientError:
-            self.close()
-            raise
+        with self._turn:
+            connection = self._connected()
+            self._has_state |= request.do in ("authenticate", "files_copy")
+            try:
+                return connection.call(
+                    request, timeout_s=reply_timeout_s(request, self._timeout_s) if timeout_s is None else timeout_s
+                )
+            except Refused:
+                raise
+            except TotemdClientError:
+                self._disconnect()
+                raise
+
+    def _run_plan(self, plan: Plan[T]) -> T:
+        """Run an operation that needs several requests, such as a paged listing, and return its result."""
+        with self._turn:
+            try:
+                request = next(plan)
+                while True:
+                    request = plan.send(self.call(request))
+            except StopIteration as end:
+                result: T = end.value
+                return result
 
     # These methods take their signatures and docstrings from `files`.
     status = answered(files.status)
@@ -145,7 +158,7 @@ class Files(Closing):
 
         A long listing is fetched in pages, and `consistent` (see `get`) applies to each. `read_tree` gives a snapshot.
         """
-        return run_plan(_plans.entries(path, whole=whole, consistent=consistent), self.call)
+        return self._run_plan(_plans.entries(path, whole=whole, consistent=consistent))
 
     def read_tree(self, path: str | int = "/", *, consistent: bool = False) -> FileTree:
         """Return `path` and everything below it, with the files' contents, at one version.
@@ -153,13 +166,18 @@ class Files(Closing):
         What the user may not read has no `data`, or is not entered. `consistent` is as for `get`. To follow later
         changes, pass the result's `version` to `watch` as `since`.
         """
-        return run_plan(_plans.read_tree(path, consistent=consistent), self.call)
+        return self._run_plan(_plans.read_tree(path, consistent=consistent))
 
     def copy(self) -> Iterator[FileEntry]:
         """Yield a consistent copy of the whole replicated file system, including file contents. Requires root.
 
         Directories and symbolic links are included. Each directory comes before its entries.
         """
+        # The snapshot belongs to the connection, which other threads must therefore not share.
+        with Files(self._connect, self._timeout_s) as own:
+            yield from own._copy()
+
+    def _copy(self) -> Iterator[FileEntry]:
         found: dict[int, tuple[FileEntry, int]] = {}
         more = True
         while more:
@@ -184,11 +202,11 @@ class Files(Closing):
 
         Each version shows a file, directory or link as it was at that wall-clock time. Requires root.
         """
-        return run_plan(_plans.old_at(path, time_ns), self.call)
+        return self._run_plan(_plans.old_at(path, time_ns))
 
     def locks(self, *, consistent: bool = False) -> tuple[HeldLock, ...]:
         """Return the locks that are currently held. `consistent` is as for `get`."""
-        return run_plan(_plans.locks(consistent=consistent), self.call)
+        return self._run_plan(_plans.locks(consistent=consistent))
 
     def watch(self, path: str = "/", *, since: int | None = None) -> "Watch":
         """Watch for changes at or below `path`, from now on or after version `since`.
@@ -201,16 +219,23 @@ class Files(Closing):
         """
         return Watch(self._connect, path, since)
 
-    def lock(self, name: str, *, lease_s: float = LEASE_S, wait_s: float = 0.0) -> "Lock":
+    def lock(self, name: str, *, lease_s: float = LEASE_S, wait_s: float | None = 0.0, renew: bool = True) -> Lock:
         """Hold a cluster-wide exclusive lock: `with files.lock("web") as lock`.
 
-        Waits up to `wait_s` for the lock, then raises Refused ("locked") if another client holds it.
+        Waits up to `wait_s` for the lock (None: without limit), then raises Refused ("locked") if it is still taken.
 
-        The lock is renewed in the background until the block ends. If renewal fails for `lease_s` seconds, the lock
-        expires and another client may acquire it. Call `lock.check()` before each action that requires mutual
-        exclusion.
+        The lock is renewed in the background until the block ends; with `renew=False`, only by `lock.renew()`. If it is
+        not renewed for `lease_s` seconds, it expires and another client may acquire it. Call `lock.check()` before each
+        action that requires mutual exclusion.
         """
-        return Lock(self._connect, name, lease_s, wait_s)
+        return Lock(self._connect, name, lease_s, wait_s, renew=renew, keeper=self._keeper)
+
+    def lease(self, lease_s: float = LEASE_S, *, renew: bool = True, name: str | None = None) -> Lock:
+        """Hold a lease, with which files vanish: `with files.lease(10) as lease: files.put(path, data, lease=lease)`.
+
+        A lease is a lock, as for `lock`. By default it gets a new name of the form USER/lease/RANDOM.
+        """
+        return Lock(self._connect, name, lease_s, 0.0, renew=renew, keeper=self._keeper)
 
 
 def _find_path(ident: int, found: Mapping[int, tuple[FileEntry, int]], paths: dict[int, str]) -> None:
@@ -245,110 +270,65 @@ class Watch(Closing):
         """
         self._connect = connect
         self._path = path
-        self._connection: BlockingConnection | None = None
-        self._changes: Subscription[FileChange] | None = None
+        self._closed = False
+        self._forked()
+        reset_after_fork(self)
         self._begin()
 
+    def _forked(self) -> None:
+        self._mutex = threading.RLock()
+        self._changes: Subscription[FileChange] | None = None
+
     def _begin(self) -> Subscription[FileChange]:
-        self._connection = self._connect()
-        self._changes = Subscription(self._connection)
-        version = self._connection.call(files.watch(self._path, since=self.version), self._changes)
-        if self.version is None:
-            self.version = version
-        return self._changes
+        connection = self._connect()
+        try:
+            changes: Subscription[FileChange] = Subscription(connection)
+            version = connection.call(files.watch(self._path, since=self.version), changes)
+            if self.version is None:
+                self.version = version
+            self._changes = changes
+        except BaseException:
+            connection.close()
+            raise
+        if self._closed:
+            connection.close()
+        return changes
 
     def next_change(self, timeout_s: float | None = None) -> FileChange | None:
-        """Return the next change, or None if none arrives within `timeout_s`. By default, wait indefinitely."""
+        """Return the next change, or None after `timeout_s` or `close`. By default, wait indefinitely."""
+        this_process()
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
-        while True:
+        while not self._closed:
             left_s = None if deadline is None else max(0.0, deadline - time.monotonic())
+            changes = None
             try:
-                change = (self._changes or self._begin()).next_event(left_s)
+                with self._mutex:
+                    changes = self._changes or self._begin()
+                change = changes.next_event(left_s)
             except (ConnectionLost, CannotConnect):
-                self.close()
-                if left_s == 0.0:
-                    return None
+                with self._mutex:
+                    if changes is self._changes:
+                        self._disconnect()
+                if left_s == 0.0 or self._closed:
+                    break
                 time.sleep(RETRY_DELAY_S if left_s is None else min(RETRY_DELAY_S, left_s))
                 continue
             if change is not None:
                 self.version = change.version
             return change
+        return None
 
     def __iter__(self) -> Iterator[FileChange]:
         while (change := self.next_change()) is not None:
             yield change
 
+    def _disconnect(self) -> None:
+        changes, self._changes = self._changes, None
+        if changes is not None:
+            changes._client.close()
+
     def close(self) -> None:
-        """Stop watching."""
-        if self._connection is not None:
-            self._connection.close()
-        self._connection = self._changes = None
-
-
-class Lock:
-    """A cluster-wide lock that is held for the duration of a `with` block.
-
-    A background thread keeps renewing the lock, which would otherwise expire.
-    """
-
-    def __init__(self, connect: Open, name: str, lease_s: float, wait_s: float) -> None:
-        self._connect = connect
-        self._name = name
-        self._lease_s = lease_s
-        self._wait_s = wait_s
-        self._lease: Lease | None = None
-        self._released = threading.Event()
-
-    @property
-    def lease(self) -> Lease:
-        """This client's time-limited ownership of the cluster lock: its expiry time and its fencing token."""
-        assert self._lease is not None, "the lock is held only inside its `with` block"
-        return self._lease
-
-    @property
-    def token(self) -> int:
-        """The fencing token: larger than that of every earlier holder, so a resource can reject stale holders."""
-        return self.lease.token
-
-    def check(self) -> None:
-        """Raise LockLost unless the lock is guaranteed to be held now."""
-        if not self.lease.is_held():
-            raise LockLost(f"lock {self._name!r} is lost: {self.lease.lost}")
-
-    def __enter__(self) -> Self:
-        store = Files(self._connect, self._lease_s / 4)
-        try:
-            self._lease = run_plan(_plans.acquire(self._name, self._lease_s, self._wait_s), store.call)
-        except BaseException:
-            store.close()
-            raise
-        threading.Thread(
-            target=self._renew_lease, args=(store, self._lease), name=f"lock {self._name}", daemon=True
-        ).start()
-        return self
-
-    def _renew_lease(self, store: Files, lease: Lease) -> None:
-        # Leave signals to the application's own threads.
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        with suppress(_Ended):
-            run_plan(_plans.keep(lease), store.call, self._pause)
-        store.close()
-
-    def _pause(self, seconds: float) -> None:
-        if self._released.wait(seconds):
-            raise _Ended
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._released.set()
-        is_held = self.lease.is_held()
-        # Use a new connection: the renewal thread may be waiting for a reply on its own.
-        with suppress(TotemdClientError), Files(lambda: self._connect(RELEASE_TIMEOUT_S), RELEASE_TIMEOUT_S) as store:
-            store.call(files.lock_release(self._name, self.token, timeout_s=RELEASE_TIMEOUT_S))
-        if not is_held and error is None:
-            self.check()
-
-
-class _Ended(Exception):
-    """An internal exception that stops the background thread renewing a cluster lock, once the lock is released."""
+        """Stop watching. This also ends an iteration in another thread."""
+        this_process()
+        self._closed = True
+        self._disconnect()

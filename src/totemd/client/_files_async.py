@@ -2,30 +2,29 @@
 
 import os
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Any, Final, TypeVar
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any, TypeVar
 
 import anyio
 
 from totemd.client import _plans, files
 from totemd.client._async import BaseClient, Subscription, connected
-from totemd.client._background import in_background
+from totemd.client._files import connector
+from totemd.client._locks.asynchronous import AsyncLease, close, holding
+from totemd.client._locks.keeper import Keeper
 from totemd.client._methods import awaited
-from totemd.client._plans import LEASE_S, RELEASE_TIMEOUT_S, Lease, Plan, reply_timeout_s
-from totemd.client.errors import ConnectionLost, LockLost, TotemdClientError
+from totemd.client._plans import LEASE_S, Plan, reply_timeout_s
+from totemd.client.errors import NotSent
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
 from totemd.client.protocol import socket_path
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
+from totemd.client.sockets import this_process
 
 T = TypeVar("T")
 
-# A single timer for the expiry could fire too late, because the event loop's clock may stop during a host suspend.
-LEASE_CHECK_INTERVAL_S: Final = 1.0
-"""Seconds between checks that a held lock's lease has not expired."""
 
-
-class Watch(Subscription[FileChange]):
+class AsyncWatch(Subscription[FileChange]):
     """An ordered stream of file changes. Iterate over it, or call `await next_event()`.
 
     The watch survives a restart of totemd-files: it then delivers either the missed changes, or a change of type `all`,
@@ -67,26 +66,34 @@ class AsyncFiles(BaseClient):
 
     end = TOTEMD_FILES
 
+    def __init__(self, path: str, name: str, *, reconnect: bool) -> None:
+        super().__init__(path, name, reconnect=reconnect)
+        self._keeper = Keeper(connector(path, name))
+
     async def call(self, request: Request[T]) -> T:
         """Send a request from `totemd.client.files` and return its reply."""
-        with anyio.move_on_after(reply_timeout_s(request)):
-            return await super().call(request)
-        raise ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {reply_timeout_s(request):g} s")
+        if self._is_inherited():
+            async with self._own() as own:
+                return await own.call(request)
+        timeout_s, connection = reply_timeout_s(request), self._connection
+        if connection is None or connection.failure is not None:
+            with anyio.move_on_after(timeout_s) as waiting:
+                connection = await self._connected()
+            if waiting.cancelled_caught or connection is None:
+                raise NotSent(
+                    f"{self.end.called} did not come back within {timeout_s:g} s: {request.do!r} was not sent"
+                )
+        return await connection.call(request, timeout_s=timeout_s)
 
     async def _run_plan(self, plan: Plan[T]) -> T:
-        """Run an operation that needs several requests, such as a paged listing, and return its result.
-
-        `plan` is a generator that yields either a request to send or a number of seconds to sleep.
-        """
+        """Run an operation that needs several requests, such as a paged listing, and return its result."""
+        if self._is_inherited():
+            async with self._own() as own:
+                return await own._run_plan(plan)
         try:
-            step = next(plan)
+            request = next(plan)
             while True:
-                try:
-                    answer = await (self.call(step) if isinstance(step, Request) else anyio.sleep(step))
-                except TotemdClientError as error:
-                    step = plan.throw(error)
-                else:
-                    step = plan.send(answer)
+                request = plan.send(await self.call(request))
         except StopIteration as end:
             result: T = end.value
             return result
@@ -144,7 +151,7 @@ class AsyncFiles(BaseClient):
         """Return the locks that are currently held. `consistent` is as for `get`."""
         return await self._run_plan(_plans.locks(consistent=consistent))
 
-    def watch(self, path: str = "/", *, since: int | None = None) -> AbstractAsyncContextManager[Watch]:
+    def watch(self, path: str = "/", *, since: int | None = None) -> AbstractAsyncContextManager[AsyncWatch]:
         """Watch for changes at or below `path`, from now on or after version `since`.
 
         To miss no change, start the watch first and then read the current state.
@@ -153,33 +160,35 @@ class AsyncFiles(BaseClient):
                 async for change in changes:
                     ...
         """
-        return self._subscribed(Watch(self, path, since))
+        return self._subscribed(AsyncWatch(self, path, since))
 
-    @asynccontextmanager
-    async def lock(self, name: str, *, lease_s: float = LEASE_S, wait_s: float = 0.0) -> AsyncIterator[Lease]:
+    def lock(
+        self, name: str, *, lease_s: float = LEASE_S, wait_s: float | None = 0.0, renew: bool = True
+    ) -> AbstractAsyncContextManager[AsyncLease]:
         """Hold a cluster-wide exclusive lock: `async with files.lock("web") as lock`.
 
-        If another client holds the lock, wait up to `wait_s` seconds, then raise Refused ("locked").
+        If the lock is taken, wait up to `wait_s` seconds (None: without limit), then raise Refused ("locked").
 
         The lock expires unless it is renewed within `lease_s` seconds. It is renewed automatically until the block
-        ends. If renewal keeps failing, the block is cancelled and LockLost is raised before another client can acquire
-        the lock.
+        ends; with `renew=False`, only by `await lock.renew()`. If it is not renewed in time, the block is cancelled and
+        LockLost is raised before another client can acquire the lock.
         """
-        lease = await self._run_plan(_plans.acquire(name, lease_s, wait_s))
-        try:
-            async with in_background(lambda: self._run_plan(_plans.keep(lease)), until=lambda: _wait_lost(lease)):
-                yield lease
-        finally:
-            is_held = lease.is_held()
-            with anyio.move_on_after(RELEASE_TIMEOUT_S, shield=True), suppress(TotemdClientError):
-                await self.call(files.lock_release(name, lease.token, timeout_s=RELEASE_TIMEOUT_S))
-        if not is_held:
-            raise LockLost(f"lock {name!r} is lost: {lease.lost}")
+        return holding(self._open_keeper, name, lease_s, wait_s, renews=renew)
 
+    def lease(
+        self, lease_s: float = LEASE_S, *, renew: bool = True, name: str | None = None
+    ) -> AbstractAsyncContextManager[AsyncLease]:
+        """Hold a lease, with which files vanish: `async with files.lease(10) as lease`, then `put(..., lease=lease)`.
 
-async def _wait_lost(lease: Lease) -> None:
-    while lease.is_held():
-        await anyio.sleep(min(LEASE_CHECK_INTERVAL_S, lease.left_s))
+        A lease is a lock, as for `lock`. By default it gets a new name of the form USER/lease/RANDOM.
+        """
+        return holding(self._open_keeper, name, lease_s, 0.0, renews=renew)
+
+    def _open_keeper(self) -> Keeper:
+        """Return the keeper, or raise ConnectionLost if this client has ended."""
+        if self._failure is not None and self._process is this_process():
+            raise self._failure
+        return self._keeper
 
 
 @asynccontextmanager
@@ -192,5 +201,9 @@ async def open_files_async(
     totemd-files. The first connection is attempted once and may raise CannotConnect. After that, the client reconnects
     automatically.
     """
-    async with connected(AsyncFiles(socket_path(path, TOTEMD_FILES), name, reconnect=True)) as found:
-        yield found
+    client = AsyncFiles(socket_path(path, TOTEMD_FILES), name, reconnect=True)
+    try:
+        async with connected(client):
+            yield client
+    finally:
+        await close(client._keeper)

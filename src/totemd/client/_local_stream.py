@@ -25,6 +25,9 @@ class LocalStream:
     async def receive(self, size_bytes: int) -> bytes:
         """Return the next chunk of data, or b"" at the end of the stream. Raises OSError."""
         while True:
+            if self._socket.fileno() < 0:
+                # This is a forked child.
+                return b""
             await anyio.wait_readable(self._socket)
             try:
                 return self._socket.recv(size_bytes)
@@ -33,6 +36,8 @@ class LocalStream:
 
     async def stays_silent(self, timeout_s: float) -> bool:
         """Wait until there is something to receive. Return True if there is still nothing after `timeout_s`."""
+        if self._socket.fileno() < 0:
+            return False
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
         if poll.poll(0):
@@ -41,7 +46,7 @@ class LocalStream:
             await anyio.wait_readable(self._socket)
             return False
         # If this process was stalled, the timeout can fire although data has arrived.
-        return not poll.poll(0)
+        return self._socket.fileno() >= 0 and not poll.poll(0)
 
     def send_now(self, data: bytes) -> int:
         """Send without blocking and return the number of bytes sent. No other task may be sending."""

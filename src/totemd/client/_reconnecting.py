@@ -4,15 +4,15 @@ Reconnecting has three steps: open the socket, wait for the daemon's handshake, 
 background thread: each call by the application works on these steps until its timeout, and the next call continues.
 """
 
-import os
+import select
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, TypeVar
 
 from totemd.client._blocking_connection import READY_POLL_S, BlockingConnection, Subscription, open_socket
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError, TryAgain
-from totemd.client.protocol import ClientProtocol, events_at_disconnect, socket_path
+from totemd.client.protocol import events_at_disconnect
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
 
@@ -26,8 +26,6 @@ DELAY_MAX_S: Final = 2.0
 class ReconnectingConnection(BlockingConnection):
     """A blocking connection to the daemon that is reopened, with all its subscriptions, after it has been lost."""
 
-    _path = ""
-    _closed = False
     _delay_s = DELAY_MIN_S
     _next_attempt = 0.0
     _received_at = 0.0
@@ -36,40 +34,35 @@ class ReconnectingConnection(BlockingConnection):
     _reconnect_error: TotemdClientError | None = None
     """The error of the latest failed reconnection attempt."""
 
-    @classmethod
-    def connected(cls, path: str | os.PathLike[str] | None, protocol: ClientProtocol, timeout_s: float) -> Self:
-        """Connect to the daemon and return the client, which remembers the socket path for reconnecting."""
-        client = super().connected(path, protocol, timeout_s)
-        client._path = socket_path(path, protocol.end)
-        return client
-
-    def close(self) -> None:
-        """Close the connection and stop reconnecting."""
-        self._closed = True
-        super().close()
+    def _forked(self) -> None:
+        super()._forked()
+        self._is_inherited, self._next_attempt, self._delay_s = False, 0.0, DELAY_MIN_S
+        self._lost = self._failure
 
     def call(
         self, request: Request[T], subscription: Subscription[Any] | None = None, *, timeout_s: float | None = None
     ) -> T:
         """Send a request and return its reply, reconnecting first if necessary."""
-        if self._failure is None:
-            self._detect_disconnect()
-        return super().call(request, subscription, timeout_s=timeout_s)
+        with self._turn:
+            if self._failure is None:
+                self._detect_disconnect()
+            return super().call(request, subscription, timeout_s=timeout_s)
 
     def _detect_disconnect(self) -> None:
         """Read from the socket without blocking, to notice if the daemon has closed it while the client was idle."""
         with suppress(ConnectionLost):
+            self._check_not_torn()
             while self._receive(0.0):
                 self._wait(lambda: True, 0.0)
         if self._protocol.is_closing:
             self._fail(self._protocol.ended())
 
-    def _receive(self, timeout_s: float | None) -> bool:
+    def _receive(self, timeout_s: float | None, *, shares: bool = False) -> bool:
         """Read from the socket once. Report loss of quorum if the daemon has been silent for too long."""
         silence_s = self._protocol.silence_timeout_s
         left_s = None if silence_s is None else _remaining_s(self._received_at + silence_s)
         waits_to_limit = left_s is not None and (timeout_s is None or left_s <= timeout_s)
-        if super()._receive(left_s if waits_to_limit else timeout_s):
+        if super()._receive(left_s if waits_to_limit else timeout_s, shares=shares):
             self._received_at = time.monotonic()
             return True
         # Judge only by a read that began after the deadline, because this process may have been stalled itself.
@@ -128,10 +121,13 @@ class ReconnectingConnection(BlockingConnection):
             if self._protocol.welcome is self.welcome:
                 self._lost = self._failure
             pause_s, left_s = self._next_attempt - time.monotonic(), _remaining_s(deadline)
-            if left_s is not None and left_s < pause_s:
-                time.sleep(left_s)
-                return False
-            time.sleep(max(0.0, pause_s))
+            if self._closed:
+                raise self._failure
+            if pause_s > 0:
+                if left_s == 0.0:
+                    return False
+                self._sleep(select.poll(), pause_s if left_s is None else min(pause_s, left_s))
+                continue
             self._next_attempt = time.monotonic() + self._delay_s
             self._delay_s = min(2 * self._delay_s, DELAY_MAX_S)
             try:
@@ -145,7 +141,7 @@ class ReconnectingConnection(BlockingConnection):
         """Wait for the daemon's handshake after a reconnect, then queue a DaemonRestarted event in every
         subscription.
         """
-        if not self._wait(lambda: self._protocol.welcome is not None, _remaining_s(deadline), at_least_once=True):
+        if not super()._wait_for_events(lambda: self._protocol.welcome is not None, _remaining_s(deadline)):
             return False
         welcome = self._protocol.welcome
         assert welcome is not None

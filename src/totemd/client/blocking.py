@@ -11,7 +11,8 @@
 
 To follow several subscriptions at once, use `for subscription, event in client` or `client.next_event`.
 
-Use each client from one thread only. Events are read from the socket only while a call is waiting or a subscription is
+Threads may share a client, and a forked child gets its own connection (see docs/concurrency.md).
+Events are read from the socket only while a call is waiting or a subscription is
 being iterated. If a client subscribes and then does not read for a long time, the daemon disconnects it and gives the
 reason.
 """
@@ -34,7 +35,7 @@ from totemd.client.errors import (
     TotemdClientError,
     TryAgain,
 )
-from totemd.client.protocol import ClientProtocol
+from totemd.client.protocol import ClientProtocol, inherited
 from totemd.client.records import (
     CmapChanged,
     Delivered,
@@ -45,6 +46,7 @@ from totemd.client.records import (
     QuorumStatus,
     Synchronized,
 )
+from totemd.client.sockets import this_process
 
 __all__ = [
     "BlockingClient",
@@ -103,6 +105,7 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
     def __init__(self, client: "BlockingClient", name: bytes) -> None:
         super().__init__(client, requests.cpg_leave(name))
         self.name = name
+        self._process = this_process()
 
     def multicast(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
         """Send `data` to all group members in total order.
@@ -112,6 +115,7 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
         Returns when the daemon has queued the message. Blocks while the daemon's queue is full, and raises TryAgain
         after `timeout_s`.
         """
+        self._check_own()
         self._client._call_with_retry(requests.cpg_multicast(self.name, data, safe=safe), timeout_s)
 
     def post(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
@@ -127,13 +131,19 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
         were accepted.
         """
         client = self._client
-        client._raise_rejected_post()
-        client._ensure_connected(timeout_s)
-        if client._protocol.may_post:
-            client._posted_on = client._posted_on or client._protocol
-            client._push(client._protocol.post(requests.cpg_post(self.name, data, safe=safe)), timeout_s)
-        else:
-            self.multicast(data, safe=safe, timeout_s=timeout_s)
+        with client._turn:
+            self._check_own()
+            client._raise_rejected_post()
+            client._ensure_connected(timeout_s)
+            if client._protocol.may_post:
+                client._posted_on = client._posted_on or client._protocol
+                client._push(client._protocol.post(requests.cpg_post(self.name, data, safe=safe)), timeout_s)
+                return
+        self.multicast(data, safe=safe, timeout_s=timeout_s)
+
+    def _check_own(self) -> None:
+        if self._process is not this_process():
+            raise inherited()
 
 
 class BlockingClient(BlockingConnection):
@@ -200,6 +210,10 @@ class BlockingClient(BlockingConnection):
         Raises TryAgain after `timeout_s`. Raises Refused if the daemon rejected a message. Raises ConnectionLost if the
         connection failed before all messages were confirmed.
         """
+        with self._turn:
+            self._settle(timeout_s)
+
+    def _settle(self, timeout_s: float | None) -> None:
         self._ensure_connected(timeout_s)
         posted_on, self._posted_on = self._posted_on, None
         if posted_on not in (None, self._protocol):
@@ -235,9 +249,10 @@ class BlockingClient(BlockingConnection):
             known = subscriptions or self._subscriptions.values()
             return min((one for one in known if one._has_pending), key=lambda one: one._arrival_order, default=None)
 
-        self._wait_for_events(lambda: first() is not None, timeout_s)
-        found = first()
-        return None if found is None else (found, found._take())
+        with self._turn:
+            self._wait_for_events(lambda: first() is not None, timeout_s)
+            found = first()
+            return None if found is None else (found, found._take())
 
     def __iter__(self) -> Iterator[tuple[Subscription[Any], Any]]:
         while (found := self.next_event()) is not None:
@@ -250,10 +265,11 @@ class BlockingClient(BlockingConnection):
         until it returns None. The descriptor is not readable while a reconnecting client is disconnected or its daemon
         is frozen, so wait with a timeout of a few seconds and then call `next_event` again.
         """
-        if self._poll is None:
-            self._poll = select.epoll()
-            self._watch()
-        return self._poll.fileno()
+        with self._turn:
+            if self._poll is None:
+                self._poll = select.epoll()
+                self._watch()
+            return self._poll.fileno()
 
     def track(self) -> Subscription[Membership | QuorumStatus | ExpectedVotes | Synchronized]:
         """Subscribe to membership and quorum changes. The current state is delivered first."""

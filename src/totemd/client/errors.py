@@ -4,6 +4,7 @@ TotemdClientError
 +-- CannotConnect       no daemon on the socket, or no permission; the message names the socket and the fix
 +-- ConnectionLost      the connection ended; requests in flight may or may not have been executed
 |   +-- CutOff          the daemon closed it and gave a reason (the client did not read, the daemon is stopping)
+|   +-- NotSent         there was no connection, so the request was not sent
 +-- ProtocolError       the peer does not speak this version of the native socket protocol
 +-- Refused             the daemon answered one request with an error code; the connection stays open
 |   +-- Rejected        the request had no effect
@@ -11,7 +12,7 @@ TotemdClientError
 |   +-- Undecided       the outcome of a write to the shared files is not known yet
 +-- LockLost            a lock was not renewed in time, and another client may hold it
 +-- LeadershipLost      this process is no longer the leader of an election
-+-- NotApplied          the request certainly had no effect: also a base class of Rejected and CannotConnect
++-- NotApplied          the request certainly had no effect: also a base class of Rejected, CannotConnect and NotSent
 """
 
 from totemd.errors import TotemdError
@@ -43,7 +44,13 @@ class CannotConnect(NotApplied):
 
 
 class ConnectionLost(TotemdClientError):
-    """The connection ended for `reason`. Requests in flight may or may not have been executed."""
+    """The connection ended for `reason`. Requests in flight may or may not have been executed.
+
+    For a write to the shared files, pass `change` to `outcome` on the same node to learn which. It is None for other
+    requests, and if totemd-files is too old.
+    """
+
+    change: str | None = None
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -52,6 +59,15 @@ class ConnectionLost(TotemdClientError):
 
 class CutOff(ConnectionLost):
     """The daemon deliberately disconnected this client, for example to shut down. `reason` says why."""
+
+
+class NotSent(ConnectionLost, NotApplied):
+    """The async client had no connection, and could not send the request in time."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.code = "cannot_connect"
+        self.message = reason
 
 
 class ProtocolError(TotemdClientError):

@@ -36,6 +36,9 @@ T = TypeVar("T")
 DEFAULT_SOCKET: Final = "/run/totemd-files/files.sock"
 SOCKET_VARIABLE: Final = "TOTEMD_FILES_SOCKET"
 
+ELECTION_GROUPS: Final = b"totemd-election/"
+"""The prefix of the process groups of all elections' candidates."""
+
 TIMEOUT_S: Final = 10.0
 """Default timeout for a write, after which its outcome is reported as unknown."""
 
@@ -553,9 +556,7 @@ def barrier(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
 
 
 def outcome(change: str, *, timeout_s: float = TIMEOUT_S) -> Request[ChangeState]:
-    """Find out whether a write that timed out was applied. `change` is the write's id, from its `Undecided`
-    exception.
-    """
+    """Find out whether a write was applied. `change` is its id, from its `Undecided` or `ConnectionLost` exception."""
     return Request("files_outcome", {"name": change, "timeout_s": timeout_s}, lambda value: _record(ChangeState, value))
 
 
@@ -681,9 +682,26 @@ def set_value(name: str, value: bytes | None) -> Request[None]:
     return Request("files_set_value", {"name": name, "value": value}, records.nothing)
 
 
-def lock_acquire(name: str, lease_ms: int, *, wait_s: float = 0.0) -> Request[int]:
-    """Acquire a lock, waiting up to `wait_s` for it, and return its fencing token."""
-    return Request("lock_acquire", {"name": name, "lease_ms": lease_ms, "wait_s": wait_s}, _token)
+def lock_acquire(name: str, lease_ms: int, *, wait_s: float = 0.0, ticket: int | None = None) -> Request[int]:
+    """Acquire a lock, waiting up to `wait_s` for it, and return its fencing token.
+
+    `ticket` is a random number from 2**62 to 2**63 - 1 that names this request in `lock_withdraw`.
+    """
+    wanted = {"name": name, "lease_ms": lease_ms, "wait_s": wait_s}
+    if ticket is None:
+        return Request("lock_acquire", wanted, _token)
+    return Request("lock_acquire", {**wanted, "ticket": ticket}, _token, ("lock_tickets",))
+
+
+def lock_withdraw(name: str, ticket: int, *, timeout_s: float = TIMEOUT_S) -> Request[None]:
+    """Undo the `lock_acquire` with this ticket: end its wait, or release the lock if it was granted."""
+    wanted = {"name": name, "ticket": ticket, "timeout_s": timeout_s}
+    return Request("lock_withdraw", wanted, records.nothing, ("lock_tickets",))
+
+
+def candidate_present(group: bytes) -> Request[bool]:
+    """Return whether this node has quorum and the process group of an election's candidate has a member."""
+    return Request("candidate_present", {"group": group}, lambda value: bool(_field(value, "present")), ("candidates",))
 
 
 def lock_renew(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Request[int]:

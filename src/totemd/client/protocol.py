@@ -6,10 +6,11 @@ why a connection ended. One instance serves one connection. The async and the bl
 
 import os
 from collections.abc import Callable
+from copy import copy
 from typing import Any, Final, TypeAlias
 
 from totemd.client._liveness import KEEPALIVE, Liveness
-from totemd.client.errors import ConnectionLost, CutOff, ProtocolError, Refused, Rejected, refusal
+from totemd.client.errors import ConnectionLost, CutOff, ProtocolError, Refused, Rejected, TotemdClientError, refusal
 from totemd.client.records import QuorumStatus, Welcome, decode_event, decode_welcome
 from totemd.client.requests import Request
 from totemd.errors import BadFrame
@@ -206,6 +207,11 @@ class ClientProtocol:
         """Buffer bytes received from the socket."""
         self._decoder.append(data)
 
+    @property
+    def has_data(self) -> bool:
+        """Whether there are received bytes that `take` has not returned yet."""
+        return self._decoder.buffered_bytes > 0
+
     def take(self) -> Incoming | None:
         """Return the next complete message from the received bytes, or None if more bytes are needed.
 
@@ -229,6 +235,20 @@ class ClientProtocol:
         if self._closing_reason is not None:
             return CutOff(self._closing_reason)
         return ConnectionLost(f"{self.end.called} closed the connection{': ' + detail if detail else ''}")
+
+    def unanswered(
+        self, request_id: int, request: Request[Any], sent_at: float, failure: TotemdClientError
+    ) -> TotemdClientError:
+        """Return the error for a request that got no reply. `sent_at` is the wall-clock time before it was sent."""
+        session = self.welcome.session if self.welcome is not None else ""
+        if session and request.do == "files_change" and isinstance(failure, ConnectionLost):
+            failure = copy(failure)
+            failure.change = f"{session}.{request_id}.{int(sent_at * 1000)}"
+        return failure
+
+    def timed_out(self, request: Request[Any], timeout_s: float) -> ConnectionLost:
+        """Return the error for a request that was not answered in time."""
+        return ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {timeout_s:g} s")
 
     def _read(self, frame: dict[str, Any], size_bytes: int) -> Incoming | None:
         if self.welcome is None:
@@ -309,6 +329,11 @@ def events_at_disconnect(begin: Request[Any]) -> tuple[QuorumStatus, ...]:
     `begin` is the request that subscribed. A quorum subscription (`track`) gets a "quorum lost" event; others get none.
     """
     return (_NO_QUORUM,) if begin.do == "track" else ()
+
+
+def inherited() -> ConnectionLost:
+    """Return the error for a subscription or connection that a forked child has inherited."""
+    return ConnectionLost("this belongs to the parent process: subscribe again after a fork")
 
 
 def too_many_events() -> ConnectionLost:

@@ -30,6 +30,10 @@ class Welcome:
 
     Examples are "quiet" (multicast without a reply) and "whisper" (unordered unicast).
     """
+    user: str = ""
+    """The user as whom totemd-files knows this client."""
+    session: str = ""
+    """The name that totemd-files has given this connection."""
 
 
 @record

@@ -26,9 +26,10 @@ from totemd.files.core.errors import ERRNOS
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import Acquire, Change, Withdraw
 from totemd.files.core.rights import Caller
-from totemd.files.store import interface, lock_requests, outbox, server, store, watching
+from totemd.files.store import interface, outbox, server, store, watching
 from totemd.files.store.arguments import STEP_ARGUMENTS, step_from
 from totemd.files.store.interface import REQUESTS
+from totemd.files.store.locks import requests as lock_requests
 from totemd.files.store.reads import requests as read_requests
 from totemd.ipc.native.arguments import BadRequest
 from totemd.node.reporting.status import _protection
@@ -442,7 +443,7 @@ def test_one_user_cannot_take_all_locks(files, as_user, monkeypatch):
     for name in ("alice/1", "alice/2"):
         assert ask(as_user, "lock_acquire", name=name, lease_ms=3600000)["token"]
     assert refused(as_user, "lock_acquire", name="alice/3", lease_ms=3600000).code == "full"
-    assert refused(as_user, "lock_acquire", name="alice/2", lease_ms=3600000).code == "exists"
+    assert refused(as_user, "lock_acquire", name="alice/2", lease_ms=3600000).code == "locked"
     assert ask(files, "lock_acquire", name="alice/3", lease_ms=3600000)["token"]
 
 
@@ -583,8 +584,8 @@ def test_a_waiter_gets_the_lock_once_the_replicas_agree(lonely, files):
 def test_a_lock_with_an_unknown_outcome_is_released(lonely, files, monkeypatch):
     do = lonely.store.do
 
-    async def unsure(operation, timeout_s):
-        done = await do(operation, timeout_s)
+    async def unsure(operation, *rest):
+        done = await do(operation, *rest)
         if isinstance(operation, Acquire):
             raise store.OutcomeUnknown("no answer", "x")
         return done
@@ -598,11 +599,11 @@ def test_cleanup_of_an_earlier_attempt_does_not_release_the_lock(lonely, files, 
     monkeypatch.setattr(lock_requests, "GIVE_UP_AGAIN_S", 0.01)
     do, asked = lonely.store.do, []
 
-    async def unsure(operation, timeout_s):
+    async def unsure(operation, *rest):
         asked.append(type(operation))
         if asked.count(type(operation)) < {Acquire: 2, Withdraw: 20}.get(type(operation), 0):
             raise store.OutcomeUnknown("no answer", "x")
-        return await do(operation, timeout_s)
+        return await do(operation, *rest)
 
     monkeypatch.setattr(lonely.store, "do", unsure)
     assert refused(files, "lock_acquire", name="web", lease_ms=3600000).code == "open"

@@ -1,18 +1,23 @@
 """The client API for leader elections: `Election` for blocking code, `AsyncElection` for asyncio and trio."""
 
+import threading
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from typing import Final, Self, TypeVar
 
 import anyio
 from anyio.abc import TaskStatus
-from anyio.from_thread import BlockingPortal, start_blocking_portal
+from anyio.from_thread import BlockingPortal
 
 from totemd.client._background import in_background
 from totemd.client._contending import Socket
 from totemd.client._election.candidate import Candidate, Leadership
 from totemd.client._election.observer import Leader, Observer
 from totemd.client._election.state import ElectionState
+from totemd.client.errors import CannotConnect, Refused
+from totemd.client.protocol import inherited
+from totemd.client.sockets import this_process
 from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.core.ownership import Terms
 from totemd.ids import NodeId
@@ -58,8 +63,14 @@ class _BaseElection:
 
     @asynccontextmanager
     async def _watch(self) -> AsyncIterator[AsyncIterator[Leader | None]]:
-        _, found, version = await self._state.probe()
-        observer = Observer(self._state, found, version)
+        try:
+            _, found, version = await self._state.probe()
+            observer = Observer(self._state, found, version)
+        except (Refused, CannotConnect) as error:
+            # The daemon admits only some users, whereas totemd-files serves everyone who may read the election's file.
+            if not self._state.is_denied(error) or (known := await self._state.probe_store()) is None:
+                raise
+            observer = Observer(self._state, *known, asks_store=True)
         async with in_background(observer.run):
             yield observer
 
@@ -109,6 +120,7 @@ class LeaderWatch:
     def __init__(self, portal: BlockingPortal, leaders: AsyncIterator[Leader | None]) -> None:
         self._portal = portal
         self._leaders = leaders
+        self._process = this_process()
 
     def __iter__(self) -> Self:
         return self
@@ -122,6 +134,8 @@ class LeaderWatch:
         Returns None if no leader is connected now, or if this node has no quorum. Raises TimeoutError after
         `timeout_s`.
         """
+        if self._process is not this_process():
+            raise inherited()
         return self._portal.call(self._next, timeout_s)
 
     async def _next(self, timeout_s: float | None) -> Leader | None:
@@ -190,8 +204,30 @@ def _in_thread(manager: AbstractAsyncContextManager[T]) -> Iterator[tuple[Blocki
             task_status.started(entered)
             await anyio.sleep_forever()
 
-    with start_blocking_portal() as portal:
+    async def serve() -> None:
+        async with BlockingPortal() as portal:
+            opened.set_result(portal)
+            await portal.sleep_until_stopped()
+
+    def run() -> None:
+        try:
+            anyio.run(serve)
+        except Exception as error:
+            if opened.done():
+                raise
+            opened.set_exception(error)
+
+    # anyio's `start_blocking_portal` would hang in a forked child, waiting for a thread that does not exist there.
+    opened: Future[BlockingPortal] = Future()
+    process, thread = this_process(), threading.Thread(target=run, name="totemd election", daemon=True)
+    thread.start()
+    portal = opened.result()
+    try:
         task, entered = portal.start_task(hold)
         yield portal, entered
-        if not task.cancel():
+        if process is this_process() and task.done():
             task.result()
+    finally:
+        if process is this_process():
+            portal.call(portal.stop, True)
+            thread.join()

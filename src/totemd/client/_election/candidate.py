@@ -16,6 +16,7 @@ from totemd.client._election.state import CLIENT_NAME, ElectionState
 from totemd.client._files_async import open_files_async
 from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S, clock
 from totemd.client.errors import LeadershipLost, ProtocolError, Refused, TotemdClientError
+from totemd.client.sockets import this_process
 from totemd.ha.core.documents import encode
 from totemd.ha.core.ownership import (
     AUTOMATIC,
@@ -49,6 +50,7 @@ class Leadership:
         self._grace_s = grace_s
         self._until = inf
         self._lost = ""
+        self._process: object = this_process()
 
     def is_held(self) -> bool:
         """Return whether this process is still the leader.
@@ -56,6 +58,8 @@ class Leadership:
         True guarantees that no other process becomes the leader in the next `stop_s` seconds. `stop_s` is the
         election's setting for how long a leader may take to stop its work.
         """
+        if self._process is not this_process():
+            self._end("the leader is the process from which this one was forked, or this object was copied")
         if clock() >= self._until:
             self._end(
                 f"quorum was not confirmed for {self._grace_s:g} s: "
@@ -108,7 +112,7 @@ class Candidate:
         finally:
             retries = leadership.is_held()
             leadership._end("the campaign's block has ended")
-            if self._has_written:
+            if self._has_written and leadership._process is this_process():
                 limit_s = min(self._terms.takeover_s, ANSWER_S if retries else RELEASE_TIMEOUT_S)
                 with anyio.move_on_after(limit_s, shield=True):
                     while not await self._resign() and retries:

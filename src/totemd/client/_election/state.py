@@ -1,5 +1,6 @@
 """Access to the state of a leader election: a shared file that names the leader, and one cpg group per candidate."""
 
+import os
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
@@ -12,8 +13,8 @@ from totemd.client._async import open_client
 from totemd.client._contending import Socket
 from totemd.client._files_async import AsyncFiles, open_files_async
 from totemd.client._plans import ANSWER_S
-from totemd.client.errors import ConnectionLost, Refused, Rejected
-from totemd.client.files import TOTEMD_FILES
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused, Rejected
+from totemd.client.files import ELECTION_GROUPS, TOTEMD_FILES
 from totemd.client.protocol import socket_path
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.ownership import OwnerRecord
@@ -29,7 +30,7 @@ class ElectionState:
         # All spellings of a path must give the same prefix, or candidates would take a live leader for absent.
         # The store follows no links, and rejects "..". Elections that share a checksum do not disturb each other.
         self.path = "/" + "/".join(name for name in path.split("/") if name not in ("", "."))
-        self.prefix = b"totemd-election/%08x/" % crc32(self.path.encode())
+        self.prefix = ELECTION_GROUPS + b"%08x/" % crc32(self.path.encode())
         """The common prefix of the candidates' cpg group names. Each candidate appends its own unique id."""
         self.socket = socket_path(socket)
         self.files_socket = socket_path(files_socket, TOTEMD_FILES)
@@ -47,6 +48,21 @@ class ElectionState:
                 await client.persist(requests.cpg_members(self.prefix))
                 return client.welcome.nodeid, *await self.read(store)
         raise ConnectionLost(f"totemd or totemd-files did not answer within {ANSWER_S:g} s")
+
+    def is_denied(self, error: Refused | CannotConnect) -> bool:
+        """Return whether `probe` failed with `error` because this user lacks permission."""
+        if isinstance(error, Refused):
+            return error.code == "access"
+        try:
+            os.stat(self.socket)
+        except OSError as failure:
+            return isinstance(failure, PermissionError)
+        return not os.access(self.socket, os.W_OK, effective_ids=True)
+
+    async def probe_store(self) -> tuple[OwnerRecord | None, int] | None:
+        """Read the election's file. Return None if totemd-files is too old to tell whether its leader is present."""
+        async with open_files_async(self.files_socket, name=CLIENT_NAME) as store:
+            return await self.read(store) if "candidates" in store.welcome.features else None
 
     async def read(self, store: AsyncFiles) -> tuple[OwnerRecord | None, int]:
         """Read the shared file that names the election's leader, and return (decoded content, file version).

@@ -35,7 +35,15 @@ TOKEN_REQUESTS: Final = {
         "untrack",
         "lock_list",
     ),
-    "operator": ("files_change", "files_barrier", "files_outcome", "lock_acquire", "lock_renew", "lock_release"),
+    "operator": (
+        "files_change",
+        "files_barrier",
+        "files_outcome",
+        "lock_acquire",
+        "lock_withdraw",
+        "lock_renew",
+        "lock_release",
+    ),
     "admin": ("files_old", "files_old_get"),
 }
 """The requests that each role of an API token may send, in addition to those of the lower roles."""

@@ -5,7 +5,7 @@ Each request runs with its user's permissions and gets one reply. A client may h
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from dataclasses import asdict
 from functools import partial
 from typing import Any, Final
@@ -16,7 +16,7 @@ from totemd.client.api_tokens import ApiToken
 from totemd.files.core.entry import PRIVATE, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, INCARNATION_BYTES
-from totemd.files.core.operations import Acquire, Change, Release, RemoveReplica, SetLimits, Withdraw
+from totemd.files.core.operations import Acquire, Change, RemoveReplica, SetLimits, Withdraw
 from totemd.files.core.rights import Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
@@ -33,10 +33,12 @@ from totemd.files.store.arguments import (
 )
 from totemd.files.store.callers import check_role, follow_token, token_caller
 from totemd.files.store.history_requests import HISTORY_REQUESTS, HistoryRequests
-from totemd.files.store.lock_requests import LOCK_REQUESTS, LockRequests
+from totemd.files.store.locks.requests import CANDIDATE_PRESENT, LOCK_REQUESTS, LockRequests
+from totemd.files.store.locks.waits import LockWaits
 from totemd.files.store.outbox import Outbox, Subscription
 from totemd.files.store.reads.requests import READ_REQUESTS, ReadRequests, subtree_scope
 from totemd.files.store.reads.requests import entry_map as entry_map
+from totemd.files.store.receipts import LostWrite, Receipts, lost_write
 from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, optional
 from totemd.files.store.service_guard import guarded
 from totemd.files.store.store import FileStore
@@ -62,6 +64,9 @@ USER_SUBSCRIPTIONS_MAX: Final = 200
 READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions"
 """What the hello tells clients about the file requests that not all releases have."""
 
+CLOSING_S: Final = 1.0
+"""How long a question about a lost write waits for the end of the write's connection."""
+
 CHANGE: Final = "files_change"
 """The protocol name of the client request that writes, renames or removes files."""
 
@@ -78,14 +83,17 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         recent: RecentEvents,
         later: Later,
         share: AbstractAsyncContextManager[object],
+        waits: LockWaits,
+        receipts: Receipts,
     ) -> None:
         """Set up the request handler for one client connection.
 
-        - `session` is the connection's number, unique within this process.
+        - `session` is the connection's number, unique on this node.
         - `later` is a function that starts a background task. The task may outlive the connection.
         - `share` is a semaphore that limits how many writes are in flight.
         """
-        super().__init__(store, caller, session, later, share)
+        super().__init__(store, caller, session, later, share, waits)
+        self._receipts = receipts
         self._outbox = outbox
         self._recent = recent
         self._has_ended = False
@@ -95,6 +103,11 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
 
         It is set to None when the client tries to authenticate, so that there can be only one attempt.
         """
+
+    @property
+    def caller(self) -> Caller:
+        """The user as whom this client acts."""
+        return self._caller
 
     def ended(self) -> None:
         """Cancel a client's file watches after it has disconnected.
@@ -229,10 +242,14 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
 
         The reply has the transaction's id and the file system's new version number.
         """
-        number, outcome = await self._commit(self._parse_change(given), given["timeout_s"])
+        number, outcome = await self._commit(
+            self._parse_change(given), given["timeout_s"], numbered=partial(self._add_receipt, ident)
+        )
         return self._change_reply(number, outcome)
 
-    def change_on_fast_path(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
+    def change_on_fast_path(
+        self, given: Mapping[Any, object], ident: int, answer: Callable[[Answer | FileError], None]
+    ) -> bool:
         """Try to submit a privileged client's file transaction directly, without starting a trio task.
 
         The callback `answer` receives the reply. If the result is False, nothing was submitted, and the caller must use
@@ -252,10 +269,19 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
 
         try:
             arguments = check_arguments(CHANGE, REQUESTS[CHANGE].arguments, given)
-            number = self._store.begin(self._parse_change(arguments), arguments["timeout_s"], tell)
+            number = self._store.begin(
+                self._parse_change(arguments), arguments["timeout_s"], tell, partial(self._add_receipt, ident)
+            )
         except (FileError, BadRequest):
             return False
         return True
+
+    def _add_receipt(self, ident: int, number: int) -> None:
+        state, replica = self._store.state, self._store.replica
+        assert replica is not None
+        # Each operation that is not committed yet has taken at least one version.
+        count = max(0, state.count - max(0, state.version - replica.committed))
+        self._receipts.add(self._session, ident, replica.identity.life, number, count)
 
     def _change_reply(self, number: int, outcome: Outcome) -> Answer:
         return {"version": outcome.version, "name": self._store.name_of(number)}
@@ -313,6 +339,8 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
 
     async def outcome(self, given: Arguments, ident: int) -> Answer:
         """Tell a client what became of an earlier write that timed out: "done", "refused", "not_done" or "unknown"."""
+        if (write := lost_write(given["name"])) is not None:
+            return await self._outcome_of_lost(write, given, ident)
         incarnation, _, number = given["name"].partition("-")
         try:
             key = bytes.fromhex(incarnation), int(number)
@@ -326,13 +354,30 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         await self.barrier(given, ident)
         found = self._store.state.outcome(*key)
         if found is not None:
-            return {"state": "refused" if found.code else "done", "code": found.code, "version": found.version}
+            return _known_outcome(found)
         # An incarnation's operations are applied in numerical order. If earlier and later ones are known, this one was
         # skipped. Otherwise it may be too old, or still to come.
         is_known = self._store.state.outcome
         before = any(is_known(key[0], key[1] - step) for step in range(1, OUTCOMES_MAX))
         after = any(is_known(key[0], key[1] + step) for step in range(1, OUTCOMES_MAX))
-        return {"state": "not_done" if before and after else "unknown", "code": "", "version": 0}
+        return _missing_outcome(is_certain=before and after)
+
+    async def _outcome_of_lost(self, write: LostWrite, given: Arguments, ident: int) -> Answer:
+        """Look up a write whose client got no reply."""
+        # This process may still be reading the old connection.
+        with trio.move_on_after(min(given["timeout_s"], CLOSING_S)):
+            while write.connection in self._receipts.open_connections and self._receipts.find(write) is None:
+                await trio.sleep(CLOSING_S / 50)
+        receipt = self._receipts.find(write)
+        if receipt is None:
+            return _missing_outcome(is_certain=self._receipts.is_complete_for(write))
+        # This node sent the operation before the barrier, so it is applied by then or never.
+        await self.barrier(given, ident)
+        state = self._store.state
+        found = state.outcome(receipt.life, receipt.number)
+        if found is not None:
+            return _known_outcome(found)
+        return _missing_outcome(is_certain=state.count - receipt.count < OUTCOMES_MAX)
 
     # Watching
 
@@ -438,10 +483,6 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
             ]
         }
 
-    async def _release_later(self, name: str, token: int) -> None:
-        with suppress(FileError):
-            await self._commit(Release(name, token), TIMEOUT_S)
-
     def log(self, given: Arguments, ident: int) -> Answer:
         """Return the cluster log, oldest entry first."""
         entries: deque[Answer] = deque()
@@ -525,8 +566,17 @@ REQUESTS: Final = {
         Request("files_forget", (Argument("nodeid", NUMBER), TIMEOUT), Interface.forget, waits=True, for_root=True),
         Request("files_go_on", (TIMEOUT,), Interface.go_on, waits=True, for_root=True),
         *LOCK_REQUESTS,
+        CANDIDATE_PRESENT,
     )
 }
+
+
+def _known_outcome(found: Outcome) -> Answer:
+    return {"state": "refused" if found.code else "done", "code": found.code, "version": found.version}
+
+
+def _missing_outcome(*, is_certain: bool) -> Answer:
+    return {"state": "not_done" if is_certain else "unknown", "code": "", "version": 0}
 
 
 def find_request(name: object) -> Request:

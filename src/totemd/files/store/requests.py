@@ -102,20 +102,27 @@ class Handler:
         """Return whether the client may use the lock `name`."""
         return self._caller.is_root or self._token is not None or name.startswith(f"{self._caller.user}/")
 
-    async def _commit(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
+    async def _commit(
+        self,
+        operation: Operation,
+        timeout_s: float,
+        *,
+        limiter: AbstractAsyncContextManager[object] | None = None,
+        numbered: Callable[[int], None] | None = None,
+    ) -> tuple[int, Outcome]:
         """Send a client's file or lock operation to all replicas, and wait until a majority has it on disk.
 
         Return the operation's sequence number and result. Unprivileged clients share a limit on concurrent operations,
-        and first wait for a free slot.
+        and first wait for a free slot. `limiter` replaces that limit, and `numbered` is as for `FileStore.begin`.
         """
-        async with self._limiter:
+        async with limiter or self._limiter:
             self._check_quota(operation)
             if self._token is None or not (what := _describe(operation)):
-                return await self._store.do(operation, timeout_s)
+                return await self._store.do(operation, timeout_s, numbered)
             # A change can be committed even though the request times out or the client disconnects.
             verb = "may have committed"
             try:
-                result = await self._store.do(operation, timeout_s)
+                result = await self._store.do(operation, timeout_s, numbered)
                 verb = "committed"
                 return result
             except FileError as error:

@@ -7,9 +7,8 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
-from itertools import count
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import trio
 
@@ -19,8 +18,11 @@ from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.rights import Caller
 from totemd.files.store.callers import caller_with, is_privileged, peer_credentials
 from totemd.files.store.interface import CHANGE, READ_FEATURES, Interface, find_request
+from totemd.files.store.locks.requests import ACQUIRE, LOCK_FEATURES, LOCK_REQUESTS
+from totemd.files.store.locks.waits import LockWaits
 from totemd.files.store.outbox import Outbox
 from totemd.files.store.readiness import Readiness
+from totemd.files.store.receipts import Receipts
 from totemd.files.store.requests import Answer, Request
 from totemd.files.store.store import FileStore
 from totemd.files.store.verification import Verification
@@ -40,7 +42,10 @@ USER_CONNECTIONS_MAX: Final = 100
 """Maximum number of connections per unprivileged user."""
 
 REQUESTS_MAX: Final = 64
-"""Maximum number of unanswered requests per client. Further requests wait."""
+"""Maximum number of unanswered requests per client. Further requests wait.
+
+Lock requests do not count, so that waiting ones never hold up a renewal. `LockWaits` limits them.
+"""
 
 LARGE_BYTES: Final = 16 * 1024
 """The size in bytes above which a request from an unprivileged client counts as large.
@@ -58,7 +63,7 @@ GOODBYE_S: Final = 0.2
 """How long to wait for a client's socket to accept the final error message before closing the connection."""
 
 CHANGES_MAX: Final = 16
-"""How many file changes and lock operations may be in progress at once; further ones wait.
+"""How many file changes and lock acquisitions may be in progress at once; further ones wait.
 
 The limit is shared by all unprivileged users.
 """
@@ -66,6 +71,8 @@ The limit is shared by all unprivileged users.
 BOUNDS: Final = FrameBounds(array_entries_max=STEPS_MAX, map_entries_max=16)
 
 _RECEIVE_BYTES: Final = 256 * 1024
+
+_LOCK_REQUESTS: Final = frozenset(request.name for request in LOCK_REQUESTS)
 
 Job = Callable[[], Awaitable[None]]
 
@@ -82,7 +89,8 @@ class Server:
         self._recent = RecentEvents(store)
         follow_with_stamps(store, directory)
         self._verification = Verification(store)
-        self._sessions = count(1)
+        self._waits = LockWaits(store)
+        self._receipts = Receipts(directory)
         self._connections: Counter[int] = Counter()
         """The number of connections, by uid."""
         # It keeps such users from starving replication with many reads.
@@ -110,8 +118,13 @@ class Server:
         client.setblocking(False)
         uid, gid = peer_credentials(client)
         self._connections[uid] += 1
+        # Receipts outlive this process, so the number is random. It stays below the tickets.
+        session = int.from_bytes(os.urandom(8)) >> 3 | 1
+        self._receipts.open_connections.add(session)
         try:
-            connection = _Connection(client, self._store.readiness, None if is_privileged(uid) else self._read_lock)
+            connection = _Connection(
+                client, self._store.readiness, self._waits, None if is_privileged(uid) else self._read_lock
+            )
             if self._exceeds_connection_limit(uid):
                 await connection.send_frame(
                     {
@@ -124,16 +137,25 @@ class Server:
                 return
             # Name lookups may go over the network, so they run in a thread.
             caller = await trio.to_thread.run_sync(caller_with, uid, gid, abandon_on_cancel=True)
-            if await connection.handshake(self._welcome()):
+            if await connection.handshake(self._welcome(caller, session)):
                 limiter: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes
                 interface = Interface(
-                    self._store, caller, next(self._sessions), connection.outbox, self._recent, spawn, limiter
+                    self._store,
+                    caller,
+                    session,
+                    connection.outbox,
+                    self._recent,
+                    spawn,
+                    limiter,
+                    self._waits,
+                    self._receipts,
                 )
                 await self._serve_requests(connection, interface, caller)
         except OSError:
             # The client has disconnected.
             pass
         finally:
+            self._receipts.open_connections.discard(session)
             self._connections[uid] -= 1
             if not self._connections[uid]:
                 del self._connections[uid]
@@ -158,7 +180,7 @@ class Server:
         finally:
             interface.ended()
 
-    def _welcome(self) -> Frame:
+    def _welcome(self, caller: Caller, session: int) -> Frame:
         return {
             "hello": {
                 "protocol": PROTOCOL,
@@ -167,14 +189,20 @@ class Server:
                 "nodeid": self._store.nodeid,
                 "cluster_name": "",
                 "incarnation": self._incarnation,
-                "features": [*READ_FEATURES],
+                "features": [*READ_FEATURES, *LOCK_FEATURES],
+                "user": caller.user,
+                "session": self._receipts.session(session),
             }
         }
 
 
 class _Connection:
     def __init__(
-        self, client: socket.socket, readiness: Readiness, read_lock: AbstractAsyncContextManager[object] | None
+        self,
+        client: socket.socket,
+        readiness: Readiness,
+        waits: LockWaits,
+        read_lock: AbstractAsyncContextManager[object] | None,
     ) -> None:
         """Set up a client connection on the socket `client`.
 
@@ -183,6 +211,7 @@ class _Connection:
         self.outbox = Outbox()
         self._socket = client
         self._readiness = readiness
+        self._waits = waits
         self._is_trusted = read_lock is None
         self._read_lock = read_lock or nullcontext()
         self._frame_bytes = 0
@@ -205,6 +234,9 @@ class _Connection:
         self._writing = trio.Lock()
         self._decoder = FrameDecoder(BOUNDS)
         self._unanswered = trio.Semaphore(REQUESTS_MAX)
+        self._uncounted = 0
+        """The number of replies under way whose requests have already given up their place in `_unanswered`."""
+        self._is_gone = False
         self._between_frames = True
         self._nursery: trio.Nursery | None = None
 
@@ -361,7 +393,13 @@ class _Connection:
             data, is_answer = await self.outbox.take()
             await self._write(data)
             if is_answer:
-                self._unanswered.release()
+                self._answered()
+
+    def _answered(self) -> None:
+        if self._uncounted:
+            self._uncounted -= 1
+        else:
+            self._unanswered.release()
 
     def _parse_request(self, frame: Frame) -> tuple[int, Request, Mapping[object, object]] | None:
         """Return a frame's request id, request type and arguments.
@@ -385,7 +423,7 @@ class _Connection:
         If the request needs a task, do nothing and return False.
         """
         if request.waits:
-            return request.name == CHANGE and interface.change_on_fast_path(given, partial(self._reply, ident))
+            return request.name == CHANGE and interface.change_on_fast_path(given, ident, partial(self._reply, ident))
         interface.answer_at_once(request, given, ident, partial(self._reply, ident), self._resume)
         return True
 
@@ -412,11 +450,45 @@ class _Connection:
         if not request.waits:
             async with self._read_lock:
                 self._answer_now(interface, ident, request, given)
+        elif request.name in _LOCK_REQUESTS and self._frame_bytes <= LARGE_BYTES:
+            self._begin_lock_request(interface, ident, request, given, nursery)
         elif not self._answer_now(interface, ident, request, given):
             if self._frame_bytes > LARGE_BYTES and not self._is_trusted:
                 await self._answer_later(interface, ident, request, given)
             else:
                 nursery.start_soon(self._answer_later, interface, ident, request, given)
+
+    def _begin_lock_request(
+        self, interface: Interface, ident: int, request: Request, given: Mapping[object, object], nursery: trio.Nursery
+    ) -> None:
+        caller = interface.caller
+
+        async def finish(answer: Awaitable[Answer]) -> None:
+            value: Answer | FileError
+            try:
+                value = await answer
+            except FileError as error:
+                value = error
+            finally:
+                self._waits.dismiss(request.name, caller)
+            self._uncounted += 1
+            self._reply(ident, value)
+            if self._is_gone and request.name == ACQUIRE and isinstance(value, Mapping):
+                interface.release_untold(str(given["name"]), cast("int", value["token"]))
+
+        try:
+            self._waits.admit(request.name, caller)
+            try:
+                answer = interface.answer(request, given, ident)
+            except BaseException:
+                self._waits.dismiss(request.name, caller)
+                raise
+        except (FileError, BadRequest) as error:
+            self._reply(ident, error)
+        else:
+            assert not isinstance(answer, Mapping)
+            self._unanswered.release()
+            nursery.start_soon(finish, answer)
 
     async def _answer_later(
         self, interface: Interface, ident: int, request: Request, given: Mapping[object, object]
@@ -447,9 +519,9 @@ class _Connection:
                 sent = self._send(data)
             except OSError:
                 # The client has disconnected, which the reading side will notice.
-                sent = len(data)
+                sent, self._is_gone = len(data), True
             if sent == len(data):
-                self._unanswered.release()
+                self._answered()
                 return
             self._between_frames = not sent
             data = data[sent:]

@@ -46,8 +46,8 @@ from totemd.files.core.survey import Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.disk import Disk
+from totemd.files.store.locks.presence import Presence
 from totemd.files.store.marks_file import MarkItems, MarksFile
-from totemd.files.store.presence import Presence
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.unwritten import Unwritten
@@ -101,6 +101,7 @@ class FileStore:
         self._initializes = founds
         self._marks_file = MarksFile(disk.path)
         self._outbox: deque[Send] = deque()
+        self._holds_back = False
         self._daemon: Daemon | None = None
         """The connection to the totemd daemon; None while disconnected, and until the process group is joined."""
         # Unlike `_daemon`, this is set before the process group is joined.
@@ -145,7 +146,9 @@ class FileStore:
     def _own_report(self) -> Report:
         return self.disk.report(behind=self.replica is not None and self.replica.behind)
 
-    async def do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
+    async def do(
+        self, operation: Operation, timeout_s: float, numbered: Callable[[int], None] | None = None
+    ) -> tuple[int, Outcome]:
         """Replicate a file or lock operation, wait until it is committed, and return its sequence number and result.
 
         Raise FileError if it is rejected, or if its result is still unknown after `timeout_s`.
@@ -156,7 +159,7 @@ class FileStore:
             found.append(outcome)
             is_answered.set()
 
-        number = self.begin(operation, timeout_s, answer)
+        number = self.begin(operation, timeout_s, answer, numbered)
         try:
             await is_answered.wait()
         finally:
@@ -164,16 +167,31 @@ class FileStore:
         self.check(number, found[0])
         return number, found[0]
 
-    def begin(self, operation: Operation, timeout_s: float, answer: Callable[[Outcome], None]) -> int:
+    def begin(
+        self,
+        operation: Operation,
+        timeout_s: float,
+        answer: Callable[[Outcome], None],
+        numbered: Callable[[int], None] | None = None,
+    ) -> int:
         """Submit a file or lock operation for replication without waiting, and return its sequence number.
 
         The callback `answer` receives the result later. Raise FileError if the operation cannot be submitted.
+        `numbered` receives the sequence number before the operation leaves this process.
         """
         if self.replica is None:
             raise FileError("no_quorum", REASONS["apart"])
         # The steps of a change were already validated in `arguments`.
-        number = self.replica.submit(operation, self._clock(), timeout_s, is_good=isinstance(operation, Change))
+        was_blocked, self._holds_back = bool(self._outbox), True
+        try:
+            number = self.replica.submit(operation, self._clock(), timeout_s, is_good=isinstance(operation, Change))
+        finally:
+            self._holds_back = False
         self._waiting[number] = answer
+        if numbered is not None:
+            numbered(number)
+        if not was_blocked:
+            self._flush_outbox()
         self._schedule()
         return number
 
@@ -237,7 +255,7 @@ class FileStore:
 
     def _emit(self, effect: Effect) -> None:
         if isinstance(effect, Send):
-            if self._outbox or not self._post(effect.data):
+            if self._outbox or self._holds_back or not self._post(effect.data):
                 self._outbox.append(effect)
         elif isinstance(effect, SendUnicast):
             if self._outbox or not self._post(effect.data, effect.member[0]):

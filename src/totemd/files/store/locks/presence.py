@@ -4,7 +4,9 @@ With that confirmation, the process may renew its clients' locks without asking 
 polls have their own connection to the daemon, because the main connection blocks while the ring is stalled.
 """
 
+from contextlib import suppress
 from math import inf
+from typing import Final
 
 import trio
 
@@ -13,6 +15,8 @@ from totemd.client.errors import TotemdClientError
 from totemd.files.core.extensions import POLLS, Extensions
 from totemd.files.store.daemon import Daemon
 from totemd.files.store.readiness import Readiness
+
+LOOK_UP_S: Final = 3.0
 
 
 class Presence:
@@ -33,6 +37,17 @@ class Presence:
         A poll that is already in flight does not count, because its reply may be stale.
         """
         self._in_flight = trio.Event()
+        self._connection: Daemon | None = None
+        self._looking_up = trio.Lock()
+
+    async def has_member(self, group: bytes) -> bool:
+        """Return whether totemd confirms within LOOK_UP_S that `group` has a member."""
+        with trio.move_on_after(LOOK_UP_S), suppress(TotemdClientError):
+            # One at a time, so that clients cannot delay the polls.
+            async with self._looking_up:
+                if self._connection is not None:
+                    return len(await self._connection.ask(requests.cpg_members(group))) > 0
+        return False
 
     async def confirm(self) -> None:
         """Ask totemd whether this node is still in contact with a majority, and wait until the answer is recorded.
@@ -51,10 +66,12 @@ class Presence:
         """
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as connection:
+                self._connection = connection
                 await self._poll(connection)
         except TotemdClientError as error:
             main.end(error)
         finally:
+            self._connection = None
             self.extensions.confirmed(0, ())
             # The main connection ends with this one, so later calls of `confirm` do not wait.
             self._answered.set()

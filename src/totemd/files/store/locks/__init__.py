@@ -1,0 +1,1 @@
+"""Serves the clients' lock requests."""

@@ -1,0 +1,115 @@
+"""Remembers which operation each client's write became, so that a client can learn its outcome after a lost connection.
+
+The client names such a write SESSION.REQUEST.TIME: the session from the hello, the request's id, and the wall-clock
+time in milliseconds before it was sent. A receipt is written before the operation leaves this process. The receipts
+form a ring in a mapped file beside the socket, which outlives a crash of the process but is void after a reboot.
+"""
+
+import mmap
+import os
+import re
+import struct
+import time
+from pathlib import Path
+from typing import Final
+
+from totemd.client._plans import clock
+from totemd.errors import MachineError
+from totemd.files.core.messages import INCARNATION_BYTES
+from totemd.record import record
+
+FILE_NAME: Final = "files.receipts"
+
+RECEIPTS_MAX: Final = 8192
+"""The size of the ring. The replicas remember only half as many outcomes."""
+
+# The file's id; then the next slot and the time up to which receipts may be missing.
+_FILE_ID: Final = struct.Struct("8s")
+_POSITION: Final = struct.Struct("QQ")
+_FIRST: Final = _FILE_ID.size + _POSITION.size
+# Connection and request; then the time, and the fields of `Receipt`.
+_KEY: Final = struct.Struct("QQ")
+_VALUE: Final = struct.Struct(f"Q{INCARNATION_BYTES}sQQ")
+_SLOT_BYTES: Final = _KEY.size + _VALUE.size
+_BYTES: Final = _FIRST + RECEIPTS_MAX * _SLOT_BYTES
+
+_NAME: Final = re.compile(r"([0-9a-f]{16})\.([0-9a-f]{1,16})\.([0-9]{1,19})\.([0-9]{1,19})")
+
+
+@record
+class LostWrite:
+    """A client's name for a write that got no reply."""
+
+    file: bytes
+    connection: int
+    request: int
+    sent_ms: int
+
+
+@record
+class Receipt:
+    """The operation that a write became. At least `count` committed operations preceded it."""
+
+    life: bytes
+    number: int
+    count: int
+
+
+def lost_write(name: str) -> LostWrite | None:
+    """Parse a client's name for a write. Return None if it has another form."""
+    found = _NAME.fullmatch(name)
+    return found and LostWrite(bytes.fromhex(found[1]), int(found[2], 16), int(found[3]), int(found[4]))
+
+
+class Receipts:
+    """The ring of receipts, shared by all connections and by successive runs of totemd-files."""
+
+    def __init__(self, directory: Path) -> None:
+        self.open_connections: set[int] = set()
+        path = directory / FILE_NAME
+        # The file is never synced, so a crash of the host may have left any mixture of old and new pages.
+        self._boot_ms = 1000 * (time.time() - clock())
+        try:
+            with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600), "r+b") as file:
+                if os.fstat(file.fileno()).st_size != _BYTES:
+                    # Allocate the file in full, since a hole in a mapping raises SIGBUS when the file system is full.
+                    file.truncate()
+                    file.write(os.urandom(_FILE_ID.size).ljust(_BYTES, b"\0"))
+                    file.flush()
+                self._memory = mmap.mmap(file.fileno(), _BYTES)
+        except OSError as error:
+            raise MachineError(f"cannot create {path}: {error.strerror}") from error
+        self._file: bytes = _FILE_ID.unpack_from(self._memory)[0]
+
+    def session(self, connection: int) -> str:
+        """Return the name of a connection, for its hello."""
+        return f"{self._file.hex()}.{connection:x}"
+
+    def add(self, connection: int, request: int, life: bytes, number: int, count: int) -> None:
+        """Record that a client's write has become the operation (`life`, `number`)."""
+        memory = self._memory
+        slot, forgotten_ms = _POSITION.unpack_from(memory, _FILE_ID.size)
+        at = _FIRST + slot % RECEIPTS_MAX * _SLOT_BYTES
+        # In this order, a crash at any point leaves no key with another write's value.
+        forgotten_ms = max(forgotten_ms, _VALUE.unpack_from(memory, at + _KEY.size)[0])
+        _POSITION.pack_into(memory, _FILE_ID.size, (slot + 1) % RECEIPTS_MAX, forgotten_ms)
+        _KEY.pack_into(memory, at, 0, 0)
+        _VALUE.pack_into(memory, at + _KEY.size, time.time_ns() // 1_000_000, life, number, count)
+        _KEY.pack_into(memory, at, connection, request % 2**64)
+
+    def _covers(self, write: LostWrite) -> bool:
+        return write.file == self._file and write.connection != 0 and write.sent_ms > self._boot_ms
+
+    def find(self, write: LostWrite) -> Receipt | None:
+        """Return the receipt of `write`, if there is one."""
+        key, at = _KEY.pack(write.connection, write.request), _FIRST - 1
+        while self._covers(write) and (at := self._memory.find(key, at + 1)) >= 0:
+            if (at - _FIRST) % _SLOT_BYTES == 0:
+                return Receipt(*_VALUE.unpack_from(self._memory, at + _KEY.size)[1:])
+        return None
+
+    def is_complete_for(self, write: LostWrite) -> bool:
+        """Return whether the lack of a receipt proves that `write` was never submitted, and never will be."""
+        forgotten_ms: int = _POSITION.unpack_from(self._memory, _FILE_ID.size)[1]
+        is_closed = write.connection not in self.open_connections
+        return self._covers(write) and is_closed and forgotten_ms < write.sent_ms
