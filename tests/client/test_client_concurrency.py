@@ -180,6 +180,15 @@ def test_one_thread_sends_while_another_waits_for_events(daemon, reconnect):
         assert rest.result(30) == []
 
 
+def test_a_copy_fails_rather_than_continue_in_another_snapshot(files):
+    files.put("/a", b"")
+    first = files.copy()
+    next(first)
+    assert list(files.copy())[-1].path == "/a"
+    with pytest.raises(ConnectionLost, match="another copy"):
+        list(first)
+
+
 def test_closing_a_watch_ends_it_in_every_thread(files):
     with ThreadPoolExecutor(1) as pool:
         with files.watch() as changes:

@@ -66,8 +66,9 @@ class Files(Closing):
     def _forked(self) -> None:
         self._mutex = threading.RLock()
         self._connection: BlockingConnection | None = None
-        self._has_state = False
-        """Whether the store keeps something for this connection that a new one would silently lack."""
+        self._is_authenticated = False
+        self._snapshot: object = None
+        """Identifies the `copy` whose snapshot the store keeps for this connection."""
 
     @property
     def _turn(self) -> threading.RLock:
@@ -79,15 +80,16 @@ class Files(Closing):
         with self._turn:
             self._connected()
 
-    def _connected(self) -> BlockingConnection:
-        if self._connection is not None and not self._has_state and self._connection.has_ended():
+    def _connected(self, *, must_be_same: bool = False) -> BlockingConnection:
+        if self._connection is not None and not must_be_same and self._connection.has_ended():
             self._disconnect()
         if self._connection is None:
             self._connection = self._connect()
         return self._connection
 
     def _disconnect(self) -> None:
-        connection, self._connection, self._has_state = self._connection, None, False
+        connection, self._connection = self._connection, None
+        self._is_authenticated, self._snapshot = False, None
         if connection is not None:
             connection.close()
 
@@ -105,8 +107,10 @@ class Files(Closing):
     def call(self, request: Request[T], *, timeout_s: float | None = None) -> T:
         """Send `request` and return the reply. Build requests with the functions in `totemd.client.files`."""
         with self._turn:
-            connection = self._connected()
-            self._has_state |= request.do in ("authenticate", "files_copy")
+            # A new connection would silently lack the token's identity, or the snapshot.
+            continues_copy = request.do == "files_copy" and request.arguments != {"begin": True}
+            connection = self._connected(must_be_same=self._is_authenticated or continues_copy)
+            self._is_authenticated |= request.do == "authenticate"
             try:
                 return connection.call(
                     request, timeout_s=reply_timeout_s(request, self._timeout_s) if timeout_s is None else timeout_s
@@ -173,15 +177,20 @@ class Files(Closing):
 
         Directories and symbolic links are included. Each directory comes before its entries.
         """
-        # The snapshot belongs to the connection, which other threads must therefore not share.
-        with Files(self._connect, self._timeout_s) as own:
-            yield from own._copy()
-
-    def _copy(self) -> Iterator[FileEntry]:
         found: dict[int, tuple[FileEntry, int]] = {}
+        snapshot = object()
+
+        def call(request: Request[T]) -> T:
+            with self._turn:
+                if found and self._snapshot is not snapshot:
+                    raise ConnectionLost("the copy's snapshot is gone: this client reconnected or began another copy")
+                answer = self.call(request)
+                self._snapshot = snapshot
+                return answer
+
         more = True
         while more:
-            part, more = self.call(files.copy_entries(begin=not found))
+            part, more = call(files.copy_entries(begin=not found))
             found.update((entry.ident, (entry, parent)) for entry, parent in part)
         paths: dict[int, str] = {}
         for ident in found:
@@ -192,7 +201,7 @@ class Files(Closing):
         )
         begin = more = True
         while more:
-            contents = self.call(files.copy_contents(begin=begin))
+            contents = call(files.copy_contents(begin=begin))
             for ident, data in contents.by_ident.items():
                 yield replace(placed[ident], data=data)
             begin, more = False, contents.more
