@@ -20,8 +20,6 @@ SETTINGS = "/greeter.json"
 LEASE_S = 5.0
 """Another node takes over this long after the service has failed."""
 
-FOR_EVER_S = 1e9
-
 
 async def greet(text: str, stream: trio.SocketStream) -> None:
     await stream.send_all(f"{text}\n".encode())
@@ -45,7 +43,7 @@ async def main() -> None:
         while True:
             print("waiting for the lock", flush=True)
             try:
-                async with files.lock("greeter", lease_s=LEASE_S, wait_s=FOR_EVER_S):
+                async with files.lock("greeter", lease_s=LEASE_S, wait_s=None):
                     await serve(files)
             except LockLost as error:
                 print(error, flush=True)

@@ -1,12 +1,17 @@
-"""An example program that can run against a scripted daemon."""
+"""The example programs that can run against a scripted daemon or a single store."""
 
 import http.client
 import signal
 import subprocess
 import sys
+from contextlib import contextmanager
 from pathlib import Path
 
-from fake_daemon import FakeDaemon
+import pytest
+
+from fake_daemon import SILENCE, FakeDaemon, FakeRefusal
+from lonely_files import LonelyFiles
+from totemd.client import open_files
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "health_check.py"
 RING = {"rep": 1, "seq": 9, "id": "1.9"}
@@ -45,3 +50,46 @@ def test_load_balancer_example_reports_quorum(tmp_path: Path) -> None:
                 assert process.wait(30) == 0
             finally:
                 process.kill()
+
+
+@contextmanager
+def running(name, *words):
+    command = [sys.executable, str(EXAMPLE.with_name(name)), *map(str, words)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.slow
+def test_service_discovery_lists_the_servers_that_are_alive(tmp_path, monkeypatch):
+    with LonelyFiles(tmp_path) as store, open_files(store.socket) as files:
+        monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(store.socket))
+        files.make_directory("/greeters")
+        with running("service_discovery.py", "follow") as follower:
+            assert follower.stdout.readline() == "servers: {}\n"
+            with running("service_discovery.py", "announce", "a", "here") as first:
+                assert follower.stdout.readline() == "servers: {'a': 'here'}\n"
+                with running("service_discovery.py", "announce", "b", "there") as second:
+                    assert follower.stdout.readline() == "servers: {'a': 'here', 'b': 'there'}\n"
+                    first.send_signal(signal.SIGINT)
+                    assert follower.stdout.readline() == "servers: {'b': 'there'}\n"
+                    assert first.wait(30) == 0
+                    second.kill()
+                    assert follower.stdout.readline() == "servers: {}\n"
+
+
+def test_the_counter_does_not_deny_or_repeat_an_undecided_addition(tmp_path):
+    def undecided(connection, ident, _):
+        connection.send({"id": ident, "error": {"code": "open", "message": "no answer", "change": "00-1"}})
+        return SILENCE
+
+    with FakeDaemon(tmp_path / "socket") as store, running("replicated_counter.py", store.path) as counter:
+        store.on("files_watch", {"version": 1})
+        store.on("files_get", FakeRefusal("not_found"))
+        store.on("files_outcome", {"state": "done", "code": "", "version": 2})
+        store.handlers["files_change"] = undecided
+        print("5\nend", file=counter.stdin, flush=True)
+        assert {counter.stdout.readline() for _ in range(2)} == {"value: 0\n", "a number, please\n"}
+        assert [do for do, _ in store.seen].count("files_change") == 1
