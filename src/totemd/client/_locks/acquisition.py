@@ -13,9 +13,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 from totemd.client import files
 from totemd.client._blocking_connection import BlockingConnection
 from totemd.client._locks.keeper import Connect, Job, Keeper, Send, Step, Stopped
-from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S, RETRY_DELAY_S, clock, reply_timeout_s
+from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S, RETRY_DELAY_S, clock
 from totemd.client.errors import CannotConnect, ConnectionLost, LockLost, Refused, Rejected, TotemdClientError
-from totemd.client.requests import Request
 from totemd.client.sockets import this_process
 
 T = TypeVar("T")
@@ -104,7 +103,7 @@ class Acquisition:
         self._has_ended = False
         self._was_held = False
         self._has_tried_undo = False
-        self._undo: Request[None] | None = None
+        self._undo: Send | None = None
         """The request that gives back what the store has, or may have, granted or queued."""
 
     # These methods run in the application's threads.
@@ -197,14 +196,16 @@ class Acquisition:
         wait_s = min(max(0.0, self._deadline - sent_at), WAIT_MAX_S)
         ticket = int.from_bytes(os.urandom(8)) >> 2 | 1 << 62 if TICKETS in connection.welcome.features else None
         request = files.lock_acquire(name, round(self._lease_s * 1000), wait_s=wait_s, ticket=ticket)
-        self._undo = None if ticket is None else files.lock_withdraw(name, ticket)
+        if ticket is not None:
+            # On another connection, the withdrawal could overtake the request.
+            self._undo = Send(files.lock_withdraw(name, ticket), files.TIMEOUT_S + ANSWER_S, via=connection)
+        timeout_s = wait_s + files.TIMEOUT_S + connection._timeout_s
         try:
-            # The store may need its own timeout to commit the request, and then another to withdraw it.
-            token = yield Send(request, wait_s + files.TIMEOUT_S + connection._timeout_s, alone=ticket is None)
+            token = yield Send(request, timeout_s, alone=ticket is None, via=connection)
         except Rejected:
             self._undo = None
             raise
-        self._undo = files.lock_release(name, token)
+        self._undo = Send(files.lock_release(name, token), files.TIMEOUT_S + ANSWER_S)
         if clock() - sent_at > self._lease_s * RENEW_SHARE and not self._has_ended:
             # The lock was granted at an unknown time during the wait, so the remaining lease is unknown.
             sent_at = clock()
@@ -224,7 +225,7 @@ class Acquisition:
         """Make one attempt to release or withdraw. Raise the error if another attempt is needed."""
         if self._undo is not None:
             try:
-                yield Send(self._undo, reply_timeout_s(self._undo))
+                yield self._undo
             except TotemdClientError as error:
                 if _is_transient(error):
                     raise

@@ -26,6 +26,9 @@ from totemd.record import record
 IDLE_S: Final = 2.0
 """How long the thread and its connection wait for the next lock."""
 
+AHEAD_MAX: Final = 16
+"""Once so many requests are unanswered, acquisitions use a second connection, so that renewals overtake a burst."""
+
 # The clock of `poll` stops while the host is suspended, and that of the leases does not.
 POLL_MAX_S: Final = 1.0
 
@@ -41,10 +44,12 @@ class Send:
     request: Request[Any]
     timeout_s: float
     alone: bool = False
+    via: BlockingConnection | None = None
+    """The connection to use, for as long as it lasts."""
 
 
 class Connect:
-    """A step that connects if necessary, and results in the connection."""
+    """A step that results in a connection for an acquisition."""
 
 
 class Stopped(Exception):
@@ -108,7 +113,7 @@ class Keeper:
         self._jobs: dict[Job, None] = {}
         self._wakeup: int | None = None
         """The pipe that wakes the thread; None while no thread runs."""
-        self._connection: BlockingConnection | None = None
+        self._connections: dict[str, BlockingConnection] = {}
         self._idle_until = 0.0
 
     def start(self, job: Job) -> None:
@@ -179,14 +184,13 @@ class Keeper:
             assert self._wakeup is not None
             os.close(self._wakeup)
             self._wakeup = None
-            if self._connection is not None:
-                self._connection.close()
-                self._connection = None
+            while self._connections:
+                self._connections.popitem()[1].close()
             return None
 
     def _sleep(self, jobs: list[Job], woken: int) -> None:
         """Wait for a reply, a timer or a wakeup, and read what has arrived."""
-        connections = {job._sent[0] for job in jobs if job._sent} | ({self._connection} if self._connection else set())
+        connections = {job._sent[0] for job in jobs if job._sent} | set(self._connections.values())
         by_descriptor = {connection._socket.fileno(): connection for connection in connections}
         due = min((job._due for job in jobs), default=self._idle_until)
         if by_descriptor.pop(-1, None) or any(self._is_ready(job) for job in jobs):
@@ -199,8 +203,7 @@ class Keeper:
                 os.read(woken, 65536)
             else:
                 by_descriptor[descriptor]._read_arrived()
-        if self._connection is not None and self._connection._failure is not None:
-            self._connection = None
+        self._connections = {role: one for role, one in self._connections.items() if one._failure is None}
 
     @staticmethod
     def _is_ready(job: Job) -> bool:
@@ -237,7 +240,10 @@ class Keeper:
                 if not isinstance(job._step, Connect):
                     self._begin(job, job._step, failures)
                     return
-                result = self._connected(failures)
+                result = self._connected("main", failures)
+                if len(result._awaited) >= AHEAD_MAX:
+                    with suppress(TotemdClientError):
+                        result = self._connected("overflow", failures)
             except (TotemdClientError, OSError) as error:
                 result = error if isinstance(error, TotemdClientError) else ConnectionLost(str(error))
 
@@ -245,7 +251,12 @@ class Keeper:
         if not isinstance(step, Send):
             job._due = clock() + step
             return
-        connection = self._connect() if step.alone else self._connected(failures)
+        if step.alone:
+            connection = self._connect()
+        elif step.via is not None and step.via._failure is None:
+            connection = step.via
+        else:
+            connection = self._connected("main", failures)
         try:
             job._sent = connection, connection._begin(step.request)
         except TotemdClientError:
@@ -269,16 +280,16 @@ class Keeper:
             if job._step.alone:
                 connection.close()
 
-    def _connected(self, failures: list[TotemdClientError]) -> BlockingConnection:
-        if self._connection is None or self._connection._failure is not None:
+    def _connected(self, role: str, failures: list[TotemdClientError]) -> BlockingConnection:
+        if role not in self._connections or self._connections[role]._failure is not None:
             if failures:
                 raise copy(failures[0])
             try:
-                self._connection = self._connect()
+                self._connections[role] = self._connect()
             except TotemdClientError as error:
                 failures.append(error)
                 raise
-        return self._connection
+        return self._connections[role]
 
     def _finish(self, job: Job, error: Exception | None) -> None:
         job.error, job.is_done = error, True

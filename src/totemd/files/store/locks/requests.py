@@ -95,6 +95,11 @@ class LockRequests(Handler):
         limiter = None if self._caller.is_root else self._waits.upkeep
         return (await self._commit(operation, timeout_s, limiter=limiter))[1].token
 
+    async def _commit_in_turn(self, operation: Acquire | Withdraw, timeout_s: float) -> int:
+        """Commit a change of a lock's queue. Return the outcome's token."""
+        limiter = self._waits.queueing if self._caller.is_root else None
+        return (await self._commit(operation, timeout_s, limiter=limiter))[1].token
+
     def acquire(self, given: Arguments, ident: int) -> Awaitable[Answer]:
         """Acquire a lock, waiting up to `wait_s` for it to become free."""
         # The wait is registered before its task starts, so that a withdrawal cannot overtake it.
@@ -148,10 +153,10 @@ class LockRequests(Handler):
         # without a message to the other nodes.
         presence = self._store.presence
 
-        async def commit(timeout_s: float) -> int:
-            if isinstance(operation, Renew):
-                return await self._commit_ahead(operation, timeout_s)
-            return (await self._commit(operation, timeout_s))[1].token
+        if isinstance(operation, Renew):
+            commit = partial(self._commit_ahead, operation)
+        else:
+            commit = partial(self._commit_in_turn, operation)
 
         if presence is None:
             return await commit(timeout_s)
@@ -206,7 +211,7 @@ class LockRequests(Handler):
 
     async def _withdraw(self, name: str, ticket: int, timeout_s: float) -> None:
         """Take an acquisition out of the lock's queue, and release the lock if it was granted."""
-        await self._commit(Withdraw(ticket, name), timeout_s)
+        await self._commit_in_turn(Withdraw(ticket, name), timeout_s)
         # The grant may have gone to an earlier run of this process, so only the ticket is compared.
         lock = self._store.state.locks.get(name)
         if lock is not None and lock.holder.number == ticket:

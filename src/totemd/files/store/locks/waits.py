@@ -17,6 +17,9 @@ USER_REQUESTS_MAX: Final = 2000
 UPKEEP_MAX: Final = 16
 """How many renewals and releases of all non-root users may be in progress at once; further ones wait."""
 
+QUEUEING_MAX: Final = 16
+"""How many of root's acquisitions and withdrawals may be in progress at once, and thus ahead of a renewal."""
+
 
 class Wait:
     """One acquisition, from its request until it is granted or completely withdrawn."""
@@ -37,6 +40,7 @@ class LockWaits:
 
     def __init__(self, store: FileStore) -> None:
         self.upkeep = trio.Semaphore(UPKEEP_MAX)
+        self.queueing = trio.Semaphore(QUEUEING_MAX)
         self._store = store
         self._waits: dict[str, dict[int, Wait]] = {}
         self._counts: Counter[tuple[str, str | None]] = Counter()
