@@ -126,7 +126,8 @@ def test_a_file_is_restored_with_its_deleted_directories(api):
     assert (gone["mode"], gone["owner"]) == (0o700, "app")
 
 
-def test_viewers_read_consistently_and_see_leases(cluster, api):
+def test_viewers_read_consistently_and_see_leases(cluster, api, capsys):
+    logged_in = session(cluster, capsys)
     old = api("PUT", "/files/d/leased", b"permanent").body["version"]
     api("DELETE", "/files/d/leased")
     wait_until(lambda: api("GET", "/file-versions/d/leased").body, 30, "the deleted file is kept")
@@ -137,6 +138,8 @@ def test_viewers_read_consistently_and_see_leases(cluster, api):
         entries = api("GET", "/files?path=/d&consistent=true", role="viewer").body["entries"]
         assert {one["path"]: one["lease"] for one in entries if one["lease"]} == {"/d/leased": lock.token}
         assert lock.token in [one["token"] for one in api("GET", "/locks?consistent=true", role="viewer").body["locks"]]
+        for path, shown in (("/d/leased", f"token {lock.token} "), ("/d", ">leased</span>")):
+            assert shown in str(cluster.web.ask("GET", f"/view/files?path={path}", logged_in).body)
         assert api("POST", f"/file-versions/d/leased?version={old}", status=409).body["code"] == "leased"
     api("GET", "/files/d/leased?consistent=true", status=404)
     api("GET", "/files?consistent=perhaps", status=400)
