@@ -1,5 +1,6 @@
 """Leader election against real daemons, in asyncio, trio and blocking code."""
 
+import asyncio
 import os
 import signal
 import subprocess
@@ -292,3 +293,21 @@ with election.watch(), election.campaign("parent") as leadership:
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
     done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_cancelling_a_task_repeatedly_does_not_stop_its_resignation(node, path):
+    async def lead(leads):
+        async with election(node, path, AsyncElection).campaign(timeout_s=WAIT_S):
+            leads.set()
+            await anyio.sleep_forever()
+
+    async def main():
+        leads = asyncio.Event()
+        task = asyncio.create_task(lead(leads))
+        await leads.wait()
+        while task.cancel():
+            await asyncio.sleep(0)
+        assert task.cancelled()
+
+    asyncio.run(main())
+    assert win(election(node, path))

@@ -82,6 +82,12 @@ def test_a_reused_lock_is_renewed_and_is_not_held_in_between(any_store, files):
     assert tokens[0] < tokens[1]
 
 
+@pytest.mark.parametrize("name", [None, "", 7])
+def test_a_lock_needs_a_name(files, name):
+    with pytest.raises(NotApplied, match="name"), files.lock(name):
+        raise AssertionError
+
+
 def test_a_users_locks_share_one_connection(files, as_alice):
     with open_files() as alice, ExitStack() as stack:
         for number in range(server.USER_CONNECTIONS_MAX + 10):

@@ -4,13 +4,16 @@ Under asyncio, a dedicated task owns their task group, because the same task mus
 cannot guarantee that: pytest-asyncio sets up a fixture in one task and tears it down in another.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import ExitStack, asynccontextmanager
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 import anyio
 
 from totemd.client.sockets import this_process
+
+if TYPE_CHECKING:
+    import asyncio
 
 Job: TypeAlias = Callable[[], Awaitable[object]]
 
@@ -21,9 +24,8 @@ async def in_background(job: Job, *, until: Job = anyio.sleep_forever) -> AsyncI
 
     The block is cancelled if `job` raises an exception, or if the async function `until` returns.
     """
-    is_asyncio = anyio.get_cancelled_exc_class().__module__.startswith("asyncio")
     failure: Exception | None = None
-    async with (_in_asyncio_task if is_asyncio else _in_task_group)(job, until):
+    async with (_in_asyncio_task if _is_asyncio() else _in_task_group)(job, until):
         try:
             yield
         except Exception as error:
@@ -83,7 +85,36 @@ async def _in_asyncio_task(job: Job, until: Job) -> AsyncIterator[None]:
     finally:
         ended.set()
         if process is this_process():
-            with anyio.CancelScope(shield=True):
-                await asyncio.wait([supervisor])
-            if not supervisor.cancelled():
-                supervisor.result()
+            await _wait_out(supervisor)
+
+
+async def run_to_end(job: Callable[[], Coroutine[object, object, None]]) -> None:
+    """Run `job`, which must limit its own time, and let any cancellation take effect only afterwards."""
+    if _is_asyncio():
+        import asyncio
+
+        await _wait_out(asyncio.create_task(job(), name="totemd cleanup"))
+    else:
+        with anyio.CancelScope(shield=True):
+            await job()
+
+
+async def _wait_out(task: "asyncio.Task[None]") -> None:
+    import asyncio
+
+    # anyio's shield does not stop `Task.cancel`, which `asyncio.timeout` uses.
+    cancellation = None
+    with anyio.CancelScope(shield=True):
+        while not task.done():
+            try:
+                await asyncio.wait([task])
+            except asyncio.CancelledError as error:
+                cancellation = error
+    if not task.cancelled():
+        task.result()
+    if cancellation is not None:
+        raise cancellation
+
+
+def _is_asyncio() -> bool:
+    return anyio.get_cancelled_exc_class().__module__.startswith("asyncio")

@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from totemd.client import _plans, files
 from totemd.client._blocking_connection import BlockingConnection, Closing, Open, Subscription
+from totemd.client._locks.acquisition import NEW_NAME
 from totemd.client._locks.blocking import Lock
 from totemd.client._locks.keeper import Keeper
 from totemd.client._methods import answered
@@ -244,7 +245,7 @@ class Files(Closing):
 
         A lease is a lock, as for `lock`. By default it gets a new name of the form USER/lease/RANDOM.
         """
-        return Lock(self._connect, name, lease_s, 0.0, renew=renew, keeper=self._keeper)
+        return Lock(self._connect, NEW_NAME if name is None else name, lease_s, 0.0, renew=renew, keeper=self._keeper)
 
 
 def _find_path(ident: int, found: Mapping[int, tuple[FileEntry, int]], paths: dict[int, str]) -> None:

@@ -10,6 +10,7 @@ import anyio
 from totemd.client import _plans, files
 from totemd.client._async import BaseClient, Subscription, connected
 from totemd.client._files import connector
+from totemd.client._locks.acquisition import NEW_NAME
 from totemd.client._locks.asynchronous import AsyncLease, close, holding
 from totemd.client._locks.keeper import Keeper
 from totemd.client._methods import awaited
@@ -182,7 +183,7 @@ class AsyncFiles(BaseClient):
 
         A lease is a lock, as for `lock`. By default it gets a new name of the form USER/lease/RANDOM.
         """
-        return holding(self._open_keeper, name, lease_s, 0.0, renews=renew)
+        return holding(self._open_keeper, NEW_NAME if name is None else name, lease_s, 0.0, renews=renew)
 
     def _open_keeper(self) -> Keeper:
         """Return the keeper, or raise ConnectionLost if this client has ended."""

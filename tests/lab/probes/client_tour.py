@@ -46,7 +46,9 @@ def refusal(call: Callable[[], object]) -> dict[str, str]:
     try:
         call()
     except Refused as error:
-        return {"is": type(error).__name__, "code": error.code}
+        # `Rejected` came later, as the subclass of `Refused` that `except NotApplied` catches.
+        kind = next(one.__name__ for one in type(error).__mro__ if one.__name__ != "Rejected")
+        return {"is": kind, "code": error.code}
     raise AssertionError("not refused")
 
 

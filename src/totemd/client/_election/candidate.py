@@ -10,7 +10,7 @@ from typing import Final
 
 import anyio
 
-from totemd.client._background import in_background
+from totemd.client._background import in_background, run_to_end
 from totemd.client._contending import Follower, poll_lease
 from totemd.client._election.state import CLIENT_NAME, ElectionState
 from totemd.client._files_async import open_files_async
@@ -113,10 +113,12 @@ class Candidate:
             retries = leadership.is_held()
             leadership._end("the campaign's block has ended")
             if self._has_written and leadership._process is this_process():
-                limit_s = min(self._terms.takeover_s, ANSWER_S if retries else RELEASE_TIMEOUT_S)
-                with anyio.move_on_after(limit_s, shield=True):
-                    while not await self._resign() and retries:
-                        await anyio.sleep(RETRY_S)
+                await run_to_end(partial(self._resign_in_time, retries=retries))
+
+    async def _resign_in_time(self, *, retries: bool) -> None:
+        with anyio.move_on_after(min(self._terms.takeover_s, ANSWER_S if retries else RELEASE_TIMEOUT_S)):
+            while not await self._resign() and retries:
+                await anyio.sleep(RETRY_S)
 
     async def _win(self, timeout_s: float | None) -> None:
         with anyio.move_on_after(timeout_s):

@@ -30,6 +30,9 @@ TICKETS: Final = "lock_tickets"
 WAIT_MAX_S: Final = 1e9
 """The longest wait that the store accepts."""
 
+NEW_NAME: Final = "\0"
+"""Stands for a new name, for a lease. No lock can have this one."""
+
 RENEW_SHARE: Final = 0.25
 """The fraction of a lease after which it is renewed."""
 
@@ -74,13 +77,13 @@ class Lease:
 class Acquisition:
     """Waits for a lock, keeps it, and gives it back when told to `end`.
 
-    A `name` of None stands for a new name, for a lease. A `wait_s` of None is unlimited.
+    A `wait_s` of None is unlimited.
     """
 
     def __init__(
         self,
         keeper: Keeper,
-        name: str | None,
+        name: str,
         lease_s: float,
         wait_s: float | None,
         *,
@@ -92,8 +95,8 @@ class Acquisition:
         self.job = Job(self._run())
         self.process = this_process()
         self._keeper = keeper
-        self._name = name or ""
-        self._is_anonymous = name is None
+        self._name = name
+        self._is_anonymous = name == NEW_NAME
         self._lease_s = lease_s
         self._deadline = clock() + (inf if wait_s is None else wait_s)
         self._renews = renews

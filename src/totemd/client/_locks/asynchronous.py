@@ -45,7 +45,7 @@ class AsyncLease(Lease):
 
 @asynccontextmanager
 async def holding(
-    keeper: Callable[[], Keeper], name: str | None, lease_s: float, wait_s: float | None, *, renews: bool
+    keeper: Callable[[], Keeper], name: str, lease_s: float, wait_s: float | None, *, renews: bool
 ) -> AsyncIterator[AsyncLease]:
     """Hold a lock during a block. If the lock is lost, cancel the block and raise LockLost.
 

@@ -4,7 +4,7 @@ from types import TracebackType
 from typing import Self
 
 from totemd.client._blocking_connection import Open
-from totemd.client._locks.acquisition import Acquisition, Lease
+from totemd.client._locks.acquisition import NEW_NAME, Acquisition, Lease
 from totemd.client._locks.keeper import Keeper
 from totemd.client._plans import RELEASE_TIMEOUT_S
 from totemd.client.errors import LockLost
@@ -21,7 +21,7 @@ class Lock:
     def __init__(
         self,
         connect: Open,
-        name: str | None,
+        name: str,
         lease_s: float,
         wait_s: float | None,
         *,
@@ -45,7 +45,7 @@ class Lock:
     @property
     def name(self) -> str:
         """The lock's name. A lease without a given name gets a new one with each acquisition."""
-        return self.lease.name if self._name is None else self._name
+        return self.lease.name if self._name == NEW_NAME else self._name
 
     @property
     def token(self) -> int:

@@ -157,8 +157,9 @@ class Keeper:
             threading.Thread(target=self._run, name="totemd locks", daemon=True).start()
 
     def _run(self) -> None:
-        # Leave signals to the application's own threads.
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        # Leave signals to the application's own threads. Under gevent, this is a greenlet in the main thread.
+        if threading.get_native_id() != os.getpid():
+            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         # The thread registers itself, so an interrupted `start` cannot leave the keeper without one.
         with self._mutex:
             if self._poke():
