@@ -1218,7 +1218,7 @@ MUTATIONS = (
         "_resume_replication",
         "peer.synced = member in decision.synced",
         "peer.synced = True",
-        ("files are the same everywhere", "settles"),
+        ("no exception escapes", "files are the same everywhere", "settles"),
         faults=FILES,
         nodes=(3, 5),
     ),

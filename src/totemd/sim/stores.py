@@ -550,13 +550,18 @@ class SimulatedStore:
             sim.at(self._stalled_until, self._read_inbox)
             return
         while self._inbox and self._inbox[0][0] <= sim.now:
-            try:
-                self._handle(self._inbox.popleft()[1])
-            except AssertionError as error:
-                sim.report_exception(self.nodeid, error)
-                self.kill()
+            if not self._survives(self._handle, self._inbox.popleft()[1]):
                 return
         self._set_timer()
+
+    def _survives(self, handle: Callable[..., None], *arguments: object) -> bool:
+        """Call `handle`. If an invariant of the replica fails, report that, end this store, and return False."""
+        try:
+            handle(*arguments)
+        except AssertionError as error:
+            self._sim.report_exception(self.nodeid, error)
+            self.kill()
+        return not self._is_killed
 
     def _handle(self, event: object) -> None:
         now = self._sim.now
@@ -713,8 +718,8 @@ class SimulatedStore:
         for effect in batch:
             if isinstance(effect, Promise):
                 self.replica.promised(effect.epoch, sim.now)
-            else:
-                self.replica.stored(effect.changes.version, sim.now)
+            elif not self._survives(self.replica.stored, effect.changes.version, sim.now):
+                return
         if self._unwritten and not self._writing:
             self._write()
         self._set_timer()
