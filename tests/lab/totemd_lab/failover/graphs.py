@@ -211,7 +211,8 @@ def extend(random: Random, service: Service) -> dict[str, str]:
     """Give one of a service's workers a further mount or member, and return the new unit files."""
     worker, stem = random.choice(service.workers), f"later{len(service.files)}{service.name}"
     if random.random() < 0.5:
-        text = _need_mount(random, service, stem)
+        # A second WorkingDirectory= would replace the first, whose mount would then no longer be needed.
+        text = _need_mount(random, service, stem).replace("[Service]\nWorkingDirectory=", "[Unit]\nRequiresMountsFor=")
     else:
         text = f"[Unit]\nWants={stem}.service\n"
         service.files[f"{stem}.service"] = f"{_daemon(random)}PartOf={worker}\n"
