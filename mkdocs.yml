@@ -63,6 +63,7 @@ nav:
       - files.md
       - locks.md
       - elections.md
+      - concurrency.md
       - architecture.md
       - performance.md
       - glossary.md

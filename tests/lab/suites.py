@@ -37,6 +37,7 @@ SLOW_FILES: Final = (
     "tests/cli/test_cli_manuals.py",
     "tests/diagnosis/test_causes.py",
     "tests/files/store/test_store_interface.py",
+    "tests/files/store/test_store_waiting_reads.py",
     "tests/totem/detector/test_starting_nodes.py",
     "tests/totem/test_direct_token.py",
     "tests/totem/test_lost_token.py",

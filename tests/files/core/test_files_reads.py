@@ -1,11 +1,13 @@
 """Readers see committed state only, and miss no write that has returned."""
 
+from collections import deque
 from random import Random
 
 import pytest
 from replica_group import Group
 from test_files_witness import Pair
 
+from totemd.files.core.effects import Store
 from totemd.files.core.entry import ROOT
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import CommitPoint
@@ -165,6 +167,67 @@ def test_a_consistent_read_waits_for_a_write_that_passed_this_store_by():
     while number not in group[3].ready:
         assert group.step() or group.settle(0.02) is None
     assert (group[3].ready[number], content(group[3])) == ("", b"new")
+
+
+@pytest.mark.parametrize("lag_steps", [3, 12])
+def test_a_consistent_read_on_a_lagging_store_is_not_starved_by_writes(monkeypatch, lag_steps):
+    group, delayed, batch = started(), deque([[]] * lag_steps), []
+
+    def multicast(sender, data):
+        for inbox in (group[1].heard, group[2].heard, batch):
+            inbox.append(("received", sender.me, data))
+
+    monkeypatch.setattr(group, "multicast", multicast)
+    for step in range(60):
+        group[1].put("/busy")
+        group.settle(0.02)
+        delayed.append(batch[:])
+        batch.clear()
+        group[3].heard += delayed.popleft()
+        if step >= 20:
+            begin_read(group[3], timeout_s=10)
+    assert group[3].ready.get(1) == ""
+
+
+def test_the_survivors_of_a_writer_read_its_write_while_the_ring_is_stalled(monkeypatch):
+    group = started()
+    number = group[1].put("/a", b"new")
+    while number not in group[1].answers:
+        assert group.step() or group.settle(0.02) is None
+    group[1].stands = True
+    monkeypatch.setattr(group, "multicast", lambda *_: None)
+    number = begin_read(group[2])
+    group.settle(0.1)
+    assert (group[2].ready[number], content(group[2])) == ("", b"new")
+
+
+def test_a_state_transfer_is_hidden_until_it_is_committed():
+    group = started()
+    group.end(3)
+    group[1].put("/a", b"new")
+    group.settle(1)
+    group.end(2)
+    group.start(3)
+    while not any(isinstance(effect, Store) for effect in group[3].unwritten):
+        assert group.step() or group.settle(0.02) is None
+    view = group[3].replica.reads.view
+    for is_stuck in (True, False):
+        group[3].disk_stands = is_stuck
+        group.settle(1)
+        assert (view.is_far_behind, content(group[3]) == b"new") == (is_stuck, not is_stuck)
+
+
+def test_a_write_does_not_return_while_it_is_merged_with_uncommitted_ones(monkeypatch):
+    monkeypatch.setattr(committed, "QUEUED_BYTES_MAX", 5000)
+    group = started()
+    for member in group.members.values():
+        member.disk_stands = True
+    first, *_ = [group[1].put(path, b"new") for path in ("/a", "/b", "/c")]
+    group.settle(0.1)
+    for member in group.members.values():
+        member.replica.stored(member.unwritten.popleft().changes.version, group.now)
+    group.settle(0.5)
+    assert (first in group[1].answers, content(group[1])) == (False, b"old")
 
 
 def test_a_consistent_read_fails_without_quorum():

@@ -12,6 +12,7 @@ from totemd.files.core.operations import Change
 from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.state import State
 from totemd.files.core.steps import Put
+from totemd.files.store import disk as disk_module
 from totemd.files.store.database import Database
 from totemd.files.store.disk import Disk
 from totemd.files.store.stamps import FILE_NAME, SLOTS, StampReader, StampWriter
@@ -77,6 +78,27 @@ def test_a_restart_shows_a_committed_version(tmp_path, seed):
     trio.run(run, tmp_path / "a")
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_commit_inside_a_checkpoint_survives_a_restart(tmp_path, monkeypatch, is_killed):
+    monkeypatch.setattr(disk_module, "SYNC_EVERY_S", 0.01 if is_killed else 1000)
+
+    async def run():
+        async with writing(tmp_path / "a") as writer:
+            disk = writer.disk
+            await begin(writer)
+            for content in (b"returned", b"in flight"):
+                apply(disk, Change((Put("/a", content),)))
+            await writer.wait()
+            await disk.ask(Database.entries, ())
+            commit(disk, writer.state.version - 1)
+            with trio.fail_after(10):
+                while is_killed and disk._overlay_version < disk.view.version:
+                    await trio.sleep(0.01)
+            return await images(writer, tmp_path / "a", 0) if is_killed else tmp_path / "a"
+
+    assert shown_at_start(trio.run(run))["entries"]["/a"][0].data == b"returned"
+
+
 @pytest.mark.parametrize("is_transfer_written", [False, True])
 def test_writes_that_a_transfer_undoes_are_in_no_view_and_no_history(tmp_path, is_transfer_written):
     async def run():
@@ -97,6 +119,7 @@ def test_writes_that_a_transfer_undoes_are_in_no_view_and_no_history(tmp_path, i
             disk.view.applied(changes)
             disk.put(Store(changes))
             commit(disk, state.version)
+            assert [disk.was_committed(changes.undone[0] + later) for later in range(3)] == [True, False, False]
             if is_transfer_written:
                 disk.begin()
                 await writer.wait()

@@ -88,6 +88,7 @@ def shown(view) -> dict[str, object]:
     below = list(tree.below(tree.at(ROOT)))
     assert sorted(one.ident for one in below) == sorted(one.ident for one in tree.entries())
     assert all(tree.find(tree.path_of(one)) is one for one in below)
+    assert tree.usage() == (len(below), sum(len(one.data) for one in below))
     entries = {tree.path_of(one): (one, view.lease_of(one)) for one in below}
     return {"version": view.version, "entries": entries, "locks": view.locks()}
 

@@ -215,8 +215,9 @@ def _probe_store(files: Files, timeout_s: float) -> Observation | None:
 
 
 def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Observation:
-    if first.committed >= first.version or any(
-        decode(StoreStatus, files.status()).committed >= first.version for _ in _polls(timeout_s)
+    applied = max(first.applied, first.version)
+    if first.committed >= applied or any(
+        decode(StoreStatus, files.status()).committed >= applied for _ in _polls(timeout_s)
     ):
         return Observation(
             Outcome.PASSED, "earlier writes to the shared files are all committed (no test write was sent)"

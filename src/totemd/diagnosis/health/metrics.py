@@ -129,7 +129,11 @@ GAUGES: Final = (
     ),
     _of_witness("totemd_witness_latency_seconds", "round-trip time to the witness", lambda seen: seen.round_trip_s),
     _of_store("totemd_files_writable", "1 if the shared files are writable on this node", lambda store: store.writable),
-    _of_store("totemd_files_version", "version of the shared files on this node", lambda store: store.version),
+    _of_store(
+        "totemd_files_version",
+        "version of the shared files on this node",
+        lambda store: max(store.applied, store.version),
+    ),
     _of_store(
         "totemd_files_committed_version", "latest committed version of the shared files", lambda store: store.committed
     ),

@@ -136,6 +136,8 @@ class StoreStatus:
     - "upgrade": no, because totemd-files on another node is too old.
     - "": the cluster has no witness.
     """
+    applied: int = 0
+    """The version including uncommitted changes. Older stores report that as `version`."""
 
     @property
     def offline(self) -> tuple[NodeId, ...]:

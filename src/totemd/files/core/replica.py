@@ -442,7 +442,7 @@ class Replica:
         elif isinstance(message, Poll) and message.round == self._round:
             self.reads.polled(sender, message, self.committed, by_multicast=False)
         elif isinstance(message, Position) and message.round == self._round:
-            self._on_position(sender, message)
+            self._on_position(sender, peer, message)
 
     def read(self, scope: Scope, now: float, timeout_s: float | None = None) -> int:
         """Return 0 if a read can be answered from the committed view now, or else the number of its `ReadReady`.
@@ -701,7 +701,7 @@ class Replica:
         elif isinstance(message, Poll):
             self.reads.polled(sender, message, self.committed, by_multicast=True)
         elif isinstance(message, Position):
-            self._on_position(sender, message)
+            self._on_position(sender, peer, message)
         elif isinstance(message, Slow):
             if message.member in self._peers:
                 self._peers[message.member].slow = True
@@ -720,7 +720,8 @@ class Replica:
             self.marks.raise_to(peer.hello.copy, message.stored)
         self._commit()
 
-    def _on_position(self, sender: Member, position: Position) -> None:
+    def _on_position(self, sender: Member, peer: Peer, position: Position) -> None:
+        self._on_progress(sender, peer, Progress(position.round, 0, position.stored))
         self._adopt_commit_point(position.committed, is_announced=False)
         self.reads.answered(sender, position, self.now)
 
@@ -1085,7 +1086,7 @@ class Replica:
         if self._is_up_to_date:
             applied = min((peer.applied for member, peer in self._peers.items() if self.awaits(member)), default=0)
             assert self.committed <= self.state.version
-            self._pending.answer_up_to(min(applied, self.committed))
+            self._pending.answer_up_to(min(applied, self.committed, self.reads.view.version))
 
     def _update_replica_set(self) -> None:
         """Update the list of replicas that count towards a write majority. Each call adds or removes at most one."""

@@ -18,7 +18,7 @@ from totemd.files.core.steps import (
     SetRights,
     Step,
 )
-from totemd.files.core.tree import Rights, Tree, TreeQueries
+from totemd.files.core.tree import Rights, TreeQueries
 from totemd.record import record, replace
 
 READ: Final = 4
@@ -104,7 +104,7 @@ def check(caller: Caller, tree: TreeQueries, entry: Entry, wanted: int) -> None:
         raise FileError("access", f"{caller.user} may not {text} {tree.path_of(entry)}")
 
 
-def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
+def allowed(caller: Caller, tree: TreeQueries, step: Step) -> Step:
     """Check that the user may perform a file operation, and raise FileError if not.
 
     Return the operation, adjusted so that anything a non-root user creates is owned by that user.
@@ -182,7 +182,7 @@ def _owned_by(caller: Caller, rights: Rights) -> Rights:
     return Rights(rights.mode, caller.user, caller.groups[0])
 
 
-def _check_creation(caller: Caller, tree: Tree, target: str | int) -> None:
+def _check_creation(caller: Caller, tree: TreeQueries, target: str | int) -> None:
     """Raise FileError unless the caller may create an entry at `target`."""
     names = split(target) if isinstance(target, str) else ()
     parent = tree.find("/".join(names[:-1]))
@@ -194,7 +194,7 @@ def _check_creation(caller: Caller, tree: Tree, target: str | int) -> None:
         raise FileError("access", f"{caller.user} may not enter /{PRIVATE}")
 
 
-def _check_removal(caller: Caller, tree: Tree, entry: Entry) -> None:
+def _check_removal(caller: Caller, tree: TreeQueries, entry: Entry) -> None:
     parent = tree.get(entry.parent)
     if parent is not None and entry.ident != ROOT:
         check_ancestors(caller, tree, entry)

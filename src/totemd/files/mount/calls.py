@@ -11,10 +11,11 @@ from totemd.client import Files, files, open_files
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
 from totemd.client.requests import Request
 from totemd.files.core.errors import ERRNOS
+from totemd.files.core.reads.waiting import PLAIN_WAIT_S
 
 T = TypeVar("T")
 
-READ_S: Final = 5.0
+READ_S: Final = PLAIN_WAIT_S + 5.0
 """Timeout in seconds for a read request to the local totemd-files server, which normally replies within 1 ms."""
 
 CHANGE_S: Final = 10.0

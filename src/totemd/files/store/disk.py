@@ -3,6 +3,7 @@
 import os
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -29,6 +30,11 @@ T = TypeVar("T")
 
 AGAIN_S: Final = 0.5
 """The retry interval after a failed disk write."""
+
+SYNC_EVERY_S: Final = 2.0
+"""Bounds how far a crash can set back what a store shows before its next round."""
+
+UNDONE_MAX: Final = 100
 
 PRUNE_INTERVAL_S: Final = 3600.0
 """Seconds between runs that delete older file versions whose retention period has ended."""
@@ -62,6 +68,10 @@ class Disk:
         self.view: Final = CommittedView(self.loaded.state, self.loaded.overlay)
         """The committed part of the loaded state. The replica advances it."""
         self._commit_point = CommitPointFile(path, self.loaded.copy)
+        self._overlay_version = self.view.version
+        """The committed version to which the database's overlay leads."""
+        self._sync_wanted = trio.Event()
+        self._undone: deque[tuple[int, int]] = deque(maxlen=UNDONE_MAX)
         self._worker = DiskWorker()
         try:
             self._journal = Journal(path, self.loaded.copy, self._worker)
@@ -141,7 +151,7 @@ class Disk:
                 self._journaled = replayed
                 self._checkpoint_wanted.set()
                 return
-        self._checkpointed = state.version
+        self._checkpointed, self._overlay_version = state.version, self.view.version
 
     @property
     def write_s(self) -> float:
@@ -178,6 +188,7 @@ class Disk:
         # Nothing is lost without this call, but the next start is slower because it must replay the journal.
         self._worker.close()
         self._commit_point.close()
+        self._renew_overlay()
         if self._journaled:
             self._add_overlay(self._journaled)
             with suppress(OSError):
@@ -219,10 +230,32 @@ class Disk:
         after, upto = max(changes.undone[0], self.view.version), changes.undone[1]
         if after < upto:
             self._next.undone.append((after, upto))
+            self._undone.append((after, upto))
 
     def _add_overlay(self, batch: Unwritten) -> None:
         if batch.overlay is None and batch.version is not None:
             batch.overlay = self.view.overlay_for(batch.version)
+
+    def _renew_overlay(self) -> bool:
+        """Queue a new overlay if a part of what the saved one hides is committed now. A restart shows all or none."""
+        is_outdated = self._overlay_version < self.view.version < self._checkpointed
+        if is_outdated and self._journaled.version is None:
+            self._journaled.version = self._checkpointed
+        return is_outdated
+
+    async def _keep_commit_point(self) -> None:
+        while True:
+            with trio.move_on_after(SYNC_EVERY_S):
+                await self._sync_wanted.wait()
+            self._sync_wanted = trio.Event()
+            await self._commit_point.sync()
+            async with self._database_lock:
+                if self._renew_overlay():
+                    self._checkpoint_wanted.set()
+
+    def was_committed(self, version: int) -> bool:
+        """Return whether a version from the history may be shown. The database can lag behind a state transfer."""
+        return version <= self.view.version and not any(after < version <= upto for after, upto in self._undone)
 
     def committed(self, changes: Stored) -> None:
         """Note that the view has begun to show `changes`."""
@@ -232,6 +265,9 @@ class Disk:
         """Let the next start show what the view shows now, as far as this disk has it."""
         # A version of a later epoch says nothing about the changes on disk, and must not replace one that does.
         if self.view.version >> EPOCH_BITS <= self._version >> EPOCH_BITS:
+            if self.view.version >> EPOCH_BITS > self._commit_point.version >> EPOCH_BITS:
+                # A new epoch may begin with a state transfer, which must not stay hidden after a power cut.
+                self._sync_wanted.set()
             self._commit_point.raise_to(self.view.version)
 
     def begin(self) -> None:
@@ -268,7 +304,7 @@ class Disk:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._checkpoint_in_background)
                 nursery.start_soon(self._prune_periodically)
-                nursery.start_soon(self._commit_point.keep_synced)
+                nursery.start_soon(self._keep_commit_point)
                 while True:
                     await self._journal_refused.wait()
                     self._journal_refused = trio.Event()
@@ -355,7 +391,8 @@ class Disk:
             self._journaled = journaled
             raise
         if journaled.version is not None:
-            self._checkpointed = journaled.version
+            assert journaled.overlay is not None
+            self._checkpointed, self._overlay_version = journaled.version, journaled.overlay.version
 
     async def _checkpoint_in_background(self) -> None:
         """Update the database in the background, before the journal fills up."""

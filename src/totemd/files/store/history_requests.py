@@ -37,9 +37,8 @@ class HistoryRequests(Handler):
     async def old(self, given: Arguments, ident: int) -> Answer:
         """List the older versions of the files at or below the requested path, newest first."""
         path = "/" + "/".join(split(given["path"]))
-        committed = self._store.view.version
         found = await self._store.disk.ask(Database.old_versions, path, OLD_MAX)
-        return {"versions": _versions_for_reply([one for one in found if one.version <= committed])}
+        return {"versions": _versions_for_reply([one for one in found if self._store.disk.was_committed(one.version)])}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
         """Handle a request to list the files under `given["path"]` as they were at the time `given["time_ns"]`.
@@ -48,9 +47,8 @@ class HistoryRequests(Handler):
         follows, and `after` is the cursor for requesting that page.
         """
         path = "/" + "/".join(split(given["path"]))
-        committed = self._store.view.version
         found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
-        found = [one for one in found if one.version <= committed]
+        found = [one for one in found if self._store.disk.was_committed(one.version)]
         versions = _versions_for_reply(found)
         if len(versions) < len(found):
             after = found[len(versions) - 1].path
@@ -60,7 +58,7 @@ class HistoryRequests(Handler):
         """Return the content that a file had at the requested older version."""
         path, version = given["path"], given["version"]
         data = await self._store.disk.ask(Database.old_content, path, version)
-        if data is None or version > self._store.view.version:
+        if data is None or not self._store.disk.was_committed(version):
             raise FileError("not_found", f"version {version} of {printable(path)} is not kept on this node")
         return {"data": data}
 
@@ -71,10 +69,13 @@ class HistoryRequests(Handler):
         """
         if not given["after"]:
             await self._wait_for_database(given["timeout_s"])
-        committed = self._store.view.version
         page = await self._ask(Database.history, given["time_ns"], given["after"], RECORDS_MAX, time.time_ns())
         return {
-            "entries": [_as_map(one) | {"kind": KINDS[one.kind]} for one in page.entries if one.version <= committed],
+            "entries": [
+                _as_map(one) | {"kind": KINDS[one.kind]}
+                for one in page.entries
+                if self._store.disk.was_committed(one.version)
+            ],
             "version": page.version,
             "gaps": [_as_map(gap) for gap in page.gaps],
             "after": page.after,
@@ -85,7 +86,9 @@ class HistoryRequests(Handler):
 
         The list is cut short if it does not fit in one reply.
         """
-        return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
+        found = await self._ask(Database.history_contents, given["records"], PART_BYTES)
+        shown = (self._store.disk.was_committed(version) for _, version in given["records"])
+        return {"contents": [data if is_shown else None for data, is_shown in zip(found, shown, strict=False)]}
 
     async def _wait_for_database(self, timeout_s: float) -> None:
         """Wait until all file changes applied on this node so far are in the database, so that history queries see

@@ -118,6 +118,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
             del self._recent.watchers[subscription]
         self._watched.clear()
         self._has_ended = True
+        self._store.forget_reads(self._session)
         self._store.subtrees.forget((self._caller.user, self._session))
 
     def answer(self, request: "Request", given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
@@ -167,7 +168,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
             timeout_s = arguments["timeout_s"] if arguments.get("consistent") else None
             if request.scope is not None and (timeout_s is not None or not self._store.view.is_current):
                 scope = request.scope(arguments)
-                if scope is not None and self._store.delay_read(scope, timeout_s, ready):
+                if scope is not None and self._store.delay_read(self._session, scope, timeout_s, ready):
                     return
         except (FileError, BadRequest) as refusal:
             reply(refusal)
@@ -207,19 +208,21 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
             }
             for ident, copy in state.copies.items()
         ]
-        limits = tree.limits
+        limits, (entries, size_bytes) = tree.limits, store.view.tree.usage()
+        is_behind = replica is not None and (replica.behind or (reason == "" and store.view.is_far_behind))
         return {
             "nodeid": store.nodeid,
-            "writable": reason == "" and replica is not None and not replica.behind,
+            "writable": reason == "" and not is_behind,
             "reason": reason,
             "text": REASONS.get(reason, ""),
-            "behind": replica is not None and replica.behind,
+            "behind": is_behind,
             "damaged": store.disk.lost_up_to > 0 if replica is None else replica.is_damaged,
-            "version": state.version,
+            "version": store.view.version,
+            "applied": state.version,
             "committed": 0 if replica is None else replica.committed,
             "copies": sorted(replicas, key=lambda copy: (copy["nodeid"], copy["name"])),
-            "entries": tree.count,
-            "bytes": tree.bytes,
+            "entries": entries,
+            "bytes": size_bytes,
             "limits": {"file_bytes": limits.file_bytes, "total_bytes": limits.total_bytes, "entries": limits.entries},
             "disk_error": store.disk.error,
             "disk_write_s": round(store.disk.write_s, 6),
@@ -299,7 +302,11 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
             steps = tuple(guarded(self._store.state.tree, step) for step in steps)
         if self._store.replica is not None and not self._store.replica.behind:
             # Check locally first, so that a caller without permission cannot put load on the other replicas.
-            allowed(caller, self._store.state.tree, steps[0])
+            try:
+                allowed(caller, self._store.state.tree, steps[0])
+            except FileError:
+                # The refusal must not rest on an uncommitted change.
+                allowed(caller, self._store.view.tree, steps[0])
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
@@ -411,13 +418,11 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
             missed = self._recent.since(given["since"])
             if missed is None:
                 watcher.start_anew(view.version)
-            else:
-                watcher.seen = given["since"]
             for known in missed or ():
                 watcher.tell(known)
         self._watched[ident] = subscription
         self._recent.watchers[subscription] = watcher
-        return {"version": max(view.version, watcher.seen)}
+        return {"version": view.version}
 
     def untrack(self, given: Arguments, ident: int) -> Answer:
         """Cancel one of the client's subscriptions to file change events."""

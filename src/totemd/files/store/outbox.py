@@ -144,5 +144,6 @@ class Outbox:
     async def room(self) -> None:
         """Wait until the client's queued replies are within their size limit."""
         while not self.has_room:
-            self._drained = trio.Event()
+            if self._drained.is_set():
+                self._drained = trio.Event()
             await self._drained.wait()

@@ -428,13 +428,17 @@ class _Connection:
         return True
 
     def _resume(self, read: Callable[[], None]) -> None:
-        """Run a read that had to wait. Unprivileged clients take turns, as for any other read."""
+        """Run a read that had to wait. Like any other, it needs room for its reply, and its turn."""
 
         async def in_turn() -> None:
-            async with self._read_lock:
-                read()
+            while True:
+                await self.outbox.room()
+                async with self._read_lock:
+                    if self.outbox.has_room:
+                        read()
+                        return
 
-        if self._is_trusted:
+        if self._is_trusted and self.outbox.has_room:
             read()
         elif self._nursery is not None:
             self._nursery.start_soon(in_turn)

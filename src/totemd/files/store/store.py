@@ -60,7 +60,11 @@ T = TypeVar("T")
 AGAIN_S: Final = 0.5
 """The interval between attempts to connect to the daemon."""
 
+BARRIERS_MAX: Final = 1000
+"""Maximum number of consistent reads that wait for a write, as they must beside older stores."""
+
 Follower = Callable[[Stored], None]
+Ready = Callable[[FileError | None], None]
 
 
 class FileStore:
@@ -119,7 +123,9 @@ class FileStore:
         """
         self._waiting: dict[int, Callable[[Outcome], None]] = {}
         """The callbacks that await the results of submitted operations, by the operation's sequence number."""
-        self._waiting_reads: dict[int, Callable[[FileError | None], None]] = {}
+        self._waiting_reads: dict[int, tuple[int, Ready]] = {}
+        """The connection and the callback of each waiting read, by number."""
+        self._barriers = 0
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
         # Renewing locks locally requires a quorum lease, which nodes with a majority of the votes must keep granting.
@@ -195,7 +201,7 @@ class FileStore:
         self._schedule()
         return number
 
-    def delay_read(self, scope: Scope, timeout_s: float | None, ready: Callable[[FileError | None], None]) -> bool:
+    def delay_read(self, session: int, scope: Scope, timeout_s: float | None, ready: Ready) -> bool:
         """Return False if a read can be answered from `view` now. Otherwise call `ready` later, with its error if any.
 
         With `timeout_s` the read is consistent, and may raise FileError.
@@ -203,17 +209,29 @@ class FileStore:
         replica = self.replica
         if timeout_s is not None and (replica is None or not replica.features & FEATURE_COMMITS):
             # Older stores answer no polls.
+            if self._barriers >= BARRIERS_MAX:
+                raise FileError("busy", "too many consistent reads are pending on this node: try again later")
+
             def written(outcome: Outcome) -> None:
+                self._barriers -= 1
                 code = "no_quorum" if outcome.code == "no_quorum" or (replica and replica.reason) else "busy"
                 ready(FileError(code, "a majority of the replicas did not confirm the read") if outcome.code else None)
 
             self.begin(Withdraw(0, "barrier"), timeout_s, written)
+            self._barriers += 1
             return True
         number = 0 if replica is None else replica.read(scope, self._clock(), timeout_s)
         if number:
-            self._waiting_reads[number] = ready
+            self._waiting_reads[number] = session, ready
             self._schedule()
         return number != 0
+
+    def forget_reads(self, session: int) -> None:
+        """Drop the waiting reads of a connection that has ended."""
+        for number in [number for number, (owner, _) in self._waiting_reads.items() if owner == session]:
+            assert self.replica is not None
+            del self._waiting_reads[number]
+            self.replica.reads.cancel(number)
 
     def check(self, number: int, outcome: Outcome) -> None:
         """Raise FileError if the file or lock operation `number` was rejected, or if its result is still unknown."""
@@ -272,7 +290,7 @@ class FileStore:
                 self.disk.save_commit_point()
             self._notify(self.commit_followers, effect.changes)
         elif isinstance(effect, ReadReady):
-            self._waiting_reads.pop(effect.number)(FileError(effect.code, effect.text) if effect.code else None)
+            self._waiting_reads.pop(effect.number)[1](FileError(effect.code, effect.text) if effect.code else None)
         elif isinstance(effect, Answer):
             answer = self._waiting.pop(effect.number, None)
             if answer is not None:

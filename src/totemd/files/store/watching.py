@@ -63,14 +63,10 @@ class Watcher:
         """Where the watched path leads, if it has symbolic links."""
         self._outbox = outbox
         self._subscription = subscription
-        self.seen = 0
-        """The version up to which the client knows the changes. It may have it from a node that is ahead."""
 
     def tell(self, known: RecordedEvent) -> None:
         """Send a file change event to the client if it affects the watched path and the client's user may see it."""
         event, place, to = known.event, known.place, known.to
-        if event.version <= self.seen:
-            return
         if to is not None and self._is_visible(place) and self._is_visible(to):
             self._send(event.version, event.what, place.names, to.names)
         elif to is not None:

@@ -22,7 +22,8 @@ RETRY_S: Final = 0.5
 
 def is_writable(store: SimulatedStore) -> bool:
     """Return whether a simulated totemd-files process is running and accepts writes."""
-    return store.alive and not store.replica.reason and not store.replica.behind
+    replica = store.replica
+    return store.alive and not (replica.reason or replica.behind or replica.reads.view.is_far_behind)
 
 
 def read(store: SimulatedStore, previous: Snapshot | None = None) -> Snapshot:

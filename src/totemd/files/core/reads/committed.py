@@ -86,6 +86,15 @@ class CommittedTree(TreeQueries):
         yield from (entry for entry in self._applied.entries() if entry.ident not in self.overlay)
         yield from (entry for entry in self.overlay.values() if entry is not None)
 
+    def usage(self) -> tuple[int, int]:
+        """Return the number of entries, and the size of their contents."""
+        count, size_bytes = self._applied.count, self._applied.bytes
+        for ident, shown in self.overlay.items():
+            for entry, sign in ((shown, 1), (self._applied.get(ident), -1)):
+                if entry is not None:
+                    count, size_bytes = count + sign, size_bytes + sign * len(entry.data)
+        return count, size_bytes
+
     def show(self, ident: int, entry: Entry | None) -> None:
         """Show `entry` in place of the applied one."""
         self.reveal(ident)
@@ -129,6 +138,11 @@ class CommittedView:
     def is_current(self) -> bool:
         """Whether everything that was applied is committed."""
         return not self._queue
+
+    @property
+    def is_far_behind(self) -> bool:
+        """Whether a state transfer, or other changes that can only be shown together, are still hidden."""
+        return bool(self._queue) and self._queue[0].changes.is_transfer
 
     def locks(self) -> Mapping[str, Lock]:
         """Return the held locks, by name."""

@@ -26,7 +26,7 @@ POLL_AGAIN_MAX_S: Final = 0.16
 
 
 class _Read:
-    __slots__ = ("deadline", "is_consistent", "scope", "serial", "version")
+    __slots__ = ("confirmed", "deadline", "is_consistent", "scope", "serial", "version")
 
     def __init__(self, scope: Scope, deadline: float, serial: int, version: int) -> None:
         self.scope = scope
@@ -36,6 +36,8 @@ class _Read:
         self.version = version
         """The version that the view must reach; -1 while a consistent read does not know it yet."""
         self.is_consistent = version < 0
+        self.confirmed = (-1, -1)
+        """The bound from a poll, and the version of the set of replicas whose majority gave it."""
 
 
 class Reads:
@@ -127,6 +129,10 @@ class Reads:
             self._keep_polling(read.version < 0, now)
         return self._last_number
 
+    def cancel(self, number: int) -> None:
+        """Forget a waiting read."""
+        del self._reads[number]
+
     def advance(self, now: float) -> None:
         """Answer the reads that need not wait any longer."""
         if not self._reads or not self._round:
@@ -148,14 +154,17 @@ class Reads:
 
     def _is_ready(self, read: _Read) -> bool:
         if read.version < 0:
-            upto = self._confirmed(read.serial)
+            # Later polls give higher bounds, which a store that lags behind would never reach.
+            if read.confirmed[0] < 0 or read.confirmed[1] != self._state.copies_since:
+                read.confirmed = self._confirmed(read.serial), self._state.copies_since
+            upto = read.confirmed[0]
             if not 0 <= upto <= self._state.version:
                 return False
             read.version = self.view.newest_change(read.scope, upto, with_own=True)
         if read.version <= self.view.version:
             return True
-        if read.is_consistent or self.view.version < self._first_version:
-            # The submitter of a change from an earlier round may be gone.
+        if read.is_consistent or self.view.version < self._first_version or self.view.is_far_behind:
+            # The submitter of a change from an earlier round may be gone, and a part of merged changes committed.
             return False
         # If no store knew the change to be committed, its writer had no reply yet.
         return all(

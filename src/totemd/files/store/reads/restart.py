@@ -18,8 +18,6 @@ import trio
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.reads.committed import Overlay
 
-SYNC_EVERY_S: Final = 2.0
-
 # An entry that did not exist has only its ident.
 _TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS overlay_entries (
@@ -84,6 +82,7 @@ class CommitPointFile:
     def __init__(self, database: Path, database_id: bytes) -> None:
         self.version = 0
         self._database_id = database_id
+        self._synced = 0
         self._file = -1
         with suppress(OSError):
             self._file = os.open(f"{database}-committed", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -104,15 +103,12 @@ class CommitPointFile:
             except OSError:
                 pass
 
-    async def keep_synced(self) -> None:
-        """Bound how far a power cut can set the commit point back."""
-        synced = 0
-        while True:
-            await trio.sleep(SYNC_EVERY_S)
-            if synced != self.version:
-                synced = self.version
-                with suppress(OSError):
-                    await trio.to_thread.run_sync(os.fdatasync, self._file, abandon_on_cancel=True)
+    async def sync(self) -> None:
+        """Make the commit point outlast a power cut."""
+        if self._synced != self.version:
+            self._synced = self.version
+            with suppress(OSError):
+                await trio.to_thread.run_sync(os.fdatasync, self._file, abandon_on_cancel=True)
 
     def close(self) -> None:
         """Sync and close the file."""
