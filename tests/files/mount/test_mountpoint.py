@@ -1,7 +1,9 @@
 """`totemd-files guard`: the bare mount point refuses writes, and no local file is lost."""
 
+import errno
 import os
 import subprocess
+from unittest.mock import Mock
 
 import pytest
 
@@ -105,6 +107,12 @@ def test_another_file_system_is_left_alone(place, guard, capsys):
         (place / "f").touch()
     finally:
         mountpoint.unmount(place)
+
+
+@pytest.mark.parametrize(("code", "is_dead"), [(errno.ENOTCONN, True), (errno.ECONNABORTED, True), (errno.EIO, False)])
+def test_a_server_that_ends_during_the_probe_counts_as_dead(tmp_path, monkeypatch, code, is_dead):
+    monkeypatch.setattr(os, "statvfs", Mock(side_effect=OSError(code, "")))
+    assert mountpoint._is_dead(tmp_path) == is_dead
 
 
 def test_the_guard_persists_however_the_mount_ends(place, guard, tmp_path):

@@ -34,6 +34,9 @@ ATTEMPTS: Final = 5
 
 LOCK_FILE: Final = "/run/totemd-mountpoints.lock"
 
+DEAD_MOUNT_ERRORS: Final = errno.ENOTCONN, errno.ECONNABORTED
+"""The errors from a FUSE mount whose server has ended: before the request, or during it."""
+
 _LINKS_MAX: Final = 40
 _LOCAL_FILES_INFIX: Final = ".local-"
 
@@ -167,7 +170,7 @@ def _is_dead(directory: Path) -> bool:
     try:
         os.statvfs(directory)
     except OSError as error:
-        return error.errno == errno.ENOTCONN
+        return error.errno in DEAD_MOUNT_ERRORS
     return False
 
 

@@ -17,7 +17,7 @@ from typing import Final
 
 from totemd.errors import MachineError, OperatorError
 from totemd.files.mount.calls import StoreCalls
-from totemd.files.mount.mountpoint import FILES, GUARD_TMPFS, Log, locked, mounted_source, unmount
+from totemd.files.mount.mountpoint import DEAD_MOUNT_ERRORS, FILES, GUARD_TMPFS, Log, locked, mounted_source, unmount
 from totemd.files.mount.operations import Operations
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.threads import STOP_SIGNALS, Threads, who
@@ -106,7 +106,7 @@ def _prepare(directory: Path, log: Log) -> None:
                 if error.errno == errno.ECONNREFUSED:
                     # The shared files are already mounted here, but their store is down.
                     raise already_mounted from None
-                if error.errno != errno.ENOTCONN:
+                if error.errno not in DEAD_MOUNT_ERRORS:
                     raise
                 unmount(directory)
                 log("notice", f"removed a stale mount at {directory}")
