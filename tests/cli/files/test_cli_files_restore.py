@@ -19,6 +19,7 @@ from totemd.files.core.state import State
 from totemd.files.store import database, history_requests, interface
 from totemd.files.store.arguments import step_from
 from totemd.files.store.database import Database
+from totemd.files.store.requests import KINDS
 from totemd.files.store.unwritten import Unwritten
 from worlds.file_trees import is_in, restore_at, totemctl, tree_of
 
@@ -105,7 +106,7 @@ def buckets_of(state):
 
 
 def facts_of(entry):
-    return interface.KINDS[entry.kind], entry.mode, entry.owner, entry.group, entry.mtime_ns, entry.data
+    return KINDS[entry.kind], entry.mode, entry.owner, entry.group, entry.mtime_ns, entry.data
 
 
 def children(tree, directory):

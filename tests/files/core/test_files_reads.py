@@ -192,10 +192,12 @@ def test_a_consistent_read_on_a_lagging_store_is_not_starved_by_writes(monkeypat
 def test_the_survivors_of_a_writer_read_its_write_while_the_ring_is_stalled(monkeypatch):
     group = started()
     number = group[1].put("/a", b"new")
-    while number not in group[1].answers:
-        assert group.step() or group.settle(0.02) is None
-    group[1].stands = True
+    group.step()
     monkeypatch.setattr(group, "multicast", lambda *_: None)
+    monkeypatch.setattr(group, "whispers", 0)
+    group.settle(0.05)
+    assert group[1].answers[number].code == ""
+    group[1].stands = True
     number = begin_read(group[2])
     group.settle(0.1)
     assert (group[2].ready[number], content(group[2])) == ("", b"new")

@@ -109,7 +109,7 @@ def _run_after_changes(arguments: Namespace, files: Files, changes: Watch) -> in
             time.sleep(RETRY_S)
             continue
         status = _run(arguments, sorted(changed.paths), version)
-        if _readable_version(files) is None:
+        if files.has_ended() or _readable_version(files) is None:
             # The store was restarted or has fallen behind, so the command may not have been able to read the change.
             continue
         changed = _Changed(arguments.path)
