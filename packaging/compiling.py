@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
 SOURCE: Final = "src"
 HOT: Final = (
-    "errors.py",
     "ids.py",
     "limits.py",
     "packed.py",
@@ -57,7 +56,10 @@ HOT: Final = (
     "files/mount/{callers,calls,entries,files,inodes,operations,owners,requests,rescue,snapshots,threads,wire}.py",
     "client/protocol.py",
 )
-"""The modules to compile: those that handle each message, token or replicated file write. Others would gain nothing."""
+"""The modules to compile: those that handle each message, token or replicated file write. Others would gain nothing.
+
+None may define an exception: compiled ones lack `__dict__` and weak references, and so do their plain subclasses.
+"""
 
 IN_C: Final = ("daemon/_syscalls.c",)
 """The sources of the extension modules that are written directly in C."""

@@ -3,6 +3,7 @@
 TotemdError
 +-- CallerError          a local client made an invalid or premature request
 |   +-- ServiceError     a service rejected a request; carries one of corosync's result codes
+|   +-- BadRequest       a request is unknown or has invalid arguments
 |   +-- BadFrame         the bytes on the native socket are not a valid frame
 |   +-- BadRing          a libqb client corrupted the memory that it shares with the daemon
 +-- BadPacket            a peer (or an unknown host) sent an invalid packet; dropped and counted
@@ -84,6 +85,10 @@ class ServiceError(CallerError):
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(text)
         self.code = code
+
+
+class BadRequest(CallerError):
+    """Raised if a client's request is unknown or has invalid arguments. The error code is `bad_request`."""
 
 
 class BadFrame(CallerError):

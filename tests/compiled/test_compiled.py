@@ -47,10 +47,14 @@ for module in pkgutil.walk_packages(totemd.__path__, "totemd."):
 compiled = {name for name, module in sys.modules.items() if str(getattr(module, "__file__", "")).endswith(".so")}
 for name in sorted({name for name in sys.modules if name.startswith("totemd")} - compiled):
     for one in vars(sys.modules[name]).values():
-        if inspect.isclass(one) and one.__module__ == name and not issubclass(one, BaseException):
+        if inspect.isclass(one) and one.__module__ == name:
             for base in one.__mro__:
                 if base.__module__.startswith("totemd") and base.__module__ in compiled:
                     print(f"{name}.{one.__name__} is plain, its base {base.__name__} compiled")
+for name in sorted(name for name in compiled if name.startswith("totemd")):
+    for one in vars(sys.modules[name]).values():
+        if inspect.isclass(one) and one.__module__ == name and issubclass(one, BaseException):
+            print(f"{name}.{one.__name__} is a compiled exception")
 for model in ("zlib", "lzma", "bzip2"):
     one = load(model)
     assert one.expand(one.compress(bytes(1000), 1)) == bytes(1000)
@@ -140,8 +144,9 @@ def play(python: str) -> list[str]:
     return done.stdout.splitlines()
 
 
+@pytest.mark.gate
 def test_no_plain_class_inherits_from_a_compiled_class() -> None:
-    """Such a class cannot be instantiated."""
+    """Such a class cannot be instantiated. Compiled exceptions cannot be pickled."""
     require_compiled()
     done = subprocess.run([PYTHON, "-c", WHOLE], capture_output=True, text=True)
     assert (done.stdout, done.stderr) == ("True\n", "")

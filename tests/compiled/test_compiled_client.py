@@ -13,7 +13,9 @@ from totemd_lab.requirements import require_compiled
 
 ROOT = Path(__file__).parents[2]
 FILES = sorted(path.name for path in ROOT.glob("tests/client/test_*.py"))
-GATED = tuple(f"test_client_{name}.py" for name in ("async", "blocking", "decoding", "files", "protocol", "testing"))
+GATED = tuple(
+    f"test_client_{name}.py" for name in ("async", "blocking", "concurrency", "decoding", "files", "protocol")
+)
 """The files whose basic tests run for every change."""
 
 PYTEST = """

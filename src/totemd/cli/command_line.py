@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from totemd import __version__, errors
+from totemd import __version__, limits
 from totemd.errors import TotemdError, printable, printable_lines
 
 EXIT_OK: Final = 0
@@ -39,7 +39,7 @@ Exit status: 0 success, 1 refused or error, 2 no quorum, 3 version conflict (--i
 
 def version_line(program: str) -> str:
     """Return the output of --version. Scripts parse its first two words."""
-    directory, module = os.path.split(errors.__file__)
+    directory, module = os.path.split(limits.__file__)
     if module.endswith(".so"):
         return f"{program} {__version__} (compiled)"
     try:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from difflib import get_close_matches
 from typing import Any, Final, TypeAlias
 
-from totemd.errors import CallerError
+from totemd.errors import BadRequest as BadRequest
 from totemd.record import record
 
 Arguments: TypeAlias = dict[str, Any]
@@ -19,10 +19,6 @@ SHOWN_CHARACTERS_MAX: Final = 80
 
 U32_MAX: Final = 2**32 - 1
 U64_MAX: Final = 2**64 - 1
-
-
-class BadRequest(CallerError):
-    """Raised if a client's request is unknown or has invalid arguments. The error code is `bad_request`."""
 
 
 @record
