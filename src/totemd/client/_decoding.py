@@ -17,7 +17,6 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, TypeAlias, TypeVar, get_args, get_origin, get_type_hints
 
 from totemd.client.errors import ProtocolError
-from totemd.ids import RingId
 
 T = TypeVar("T")
 
@@ -111,8 +110,6 @@ def _decoder(hint: Any, where: str) -> _Decoder:
         return lambda value: float(_scalar((float, int), where, value))
     if hint in (int, bool):
         return partial(_scalar, (hint,), where)
-    if hint is RingId:
-        return partial(_ring_id, where)
     if isinstance(hint, type) and is_dataclass(hint):
         return lambda value: decode(hint, expect_map(value, where))
     raise TypeError(f"cannot decode the reply field {where}: its declared type {hint} is not supported")
@@ -123,13 +120,6 @@ def _scalar(types: tuple[type, ...], where: str, value: object) -> Any:
     if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
         raise _mismatch(where, " or ".join(kind.__name__ for kind in types), value)
     return value
-
-
-def _ring_id(where: str, value: object) -> RingId:
-    """Decode a ring id that the daemon sent."""
-    # The generic decoder inspects dataclass fields, but in the compiled build RingId is not a dataclass.
-    sent = expect_map(value, where)
-    return RingId(*(_scalar((int,), f"RingId.{name}", sent.get(name)) for name in ("rep", "seq")))
 
 
 def _tuple(decode_item: _Decoder, where: str, value: object) -> tuple[Any, ...]:
