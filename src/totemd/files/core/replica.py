@@ -1073,7 +1073,6 @@ class Replica:
         if self._is_up_to_date and version > self.committed:
             self._raise_commit_point(version, is_announced=is_announced)
             self._acknowledge()
-            self._update_replica_set()
 
     def _raise_commit_point(self, version: int, *, is_announced: bool) -> None:
         assert self._decision is not None

@@ -64,6 +64,8 @@ def reach(caller: Caller, tree: TreeQueries, target: str | int) -> Entry:
     Raise FileError if the entry does not exist or permission is denied.
     """
     # A permission error must not reveal whether the entry exists.
+    if caller.is_root:
+        return tree.at(target)
     check_path(caller, tree, target)
     found = tree.at(target)
     check_ancestors(caller, tree, found)

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import asdict
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 
@@ -69,6 +69,8 @@ CLOSING_S: Final = 1.0
 
 CHANGE: Final = "files_change"
 """The protocol name of the client request that writes, renames or removes files."""
+
+Reply: TypeAlias = Callable[[Answer | FileError | BadRequest], None]
 
 
 class Interface(LockRequests, HistoryRequests, ReadRequests):
@@ -141,39 +143,39 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         request: "Request",
         given: Mapping[Any, object],
         ident: int,
-        reply: Callable[[Answer | FileError | BadRequest], None],
+        reply: Reply,
         resume: Callable[[Callable[[], None]], None],
     ) -> None:
         """Handle a request that needs no task. A read that has to wait is passed to `resume` when it can go on."""
-
-        def answer() -> None:
-            if self._has_ended:
-                return
-            try:
-                value = request.handle(self, arguments, ident)
-            except (FileError, BadRequest) as error:
-                reply(error)
-            else:
-                assert isinstance(value, Mapping)
-                reply(value)
-
-        def ready(failure: FileError | None) -> None:
-            if failure is None:
-                resume(answer)
-            elif not self._has_ended:
-                reply(failure)
-
         try:
             arguments = self._check(request, given)
             timeout_s = arguments["timeout_s"] if arguments.get("consistent") else None
-            if request.scope is not None and (timeout_s is not None or not self._store.view.is_current):
-                scope = request.scope(arguments)
-                if scope is not None and self._store.delay_read(self._session, scope, timeout_s, ready):
+            may_wait = timeout_s is not None or not self._store.view.is_current
+            if may_wait and request.scope is not None and (scope := request.scope(arguments)) is not None:
+
+                def ready(failure: FileError | None) -> None:
+                    if failure is None:
+                        resume(partial(self._answer, request, arguments, ident, reply))
+                    elif not self._has_ended:
+                        reply(failure)
+
+                if self._store.delay_read(self._session, scope, timeout_s, ready):
                     return
         except (FileError, BadRequest) as refusal:
             reply(refusal)
         else:
-            answer()
+            self._answer(request, arguments, ident, reply)
+
+    def _answer(self, request: Request, arguments: Arguments, ident: int, reply: Reply) -> None:
+        if self._has_ended:
+            return
+        try:
+            value = request.handle(self, arguments, ident)
+        except (FileError, BadRequest) as error:
+            reply(error)
+        else:
+            assert isinstance(value, dict)
+            reply(value)
 
     async def authenticate(self, given: Arguments, ident: int) -> Answer:
         """Log this connection in with an API token. Permissions then follow the token's role, not the Unix user."""

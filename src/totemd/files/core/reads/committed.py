@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
-from totemd.files.core.entry import ROOT, Entry
+from totemd.files.core.entry import ROOT, Entry, split
 from totemd.files.core.leased_files import LEASED, token_from
 from totemd.files.core.locks import STORED, Lock, lock_from
 from totemd.files.core.state import EPOCH_BITS, State, Stored
@@ -34,6 +34,14 @@ class Scope:
 
 LOCKS: Final = Scope(0, "", 0)
 """The scope of a read of the locks."""
+
+
+def scope_of(target: str | int, name: str | None, depth: int) -> Scope:
+    """Return the scope of a read of `target`, or of `name` in it. Raise FileError if the path is invalid."""
+    below = "" if name is None else f"/{name}"
+    if isinstance(target, int):
+        return Scope(target, below, depth)
+    return Scope(ROOT, "".join([f"/{one}" for one in split(target)]) + below, depth)
 
 
 @record

@@ -8,7 +8,7 @@ from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, ROOT, Entry, check_name, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.locks import Lock
-from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope
+from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope, scope_of
 from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
@@ -37,7 +37,7 @@ class ReadRequests(Handler):
     def _path(self, entry: Entry) -> str:
         return self._store.view.tree.path_of(entry)
 
-    def _entry_map(self, entry: Entry, path: str) -> Answer:
+    def _entry_map(self, entry: Entry, path: str) -> dict[str, object]:
         found = entry_map(entry, path, self._store.view.lease_of(entry))
         found["ctime_ns"] = self._store.disk.loaded.ctimes.of(entry)
         return found
@@ -62,7 +62,9 @@ class ReadRequests(Handler):
         if entry.kind == LINK:
             raise _link_error(entry, path)
         check(self._caller, self._store.view.tree, entry, READ)
-        return {**self._entry_map(entry, path), "data": entry.data}
+        found = self._entry_map(entry, path)
+        found["data"] = entry.data
+        return found
 
     def list(self, given: Arguments, ident: int) -> Answer:
         """Return one page of a directory listing, sorted by path.
@@ -185,9 +187,7 @@ class ReadRequests(Handler):
 
 
 def _scope(given: Arguments, depth: int) -> Scope:
-    target, name = given["path"], given.get("name")
-    names = (*(() if isinstance(target, int) else split(target)), *(() if name is None else (name,)))
-    return Scope(target if isinstance(target, int) else ROOT, "".join(f"/{one}" for one in names), depth)
+    return scope_of(given["path"], given.get("name"), depth)
 
 
 def subtree_scope(given: Arguments) -> Scope | None:
