@@ -229,6 +229,8 @@ class BlockingConnection(Closing):
             # The daemon may reject a client and close without reading the hello; its reason is read later.
             self._socket.sendall(protocol.hello())
         self._socket.setblocking(False)
+        self._arrivals = select.poll()
+        self._arrivals.register(connection, select.POLLIN)
 
     @property
     def _turn(self) -> threading.RLock:
@@ -254,7 +256,7 @@ class BlockingConnection(Closing):
         """Give a forked child a connection of its own."""
         own = BlockingConnection.connected(self._path, self._protocol.successor(), self._timeout_s)
         self._socket, self._protocol, self.welcome = own._socket, own._protocol, own.welcome
-        self._failure, self._is_inherited = None, False
+        self._failure, self._is_inherited, self._arrivals = None, False, own._arrivals
         self._watch()
 
     def _watch(self) -> None:
@@ -316,7 +318,7 @@ class BlockingConnection(Closing):
         protocol, sent_at = self._protocol, time.time()
         try:
             self._awaited.add(request_id)
-            self._send(frame)
+            self._push(frame, self._timeout_s, may_retry=False)
             self._wait(lambda: request_id in self._replies, timeout_s)
             return self._finish(request_id, request, timeout_s)
         except TotemdClientError as error:
@@ -344,6 +346,10 @@ class BlockingConnection(Closing):
         """Return whether the server has closed the connection or has said that it is closing it. Does not block."""
         self._read_arrived()
         return self._failure is not None or self._protocol.is_closing
+
+    def _is_idle(self) -> bool:
+        """Return whether the connection is open and has nothing to read. This is cheaper than `has_ended`."""
+        return self._failure is None and not self._arrivals.poll(0) and not self._protocol.is_closing
 
     def _read_arrived(self) -> None:
         """Read from the socket once without blocking. A failure is kept for the next call."""
@@ -382,7 +388,15 @@ class BlockingConnection(Closing):
 
         Without `may_retry`, the timeout applies to the whole frame, and ends the connection.
         """
-        self._check_not_torn()
+        if self._is_torn:
+            raise self._torn_error()
+        if len(frame) <= _ATOMIC_BYTES:
+            try:
+                self._socket.send(frame)
+                return
+            except OSError as error:
+                if error.errno is None:
+                    raise
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         rest = memoryview(frame)
         try:
@@ -420,9 +434,8 @@ class BlockingConnection(Closing):
         if self._failure is not None:
             raise self._failure
 
-    def _check_not_torn(self) -> None:
-        if self._is_torn:
-            raise self._failure or RuntimeError("a signal handler cannot use a client in the middle of another call")
+    def _torn_error(self) -> Exception:
+        return self._failure or RuntimeError("a signal handler cannot use a client in the middle of another call")
 
     def _fail_if_torn(self) -> None:
         if self._is_torn:
@@ -471,8 +484,10 @@ class BlockingConnection(Closing):
         """
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
-            self._check_not_torn()
-            self._dispatch_all()
+            if self._is_torn:
+                raise self._torn_error()
+            if self._protocol.has_data:
+                self._dispatch_all()
             if done():
                 return True
             if self._failure is not None:
@@ -484,8 +499,6 @@ class BlockingConnection(Closing):
             self._receive(remaining_s, shares=shares)
 
     def _dispatch_all(self) -> None:
-        if not self._protocol.has_data:
-            return
         was_torn = self._is_torn
         try:
             self._is_torn = True
@@ -526,7 +539,8 @@ class BlockingConnection(Closing):
                 self._fail(protocol.ended(error.strerror or str(error)))
             if data:
                 protocol.append(data)
-                self._wake_sleepers()
+                if self._sleepers:
+                    self._wake_sleepers()
             self._is_torn = was_torn
         except BaseException:
             self._fail_if_torn()

@@ -108,13 +108,19 @@ class Files(Closing):
     def call(self, request: Request[T], *, timeout_s: float | None = None) -> T:
         """Send `request` and return the reply. Build requests with the functions in `totemd.client.files`."""
         with self._turn:
-            # A new connection would silently lack the token's identity, or the snapshot.
-            continues_copy = request.do == "files_copy" and request.arguments != {"begin": True}
-            connection = self._connected(must_be_same=self._is_authenticated or continues_copy)
-            self._is_authenticated |= request.do == "authenticate"
+            connection = self._connection
+            if connection is None or not connection._is_idle():
+                # A new connection would silently lack the token's identity, or the snapshot.
+                continues_copy = request.do == "files_copy" and request.arguments != {"begin": True}
+                connection = self._connected(must_be_same=self._is_authenticated or continues_copy)
+            if request.do == "authenticate":
+                self._is_authenticated = True
             try:
-                return connection.call(
-                    request, timeout_s=reply_timeout_s(request, self._timeout_s) if timeout_s is None else timeout_s
+                # Only the thread that has this client's turn uses the connection.
+                return connection._round_trip(
+                    request,
+                    None,
+                    timeout_s=reply_timeout_s(request, self._timeout_s) if timeout_s is None else timeout_s,
                 )
             except Refused:
                 raise

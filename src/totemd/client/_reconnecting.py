@@ -51,7 +51,8 @@ class ReconnectingConnection(BlockingConnection):
     def _detect_disconnect(self) -> None:
         """Read from the socket without blocking, to notice if the daemon has closed it while the client was idle."""
         with suppress(ConnectionLost):
-            self._check_not_torn()
+            if self._is_torn:
+                raise self._torn_error()
             while self._receive(0.0):
                 self._wait(lambda: True, 0.0)
         if self._protocol.is_closing:

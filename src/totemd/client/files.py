@@ -316,6 +316,14 @@ def _entry(value: object) -> FileEntry:
     return _record(FileEntry, value)
 
 
+def _file(value: Any) -> FileEntry:
+    try:
+        return FileEntry(**value)
+    except TypeError:
+        # Newer stores may add keys.
+        return _entry(value)
+
+
 def _version(value: object) -> int:
     return int(_field(value, "version"))
 
@@ -379,7 +387,7 @@ def get(path: str | int, *, consistent: bool = False) -> Request[FileEntry]:
     A plain read shows committed data, which may be outdated on a node that is cut off. With `consistent`, the read is
     linearizable, and such a node raises NotApplied ("no_quorum" or "busy") instead.
     """
-    return _read("files_get", {"path": path}, _entry, consistent)
+    return _read("files_get", {"path": path}, _file, consistent)
 
 
 def tree_part(path: str | int = "/", *, consistent: bool = False, cursor: int = 0) -> Request[tuple[FileTree, int]]:
@@ -387,8 +395,11 @@ def tree_part(path: str | int = "/", *, consistent: bool = False, cursor: int = 
 
     def decode(value: object) -> tuple[FileTree, int]:
         try:
-            # Newer stores may append fields.
-            found = tuple(starmap(FileEntry, [row[:_ENTRY_FIELDS] for row in _field(value, "entries")]))
+            rows = _field(value, "entries")
+            if rows and len(rows[0]) > _ENTRY_FIELDS:
+                # Newer stores may append fields.
+                rows = [row[:_ENTRY_FIELDS] for row in rows]
+            found = tuple(starmap(FileEntry, rows))
         except (TypeError, KeyError) as error:
             raise ProtocolError(f"malformed reply from totemd-files: {error}") from None
         return FileTree(_version(value), found), int(_field(value, "cursor"))
