@@ -8,20 +8,11 @@ from typing import Any, Final
 import msgspec
 
 from totemd import __version__
-from totemd.ids import RingId
 from totemd.web.api.errors import STATUSES, Failure
 from totemd.web.api.operation import PREFIX, Download, EventStream, Operation
 
 _BINARY: Final = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
 
-_COMPILED: Final[dict[type, dict[str, Any]]] = {
-    RingId: {
-        "type": "object",
-        "properties": {"rep": {"type": "integer"}, "seq": {"type": "integer"}},
-        "required": ["rep", "seq"],
-    }
-}
-"""The schemas of the types that msgspec cannot inspect once mypyc has compiled them."""
 
 _VERDICT: Final = {"text/plain": {"schema": {"type": "string"}}}
 
@@ -65,9 +56,7 @@ def openapi_document(operations: Sequence[Operation]) -> dict[str, Any]:
 
 def _schema(kind: Any, schemas: dict[str, Any]) -> dict[str, Any]:
     """Return the JSON schema of the type `kind`. The schemas of the named types that it uses are added to `schemas`."""
-    (schema,), components = msgspec.json.schema_components(
-        [kind], schema_hook=_COMPILED.__getitem__, ref_template="#/components/schemas/{name}"
-    )
+    (schema,), components = msgspec.json.schema_components([kind], ref_template="#/components/schemas/{name}")
     for name, component in components.items():
         assert schemas.get(name, component) == component, f"two types are named {name}"
     schemas |= components
