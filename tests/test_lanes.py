@@ -26,7 +26,7 @@ def test_one_worker_runs_cpu_bound_tests_and_the_others_daemon_tests() -> None:
 
 
 def test_a_fifth_worker_installs_and_computes_but_takes_no_daemon_tests() -> None:
-    crmsh, compiled = "tests/integration/systemd/test_crmsh.py", "tests/compiled/test_a.py"
+    crmsh, compiled = "tests/integration/systemd/test_crmsh.py", "tests/compiled/test_rebuild.py"
     daemon, wire = "tests/daemon/test_b.py", "tests/wire/test_c.py"
 
     def choices(*units: str) -> list[str | None]:
