@@ -49,10 +49,10 @@ HOT: Final = (
     "node/links/{arrival,encryption,envelope,gate,knet_links,networks}.py",
     "files/core/{effects,entry,fragments,leases,locks,messages,operation_bytes,pending,replica,round,state,tree}.py",
     "files/store/{arguments,change_times,daemon,disk,disk_worker,journal,kernel_writes,readiness,store}.py",
-    "files/core/{leased_files,rights}.py",
+    "files/core/leased_files.py",
     "files/core/reads/{committed,waiting}.py",
     "files/store/{stamps,unwritten,watching}.py",
-    "files/store/reads/{restart,subtrees}.py",
+    "files/store/reads/subtrees.py",
     "files/mount/{callers,calls,entries,files,inodes,operations,owners,requests,rescue,snapshots,threads,wire}.py",
     "client/protocol.py",
 )
