@@ -36,7 +36,8 @@ def test_tests_pass_with_the_oldest_libraries(tmp_path):
         del environment[name]
     versions = "from importlib.metadata import version; print(version('hypercorn'), version('cryptography'))"
     seen = subprocess.run([sys.executable, "-c", versions], env=environment, capture_output=True, text=True, check=True)
-    assert seen.stdout.split() == [oldest[0].partition("==")[2] + ".0", oldest[-1].partition("==")[2] + ".0.0"]
+    minimums = dict(requirement.split("==") for requirement in oldest)
+    assert seen.stdout.split() == [minimums["hypercorn"] + ".0", minimums["cryptography"] + ".0.0"]
     tests = [name for name in THEIR_USERS if (ROOT / name).exists()]
     # A missing library feature shows up in the first few examples.
     options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=quick"]

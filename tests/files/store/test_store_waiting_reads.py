@@ -3,12 +3,12 @@
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 import psutil
 import pytest
 
-from totemd.client import open_files
+from totemd.client import CannotConnect, open_files
 from totemd.ipc.native.frames import encode_frame
 from totemd.testing import Cluster
 from totemd_lab.machines import wait_until
@@ -42,6 +42,28 @@ def test_a_watch_from_the_status_version_gets_a_write_that_was_in_flight(cluster
         version = written.result()
         with files.watch("/a", since=status["version"]) as changes:
             assert changes.next_change(10).version == version
+
+
+def test_a_store_that_restarts_shows_a_write_whose_commit_it_had_not_recorded(cluster):
+    node = cluster.nodes[1]
+    (commit_point,) = cluster.directory.rglob(f"{node.name}/**/files.sqlite-committed")
+    with open_files(node.files_socket) as files:
+        for _ in range(3):
+            recorded = commit_point.read_bytes()
+            version = files.put("/a", b"new")
+            node.store.kill()
+            commit_point.write_bytes(recorded)
+            node.store.start()
+            assert retried(lambda: files.get("/a")).version == version
+            cluster.wait()
+
+
+def retried(read):
+    for _ in range(30_000):
+        with suppress(CannotConnect):
+            return read()
+        time.sleep(0.001)
+    pytest.fail("the store did not start")
 
 
 def test_waiting_reads_hold_little_memory_when_their_client_reads_nothing_or_leaves(cluster):

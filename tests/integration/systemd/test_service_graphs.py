@@ -56,7 +56,8 @@ def test_a_round_with_all_shapes_has_no_violation(present, tmp_path, seed):
         ("wrapper", "crash", 0, "false status: not running"),
         ("mount", "move", 0, "two copies: .*/srv/mount0"),
         ("alias", "disable", 0, "two copies: .*alias0-server"),
-        ("plain", "move", 40, "two copies: slow"),
+        # Release 0.2.0 is late by a time per service, which with 40 is not enough on a fast host.
+        ("plain", "move", 90, "two copies: slow"),
         ("plain", "restart-network", 0, "host harmed"),
     ],
 )

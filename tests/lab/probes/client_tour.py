@@ -27,6 +27,11 @@ from totemd.client import (
 PATIENCE_S = 10.0
 
 
+def released_name(error):
+    """Return the name of the closest class of `error` that the releases have."""
+    return next(one.__name__ for one in type(error).__mro__ if one.__name__ != "Rejected")
+
+
 def plain(value: object) -> Any:
     """Convert a value to JSON data, tagging each record with its type name."""
     if is_dataclass(value):
@@ -47,7 +52,7 @@ def refusal(call: Callable[[], object]) -> dict[str, str]:
         call()
     except Refused as error:
         # `Rejected` came later, as the subclass of `Refused` that `except NotApplied` catches.
-        kind = next(one.__name__ for one in type(error).__mro__ if one.__name__ != "Rejected")
+        kind = released_name(error)
         return {"is": kind, "code": error.code}
     raise AssertionError("not refused")
 
@@ -151,7 +156,7 @@ async def ask_trio(path: str) -> dict[str, Any]:
             try:
                 await client.kill(77)
             except TotemdClientError as error:
-                told["kill nobody"] = type(error).__name__
+                told["kill nobody"] = released_name(error)
     return told
 
 

@@ -108,6 +108,7 @@ class Server:
                 async def serve(stream: trio.SocketStream) -> None:
                     await self._serve(stream, nursery.start_soon)
 
+                await self._store.wait_until_readable()
                 await trio.serve_listeners(serve, [trio.SocketListener(listening)], handler_nursery=nursery)
         finally:
             self._listener.close()

@@ -63,6 +63,8 @@ AGAIN_S: Final = 0.5
 BARRIERS_MAX: Final = 1000
 """Maximum number of consistent reads that wait for a write, as they must beside older stores."""
 
+JOIN_WAIT_S: Final = 2.0
+
 Follower = Callable[[Stored], None]
 Ready = Callable[[FileError | None], None]
 
@@ -126,6 +128,7 @@ class FileStore:
         self._waiting_reads: dict[int, tuple[int, Ready]] = {}
         """The connection and the callback of each waiting read, by number."""
         self._barriers = 0
+        self._has_tried_to_join = trio.Event()
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
         # Renewing locks locally requires a quorum lease, which nodes with a majority of the votes must keep granting.
@@ -138,6 +141,12 @@ class FileStore:
         """Collects health reports from the file replicas on all nodes; None while totemd is disconnected."""
 
     # Clients
+
+    async def wait_until_readable(self) -> None:
+        """After a start, wait until reads can wait for a round. The changes that are hidden may have returned."""
+        if not self.view.is_current:
+            with trio.move_on_after(JOIN_WAIT_S):
+                await self._has_tried_to_join.wait()
 
     def survey(self) -> dict[str, object]:
         """Ask all nodes for the health of their file replicas and disks, and return the reports received so far.
@@ -388,6 +397,7 @@ class FileStore:
                     failure = error
                 finally:
                     self._daemon = self._witness_daemon = self.presence = self._survey = None
+                self._has_tried_to_join.set()
                 if self.replica is not None:
                     self.replica.apart(self._clock())
                 text = f"no connection to the local totemd daemon: {failure}"
@@ -509,6 +519,7 @@ class FileStore:
                 self._survey.set_members(members)
             else:
                 self.replica.view((self.nodeid, os.getpid()), members, now)
+                self._has_tried_to_join.set()
         elif isinstance(event, Countdowns):
             try:
                 self.replica.leases.shared(event.data, self.state.locks.all(), now)

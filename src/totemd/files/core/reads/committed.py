@@ -175,7 +175,10 @@ class CommittedView:
         return Overlay(self.version, dict(self.tree.overlay), dict(self._items))
 
     def newest_change(self, scope: Scope, upto: int, *, with_own: bool) -> int:
-        """Return the version of the last uncommitted change up to `upto` that may affect `scope`, or 0."""
+        """Return the version of the last uncommitted change up to `upto` that may affect `scope`, or 0.
+
+        Without `with_own`, this store's changes count only if another store's follows, which may depend on them.
+        """
         if not self._queue:
             return 0
         if scope.ident > ROOT:
@@ -185,8 +188,10 @@ class CommittedView:
             if changes.is_transfer:
                 # A merged change may contain earlier versions.
                 return changes.version if (changes.items if scope is LOCKS else changes.entries) else 0
-            if changes.version <= upto and (with_own or not one.is_own) and _affects(changes, scope):
-                return changes.version
+            if changes.version <= upto:
+                with_own = with_own or not one.is_own
+                if with_own and _affects(changes, scope):
+                    return changes.version
         return 0
 
     def _from_root(self, scope: Scope) -> Scope:
