@@ -45,6 +45,7 @@ def test_each_mutation_is_found_by_a_known_property() -> None:
     names |= {"only what was sent", "links are used again", "only who is there", "changes go on", "all count alike"}
     names |= {"one order of files", "files are the same everywhere", "what was answered stays", "notes are everywhere"}
     names |= {"a lock is one's at a time", "a holder survives stalls", "a lock fails over", "the survivor takes writes"}
+    names |= {"reads are committed", "reads are current", "leased files vanish"}
     names |= {"one owner", "fencing tokens rise", "bystanders stop no service", "a service fails over"}
     names |= {"one holder", "one node continues", "release after catching up", "the vote is released"}
     assert {name for mutation in MUTATIONS for name in mutation.finds} <= names
