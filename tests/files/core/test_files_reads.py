@@ -203,6 +203,17 @@ def test_the_survivors_of_a_writer_read_its_write_while_the_ring_is_stalled(monk
     assert (group[2].ready[number], content(group[2])) == ("", b"new")
 
 
+def test_a_read_waits_for_a_write_that_its_store_reported_only_when_a_round_began():
+    group = started()
+    group[2].disk_stands = True
+    group[1].put("/a", b"new")
+    while group[2].replica.state.tree.find("/a").data != b"new":
+        assert group.step()
+    assert begin_read(group[2]) == 0
+    group[2].replica.handle_transitional([3], group.now)
+    assert begin_read(group[2]) != 0
+
+
 def test_a_state_transfer_is_hidden_until_it_is_committed():
     group = started()
     group.end(3)

@@ -84,6 +84,8 @@ class Reads:
     def round_ended(self) -> None:
         """Keep the reads waiting for the next round."""
         self._round, self._peers, self._positions = b"", {}, {}
+        # The next `Hello` reports it, and the others may resume before this store does.
+        self.reported = self._state.version
         self._is_polling = self._multicast_in_flight = False
         self._poll_at = inf
 
