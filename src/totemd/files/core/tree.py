@@ -117,7 +117,8 @@ class TreeQueries:
 
     def children(self, directory: Entry) -> list[Entry]:
         """Return a directory's entries, sorted by name."""
-        found = (self.get(ident) for _, ident in sorted(self.names_in(directory.ident).items()))
+        names = self.names_in(directory.ident)
+        found = [self.get(names[name]) for name in sorted(names)]
         return [entry for entry in found if entry is not None]
 
     def has_children(self, entry: Entry) -> bool:
