@@ -195,7 +195,8 @@ def test_scripts_read_the_same_lines(compared: tuple[Said, Said]) -> None:
     broken = []
     for line, before, now in zip(TEXTS, *(said.texts for said in compared), strict=True):
         old, new = (blurred(ended.out, [*ALWAYS_BLURRED, *line.blur]) for ended in (before, now))
-        broken += [f"totemctl {line.words}: no line {lost!r} any more" for lost in missing_lines(old, new)]
+        if lost := missing_lines(old, new):
+            broken.append(f"totemctl {line.words}: no lines {lost!r} any more in:\n{now.out}{now.errors}")
     assert not broken, "\n".join(broken)
 
 
