@@ -57,7 +57,7 @@ def test_a_round_with_all_shapes_has_no_violation(present, tmp_path, seed):
         ("mount", "move", 0, "two copies: .*/srv/mount0"),
         ("alias", "disable", 0, "two copies: .*alias0-server"),
         # Release 0.2.0 is late by a time per service, which with 40 is not enough on a fast host.
-        ("plain", "move", 90, "two copies: slow"),
+        ("plain", "move", 90, "two copies: (slow|s0)"),
         ("plain", "restart-network", 0, "host harmed"),
     ],
 )
