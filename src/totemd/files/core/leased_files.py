@@ -45,8 +45,12 @@ class LeasedFiles:
 
     def check_room(self, bindings: Mapping[int, int], token: int) -> None:
         """Raise FileError if adding `bindings` would exceed a limit, for `token` or in total."""
+        bound = len(self._files.get(token, ()))
+        # This runs for each step of a change, so count exactly only near a limit.
+        if bound + len(bindings) <= FILES_PER_LEASE_MAX and len(self.tokens) + len(bindings) <= LEASED_FILES_MAX:
+            return
         added = sum(new == token != self.tokens.get(ident) for ident, new in bindings.items())
-        if len(self._files.get(token, ())) + added > FILES_PER_LEASE_MAX:
+        if bound + added > FILES_PER_LEASE_MAX:
             raise FileError("full", f"a lease can have at most {FILES_PER_LEASE_MAX} files: use several leases")
         if len(self.tokens) + sum(ident not in self.tokens for ident in bindings) > LEASED_FILES_MAX:
             raise FileError("full", f"the cluster has too many leased files: the limit is {LEASED_FILES_MAX}")

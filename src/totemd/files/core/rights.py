@@ -117,7 +117,7 @@ def allowed(caller: Caller, tree: TreeQueries, step: Step) -> Step:
         check_path(caller, tree, path)
     match step:
         case Put(target, _, _, rights):
-            found = tree.get(target) if isinstance(target, int) else tree.find(target)
+            found = tree.lookup(target)
             if found is None:
                 _check_creation(caller, tree, target)
                 return replace(step, rights=_owned_by(caller, rights))

@@ -250,7 +250,7 @@ class State:
                     self._bindings[entry.ident] = self.locks.held(step.lock, step.token).token
                     self.leased.check_room(self._bindings, step.token)
             case CheckVersion():
-                found = tree.get(step.target) if isinstance(step.target, int) else tree.find(step.target)
+                found = tree.lookup(step.target)
                 if found is not None and not step.version:
                     raise FileError(
                         "conflict", f"{tree.path_of(found)} exists, but the change requires that it does not"

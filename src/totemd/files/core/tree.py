@@ -88,9 +88,13 @@ class TreeQueries:
         """Return the entry at `path` or None, without following links. Raise FileError if the path is invalid."""
         return self._walk(split(path))
 
+    def lookup(self, target: str | int) -> Entry | None:
+        """Return the entry for a path or an entry id, or None."""
+        return self.get(target) if isinstance(target, int) else self.find(target)
+
     def at(self, target: str | int) -> Entry:
         """Return the entry for a path or an entry id. Raise FileError if there is none."""
-        found = self.get(target) if isinstance(target, int) else self.find(target)
+        found = self.lookup(target)
         if found is None:
             raise FileError("not_found", f"{self._describe(target)} does not exist")
         return found
@@ -410,7 +414,7 @@ class Tree(TreeQueries):
         if len(data) > self.limits.file_bytes:
             text = f"file too large: {len(data)} bytes, the limit is {self.limits.file_bytes}"
             raise FileError("too_big", text)
-        found = self.get(target) if isinstance(target, int) else self.find(target)
+        found = self.lookup(target)
         if found is None and isinstance(target, int):
             raise FileError("not_found", f"{self._describe(target)} does not exist")
         if found is not None and found.kind != FILE:

@@ -24,11 +24,11 @@ def guarded(tree: Tree, step: Step) -> Step:
         case SetRights(target, mode, owner) if _is_guarded(tree, target):
             _check_rights(owner or "root", mode or 0)
             # A repair would make the runners trust what another user has written.
-            if found := tree.get(target) if isinstance(target, int) else tree.find(target):
+            if found := tree.lookup(target):
                 _check_rights(found.owner, found.mode)
         case Put(target, data, if_version, rights) if _is_guarded(tree, target):
             _check_rights(rights.owner, rights.mode)
-            found = tree.get(target) if isinstance(target, int) else tree.find(target)
+            found = tree.lookup(target)
             version, before = (found.version, found.data) if found else (0, b"")
             if if_version not in (None, version):
                 raise FileError("conflict", f"the definition has version {version}, not {if_version}")
