@@ -818,6 +818,8 @@ Fault sets for long runs (minutes), with production timeouts:
   restarts, announced  restarts or `totemctl pause`, while nodes move from one
                        partition to another
   overlap              rejecting firewalls, restarts and `totemctl pause`
+  paths                multicast stops, or single unicast paths fail; if
+                       combined, it is added to the runs of the other sets
   everything           combines all, wills, cuts, machines, services, lossy,
                        delayed, flapping, blackhole, stolen, overlap
   on-udp, on-udpu, on-knet, on-encrypted, on-managed

@@ -206,6 +206,8 @@ class Cluster(Simulation):
         self, network: Network, source: NodeId, target: NodeId, data: bytes, *, unicast: bool
     ) -> tuple[float, ...]:
         """Return the arrival times of a packet sent now to `target`: none if it is lost, two if it is duplicated."""
+        if not network.carries(source, target, unicast=unicast):
+            return ()
         arrivals = network.arrivals(source, target, self.now)
         if not self.impairments.nodes:
             return arrivals
@@ -233,7 +235,7 @@ class Cluster(Simulation):
         host, life = self.hosts[target], self.lives.get(target)
         pairs = {(asker.nodeid, target), (target, asker.nodeid)}
         # On knet, hosts are probed on all links.
-        routes = [network for network in self.networks if not pairs & network.blocked]
+        routes = [network for network in self.networks if not pairs & (network.blocked | network.no_unicast)]
         if self.links is not None:
             routes = [network for network in routes if self.links.have_interfaces(asker.nodeid, target, network)]
         impairment = self.impairments.of(target)

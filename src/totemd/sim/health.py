@@ -35,7 +35,7 @@ simulator requires that only if the clock's speed is in this range.
 LONG_TURN_S: Final = 0.002
 """The duration above which a simulated daemon's event loop iteration counts as a stall."""
 
-_NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", "attack"})
+_NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", "attack", "multicast", "unicast"})
 
 
 class HealthLog:
@@ -223,15 +223,16 @@ class HealthLog:
     def _badly_connected(self) -> set[NodeId]:
         """Return the nodes that count as unhealthy because of network faults."""
         # The ring may exclude the nodes that cannot reach a majority, and both ends of any cut link between the other
-        # nodes. If a fault such as packet loss affects a whole network, it may exclude any node.
+        # nodes. If a fault such as packet loss affects a whole network, it may exclude any node. A broken unicast path
+        # counts as a cut link. Lost multicast excuses nothing, because the nodes can do without it.
         sim = self._sim
         networks, votes = self._networks, sim.schedule.votes
         if any(each.path.loss or each.path.late or each.mtu_bytes < INTERFACE_MTU for each in networks):
             return set(self._lives)
-        cuts = frozenset().union(*(network.blocked for network in networks))
+        cuts = frozenset().union(*(network.blocked | network.no_unicast for network in networks))
         if not cuts:
             return set()
-        total_cuts = cuts.intersection(*(network.blocked for network in networks))
+        total_cuts = cuts.intersection(*(network.blocked | network.no_unicast for network in networks))
 
         def reachable_votes(one: NodeId) -> int:
             return sum(votes[other - 1] for other in sim.hosts if not {(one, other), (other, one)} & total_cuts)

@@ -29,6 +29,11 @@ class Network:
         self._usual = path
         self.blocked: frozenset[tuple[NodeId, NodeId]] = frozenset()
         """The (source, target) pairs between which all packets are dropped."""
+        self.no_unicast: frozenset[tuple[NodeId, NodeId]] = frozenset()
+        """The (source, target) pairs between which only multicast passes."""
+        self.no_multicast: frozenset[NodeId] = frozenset()
+        """The nodes that receive only unicast."""
+        self._multicast_returns = True
         self.mtu_bytes = DATAGRAM_SIZE_MAX
         """The size, including headers, above which datagrams are silently dropped."""
         self._random: Final = [Random(f"{seed} packets of {source}{name}") for source in range(nodes + 1)]
@@ -44,6 +49,10 @@ class Network:
         if path.duplication and random() < path.duplication:
             return self._arrival(source, target, now, random), self._arrival(source, target, now, random)
         return (self._arrival(source, target, now, random),)
+
+    def carries(self, source: NodeId, target: NodeId, *, unicast: bool) -> bool:
+        """Return whether the path carries this kind of packet, unless it is blocked altogether."""
+        return (source, target) not in self.no_unicast if unicast else target not in self.no_multicast
 
     def _arrival(self, source: NodeId, target: NodeId, now: float, random: Callable[[], float]) -> float:
         path = self.path
@@ -73,6 +82,9 @@ class Network:
     def calm(self) -> None:
         """Repair all cuts, and stop dropping, duplicating and delaying packets."""
         self.blocked = frozenset()
+        self.restore_unicast()
+        if self._multicast_returns:
+            self.restore_multicast()
         self._last.clear()  # New packets must not queue behind a late one.
         self.path = replace(self._usual, loss=0.0, duplication=0.0, late=0.0)
 
@@ -96,12 +108,33 @@ class Network:
 
     def cut(self, pairs: str) -> None:
         """Add one-way cuts: `1>2,3>2` blocks the traffic from 1 to 2 and from 3 to 2."""
-        words = (pair.split(">") for pair in pairs.split(","))
-        self.blocked |= {(int(source), int(target)) for source, target in words}
+        self.blocked |= _pairs(pairs)
 
     def heal(self) -> None:
         """Remove all partitions and one-way cuts from the network."""
         self.blocked = frozenset()
+
+    def stop_multicast(self, receivers: str, for_good: str) -> None:
+        """Stop multicast for the `receivers`, written as `1,2`. With `for_good` "1", it outlasts the other faults."""
+        self.no_multicast = frozenset(_parts(receivers)[0])
+        self._multicast_returns = for_good != "1"
+
+    def restore_multicast(self) -> None:
+        """Let multicast reach every node again."""
+        self.no_multicast = frozenset()
+
+    def stop_unicast(self, pairs: str) -> None:
+        """Break the unicast paths `pairs`, written as for `cut`."""
+        self.no_unicast |= _pairs(pairs)
+
+    def restore_unicast(self) -> None:
+        """Repair the paths that `stop_unicast` broke."""
+        self.no_unicast = frozenset()
+
+
+def _pairs(text: str) -> set[tuple[NodeId, NodeId]]:
+    words = (pair.split(">") for pair in text.split(","))
+    return {(int(source), int(target)) for source, target in words}
 
 
 def _parts(text: str) -> list[list[NodeId]]:

@@ -312,6 +312,10 @@ NETWORK_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "bridge": Network.bridge,
     "oneway": Network.cut,
     "heal": Network.heal,
+    "nomulticast": Network.stop_multicast,
+    "multicast": Network.restore_multicast,
+    "nounicast": Network.stop_unicast,
+    "unicast": Network.restore_unicast,
     "loss": lambda network, share: network.lose(float(share)),
 }
 

@@ -6,6 +6,9 @@ schedule names each fault with one of these verbs:
     split, heal                   the network is partitioned (split) or repaired (heal)
     oneway                        packets between some nodes pass in one direction only
     bridge                        nodes A and C can both reach B, but not each other
+    nomulticast NODES FOR_GOOD    NODES receive no multicast, until the faults end (0) or even after that (1)
+    nounicast 1>2                 unicast from node 1 to node 2 is lost, while multicast passes
+    multicast, unicast            multicast reaches all nodes again; all unicast paths work again
     stay                          nothing else happens for a while, and cut links stay cut
     crash, leave                  the daemon crashes, or shuts down cleanly; the disk keeps its data (see `host.py`)
     will                          like crash, but the others get a crash notice, which may be late or outdated
@@ -139,6 +142,8 @@ class Faults:
     # The fault set `files`, used alone, also runs the lock scenarios for every fourth seed.
     locks: bool = False
     """Whether to run only the scenarios that test how cluster-wide locks are renewed and expire under faults."""
+    paths: bool = False
+    """Whether multicast stops, and single unicast paths fail. Without other faults, this is a long run on udp."""
     history: bool = False
     """Whether the simulated nodes record and exchange their logs of cluster events."""
     lies: bool = False
@@ -254,6 +259,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "announced": replace(_LONG, announcements=3),
     "overlap": replace(_LONG, firewalls=2, restarts=4, announcements=3),
     "everything": _EVERYTHING,
+    "paths": Faults(paths=True),
     "on-udp": Faults(long_run=True, transport="udp"),
     "on-udpu": Faults(long_run=True, transport="udpu"),
     "on-knet": Faults(long_run=True, transport="knet"),
@@ -293,9 +299,9 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if union.locks and union != PRESETS["locks"]:
         # It checks the timing of lock renewal and failover, which other faults would upset.
         return "'locks' must be the only fault set in a simulation"
-    if union.witness and not chosen.keys() <= {"witness", "files", "sealed"}:
+    if union.witness and not chosen.keys() <= {"witness", "files", "sealed", "paths"}:
         # It generates its own cluster and faults.
-        return "the only fault sets allowed together with 'witness' are 'files' and 'sealed'"
+        return "the only fault sets allowed together with 'witness' are 'files', 'sealed' and 'paths'"
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:

@@ -1,10 +1,13 @@
 """Generates a simulation's schedule (its timed faults and client workload) from a random seed."""
 
+from dataclasses import replace
+
 from totemd.sim.schedules.disturbances import disturbed
 from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.sim.schedules.generator import Generator
 from totemd.sim.schedules.lock_runs import LockRun
 from totemd.sim.schedules.long_runs import LongRunGenerator
+from totemd.sim.schedules.path_faults import with_path_faults
 from totemd.sim.schedules.schedule import Schedule
 from totemd.sim.schedules.service_runs import ServiceRun, service_run
 from totemd.sim.schedules.witness_file_runs import WitnessFileRun
@@ -13,6 +16,9 @@ from totemd.sim.schedules.witness_runs import WitnessRun
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
+    if faults.paths:
+        others = PRESETS["on-udp"] if faults == PRESETS["paths"] else replace(faults, paths=False)
+        return with_path_faults(generate(seed, nodes, others))
     if faults.witness:
         return (WitnessFileRun if faults.files else WitnessRun)(seed, faults).schedule()
     if faults.long_run:

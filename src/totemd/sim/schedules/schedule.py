@@ -232,6 +232,10 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "oneway": (False, 1),
     "bridge": (False, 1),
     "heal": (False, 0),
+    "nomulticast": (False, 2),
+    "multicast": (False, 0),
+    "nounicast": (False, 1),
+    "unicast": (False, 0),
     "stay": (False, 1),
     "watch": (False, 1),
     "off": (True, 1),
@@ -381,10 +385,10 @@ class _Reader:
             for part in word.split("|"):
                 for nodeid in filter(None, part.split(",")):
                     self.whole(nodeid)
-        elif verb == "list":
+        elif verb in ("list", "nomulticast"):
             for nodeid in word.split(","):
                 self.whole(nodeid)
-        elif verb == "oneway" or ">" in word:
+        elif verb in ("oneway", "nounicast") or ">" in word:
             for pair in word.split(","):
                 source, _, target = pair.partition(">")
                 self.whole(source)
@@ -412,6 +416,8 @@ class _Reader:
                 raise self.error(f"invalid node id in 'at {action}': there are only {nodes} nodes")
             if action.verb.startswith(("witness_", "survivor")) and "witness" not in dict(self.sections["quorum"]):
                 raise self.error(f"the line 'at {action}' needs a witness: add 'quorum witness 1' to the schedule")
+            if action.verb in ("nomulticast", "nounicast") and links:
+                raise self.error(f"the line 'at {action}' needs multicast, which knet lacks: remove the line 'links'")
             if action.verb in LINK_VERBS and int(float(action.arguments[0])) >= links:
                 raise self.error(f"invalid link number in 'at {action}': there are only {links} links, numbered from 0")
         for stop in self.stops:
