@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from totemd import __version__
 from totemd.cli import daemon as command
-from totemd.cli.host_configuration import resolve
+from totemd.host.configuration import resolve
 from totemd_lab import native
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.places import Machine, Process
@@ -92,7 +92,7 @@ MANAGED = f"cluster_id: {'a1' * 16}\ncrypto_cipher: none"
     ],
 )
 def test_the_failure_timeout_and_its_source(check, monkeypatch, totem, guest, source, text):
-    monkeypatch.setattr("totemd.cli.host_configuration.is_virtual_machine", lambda: guest)
+    monkeypatch.setattr("totemd.host.configuration.is_virtual_machine", lambda: guest)
     file = small_text("127.0.0.1", "127.0.0.2", "127.0.0.3", totem=totem)
     out = check(file, "--node", "n1").out
     assert f"failure timeout: {text}" in out

@@ -8,12 +8,12 @@ import pytest
 
 from totemd.cli import ctl
 from totemd.cli.daemon import main
-from totemd.cli.host_configuration import read_configuration
 from totemd.config.model import Configuration
 from totemd.daemon.managed.configuration_files import committed_change
 from totemd.daemon.managed.invitations import Invitations
 from totemd.daemon.managed.join_server import ProposeJoinChange
 from totemd.daemon.managed.tasks import Managed
+from totemd.host.configuration import read_configuration
 from totemd.managed.change import Change
 from totemd.managed.editing.nodelist import ListedNode, new_cluster
 from totemd.managed.identity import Identity, new_identity

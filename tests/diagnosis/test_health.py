@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
-from totemd.cli import service_units
+from totemd.admin import service_units
 from totemd.cli.monitoring import health_state
 from totemd.cli.render import jsonable
 from totemd.client.records import (

@@ -7,10 +7,11 @@ from argparse import Namespace
 from collections.abc import Iterable
 from typing import Final
 
+from totemd.admin.errors import CommandError as CommandError
+from totemd.admin.errors import NoQuorumError as NoQuorumError
 from totemd.cli import render
 from totemd.client import blocking
 from totemd.client.blocking import BlockingClient
-from totemd.client.errors import TotemdClientError
 from totemd.client.records import ForcedVotes, Member, Node, Status
 
 QUORATE: Final = 0
@@ -18,18 +19,6 @@ NOT_QUORATE: Final = 2
 
 REMIND_S: Final = 60.0
 """The interval at which a waiting command repeats its status message."""
-
-
-class CommandError(TotemdClientError):
-    """Raised when a `totemctl` command fails. The message is shown to the user."""
-
-    exit_status = 1
-
-
-class NoQuorumError(CommandError):
-    """Raised when a `totemctl` command fails because the node has no quorum."""
-
-    exit_status = NOT_QUORATE
 
 
 def connect(arguments: Namespace) -> BlockingClient:

@@ -7,6 +7,7 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from totemd.admin.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
 from totemd.cli import render
 from totemd.cli.command import (
     NOT_QUORATE,
@@ -27,7 +28,6 @@ from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
 from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
 from totemd.cli.monitoring.history import with_names
-from totemd.cli.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
 from totemd.client import blocking
 from totemd.client.errors import Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Status, Synchronized

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from totemd.cli.command_line import Help, Version, flush_or_discard_output, os_error_text, prepare_streams, print_error
 from totemd.cli.deferred import defer
-from totemd.cli.host_configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
 from totemd.config import Configuration
 from totemd.config.document import Document
 from totemd.config.nodes import address_advice
 from totemd.errors import AddressAway, ConfigError, MachineError, OperatorError
+from totemd.host.configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
 from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
+from totemd.host.state import DEFAULT_STATE_DIR as DEFAULT_STATE_DIR
 
 if TYPE_CHECKING:
     import trio
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from totemd.daemon.managed.tasks import Managed
     from totemd.managed.change import Change
 
-DEFAULT_STATE_DIR: Final = "/var/lib/totemd"
 DEFAULT_RUN_DIR: Final = "/run/totemd"
 
 EXIT_OK: Final = 0
@@ -125,7 +125,7 @@ def _run(options: argparse.Namespace) -> int:
             print_error(str(error), status, as_json=True)
             return status
         print(f"totemd: {error}", file=sys.stderr)
-        from totemd.cli.cluster.files import describes_no_cluster
+        from totemd.admin.node_files import describes_no_cluster
 
         if describes_no_cluster(Path(options.config)):
             text = f"totemd: {options.config} is the sample file from a package and describes no cluster. {FIRST_STEPS}"

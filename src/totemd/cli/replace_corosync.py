@@ -9,11 +9,7 @@ from contextlib import contextmanager, suppress
 from importlib.resources import files
 from typing import Any, Final
 
-from totemd.cli.command import CommandError, print_result, progress
-from totemd.cli.corosync_stack import Resources, Votes, check_no_locks, resources, votes
-from totemd.cli.daemon import check_key
-from totemd.cli.host_configuration import DEFAULT_FILE, read_configuration
-from totemd.cli.service_units import (
+from totemd.admin.service_units import (
     OWN_UNIT,
     REPLACING_FILE,
     REPLACING_UNIT,
@@ -25,8 +21,12 @@ from totemd.cli.service_units import (
     replaces_corosync,
     systemctl,
 )
+from totemd.cli.command import CommandError, print_result, progress
+from totemd.cli.corosync_stack import Resources, Votes, check_no_locks, resources, votes
+from totemd.cli.daemon import check_key
 from totemd.daemon.managed.node_files import PUBLIC, write_file
 from totemd.errors import MachineError, OperatorError
+from totemd.host.configuration import DEFAULT_FILE, read_configuration
 
 _STOPPED_STATES: Final = ("inactive", "failed")
 

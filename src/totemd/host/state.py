@@ -10,10 +10,13 @@ import os
 import struct
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from totemd.errors import MachineError
 from totemd.ids import NodeId
 from totemd.limits import STATE_FILE_BYTES_MAX
+
+DEFAULT_STATE_DIR: Final = "/var/lib/totemd"
 
 _RING_SEQ = struct.Struct("=Q")
 

@@ -7,11 +7,11 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
+from totemd.admin.service_units import has_systemd, is_installed, systemctl
 from totemd.cli.cluster.join import RETRY_S, JoinFailed, connect_to_member, rejection
 from totemd.cli.command import CommandError, print_result, progress
 from totemd.cli.interrupted import report_interrupt
 from totemd.cli.secret_words import read_secret
-from totemd.cli.service_units import has_systemd, is_installed, systemctl
 from totemd.errors import BadPacket, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.tls_frames import receive_frame

@@ -8,11 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fake_daemon import SILENCE, FakeDaemon
-from totemd.cli.cluster import replica_setup
+from totemd.admin import replica_setup
+from totemd.admin.service_units import FILES_UNIT, OWN_UNIT, REPLACING_UNIT
 from totemd.cli.command_line import DEFAULT_FILE
 from totemd.cli.ctl import main
 from totemd.cli.doctor import files as doctor
-from totemd.cli.service_units import FILES_UNIT, OWN_UNIT, REPLACING_UNIT
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.diagnosis.doctor.report import OK, PROBLEM
 

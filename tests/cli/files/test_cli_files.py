@@ -13,10 +13,11 @@ import pytest
 
 from fake_daemon import FakeDaemon
 from lonely_files import LonelyFiles
+from totemd.admin.files import uploading
+from totemd.admin.files.sources import open_source
 from totemd.cli.command import CommandError
 from totemd.cli.ctl import main
-from totemd.cli.files import restoring, uploading
-from totemd.cli.files.sources import open_source
+from totemd.cli.files import restoring
 from totemd.cli.files.times import format_time, parse_time
 from totemd.client import Files, open_files
 from totemd.client.errors import Refused

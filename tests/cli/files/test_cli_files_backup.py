@@ -14,9 +14,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from lonely_files import LonelyFiles
+from totemd.admin import progress
+from totemd.admin.files import staging, tree_upload, uploading
+from totemd.admin.files.sources import read_directory
 from totemd.cli.ctl import main
-from totemd.cli.files import progress, staging, tree_upload, uploading
-from totemd.cli.files.sources import read_directory
 from totemd.client import Files, open_files
 from totemd.files.core.entry import DEPTH_MAX, PATH_BYTES_MAX
 from totemd.files.core.messages import FEATURES

@@ -14,15 +14,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.cli.cluster import replica_setup
+from totemd.admin import replica_setup
+from totemd.admin.service_units import daemon_unit
 from totemd.cli.cluster.adoption_files import AdoptionFiles
 from totemd.cli.cluster.adoption_group import AdoptionFollower, AdoptionLeader
 from totemd.cli.cluster.adoption_node import AdoptedHost, check_pacemaker
 from totemd.cli.command import CommandError, NoQuorumError, ask_yes_no, connect, print_result, progress
 from totemd.cli.command_line import EXIT_INTERRUPTED, print_error
-from totemd.cli.host_configuration import read_configuration
 from totemd.cli.secret_words import read_secret
-from totemd.cli.service_units import daemon_unit
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Status
@@ -30,6 +29,7 @@ from totemd.config.document import Document
 from totemd.config.parser import parse, value_of
 from totemd.daemon.managed.configuration_files import committed_change
 from totemd.errors import ConfigError, printable
+from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
 from totemd.managed.adoption import GROUP, parse_code
 from totemd.services.changes.majorities import can_go_back

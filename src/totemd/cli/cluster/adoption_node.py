@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import Final
 
 from totemd import __version__
+from totemd.admin.service_units import REPLACING_UNIT, daemon_unit, has_unit
 from totemd.cli.cluster.adoption_files import AdoptionFiles
 from totemd.cli.cluster.files import NodeFiles, default_node_name
 from totemd.cli.command import CommandError
 from totemd.cli.corosync_stack import check_no_locks, resources
-from totemd.cli.host_configuration import read_configuration, read_text
-from totemd.cli.service_units import REPLACING_UNIT, daemon_unit, has_unit
 from totemd.client.blocking import BlockingClient
 from totemd.client.records import Status
 from totemd.config.model import QuorumSettings, TieBreaker
 from totemd.errors import printable
+from totemd.host.configuration import read_configuration, read_text
 from totemd.ids import NodeId
 from totemd.managed.adoption import Offer, Registration, keys_in
 from totemd.managed.identity import new_identity

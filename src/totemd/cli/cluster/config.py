@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 from totemd.cli.command import CommandError, connect, print_json
-from totemd.cli.host_configuration import read_configuration
 from totemd.cli.table import Table
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
@@ -19,6 +18,7 @@ from totemd.config.encoding import decode, legible
 from totemd.config.model import ConfigWarning
 from totemd.config.parser import FILE_SIZE_MAX, parse
 from totemd.errors import ConfigError, MachineError, printable, printable_lines
+from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory
 from totemd.managed.text import difference, digest

@@ -5,18 +5,18 @@ import secrets
 import socket
 import time
 from argparse import Namespace
-from ipaddress import ip_address, ip_interface
+from ipaddress import ip_interface
 from itertools import combinations
 from typing import Final
 
-from totemd.cli.cluster import replica_setup
+from totemd.admin import replica_setup
+from totemd.admin.addresses import own_addresses
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
 from totemd.cli.cluster.unattended.existing_node import report_existing_node
-from totemd.cli.command import CommandError, print_result
-from totemd.config.addresses import is_loopback, multicast_address, needs_zone, numeric
+from totemd.cli.command import print_result
+from totemd.config.addresses import multicast_address
 from totemd.config.knet import DEFAULT_PORT
 from totemd.host.core_files import disable_core_dumps
-from totemd.limits import LINKS_MAX
 from totemd.managed.editing.nodelist import ListedNode, check_cluster_name, new_cluster
 from totemd.managed.identity import new_identity
 
@@ -33,7 +33,7 @@ def create(arguments: Namespace) -> int:
     check_cluster_name(arguments.name)
     if not arguments.dry_run:
         files.check_unused("create")
-    addresses = _own_addresses(arguments)
+    addresses = own_addresses(given_addresses(arguments))
     address = addresses[0]
     name = arguments.node_name or default_node_name()
     identity = new_identity(os.urandom)
@@ -90,65 +90,6 @@ def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[s
         "  totemctl cluster invite      prints a ticket for the next node",
     ]
     return "\n".join(lines)
-
-
-def _own_addresses(arguments: Namespace) -> list[str]:
-    """Return this host's address for each link of the new cluster. Raise CommandError if an address is unusable."""
-    given = given_addresses(arguments)
-    if len(given) > LINKS_MAX:
-        raise CommandError(f"{len(given)} addresses given, but a cluster has at most {LINKS_MAX} links")
-    found = [_own_address(address) for address in given] or [_own_address(None)]
-    for address in found:
-        if found.count(address) > 1:
-            raise CommandError(f"{address} is given twice; each link needs its own address")
-        if (":" in address) != (":" in found[0]):
-            raise CommandError(
-                f"{found[0]} and {address} have different IP versions; all links must use the same IP version"
-            )
-    return found
-
-
-def _own_address(given: str | None) -> str:
-    """Return this host's ring address for the new cluster: the address `given` by the user, or else a detected one.
-
-    Raise CommandError if the given address is unusable, or if detection does not find exactly one candidate.
-    """
-    from totemd.host.addresses import machine_addresses
-
-    own = machine_addresses()
-    if given is not None:
-        parsed = numeric(given)
-        if parsed is None:
-            raise CommandError(f'"{given}" is not an IP address')
-        if needs_zone(given):
-            raise CommandError(
-                f"{given} is a link-local address, which new nodes cannot use to join; choose a routable or unique "
-                "local (fd00::/8) address"
-            )
-        if str(parsed) not in own and not parsed.is_loopback:
-            raise CommandError(f"no interface has the address {given}; this host has {', '.join(own)}")
-        return str(parsed)
-    usable = [address for address in own if not is_loopback(address) and not ip_address(address).is_link_local]
-    found = [address for address in _resolved_hostname() if address in usable] or usable
-    if len(found) == 1:
-        return found[0]
-    if not found:
-        raise CommandError(
-            "this host has only a loopback address; assign a network address to an interface, "
-            "or specify an address with --address A"
-        )
-    raise CommandError(
-        f"this host has several addresses: {', '.join(found)}; use --address A to choose the one that other nodes "
-        "should use"
-    )
-
-
-def _resolved_hostname() -> list[str]:
-    try:
-        found = socket.getaddrinfo(socket.gethostname(), None, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
-        return []
-    return list(dict.fromkeys(str(entry[4][0]).partition("%")[0] for entry in found))
 
 
 def _subnet_warnings(addresses: list[str]) -> list[str]:

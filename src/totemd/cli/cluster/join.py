@@ -15,15 +15,15 @@ from contextlib import contextmanager
 from ipaddress import ip_address
 from typing import Final
 
+from totemd.admin import replica_setup
+from totemd.admin.service_units import daemon_unit, has_unit, systemctl
 from totemd.cli.cluster import probing as cluster_probing
-from totemd.cli.cluster import replica_setup
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
 from totemd.cli.cluster.unattended.existing_node import report_existing_node
 from totemd.cli.command import CommandError, NoQuorumError, print_result, progress
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import report_interrupt
 from totemd.cli.secret_words import read_secret
-from totemd.cli.service_units import daemon_unit, has_unit, systemctl
 from totemd.cli.signals import Signals
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError

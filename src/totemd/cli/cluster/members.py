@@ -4,12 +4,12 @@ import time
 from argparse import Namespace
 from typing import TYPE_CHECKING, Any, Final
 
-from totemd.cli.cluster import replica_setup
+from totemd.admin import replica_setup
+from totemd.admin.service_units import has_runner, release_managed_units, stop_runner
 from totemd.cli.command import CommandError, NoQuorumError, connect, counted, print_result, progress
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import report_pending_change
 from totemd.cli.secret_words import read_secret
-from totemd.cli.service_units import has_runner, release_managed_units, stop_runner
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
 from totemd.errors import printable

@@ -9,11 +9,10 @@ from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.service_units import left_without_corosync
 from totemd.cli.command import counted
 from totemd.cli.daemon import protection
 from totemd.cli.failure_timeout import configured, timeout_lines
-from totemd.cli.host_configuration import resolve
-from totemd.cli.service_units import left_without_corosync
 from totemd.client.records import Status
 from totemd.config.addresses import IpVersion, choose, is_loopback, numeric
 from totemd.config.model import Configuration, TransportKind
@@ -31,6 +30,7 @@ from totemd.diagnosis.doctor.host import (
 from totemd.diagnosis.doctor.report import Finding, advice, duration, ok, problem, unknown
 from totemd.errors import TotemdError
 from totemd.host.addresses import IFF_UP, Interface, interface_of
+from totemd.host.configuration import resolve
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
 
 # This is the "group membership interval" of RFC 3376.

@@ -28,7 +28,6 @@ from totemd.cli.doctor.checks import (
 from totemd.cli.doctor.files import check_files
 from totemd.cli.doctor.health import check_health
 from totemd.cli.doctor.links import check_links, each_link, named
-from totemd.cli.host_configuration import read_configuration
 from totemd.cli.monitoring.health_state import observed
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, Status
@@ -42,6 +41,7 @@ from totemd.diagnosis.doctor.network import PORT_DISTANCE, probe
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, advice, duration, ok, problem, summary, unknown
 from totemd.diagnosis.health.model import Measured
 from totemd.errors import MachineError, OperatorError
+from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
 from totemd.record import record
 

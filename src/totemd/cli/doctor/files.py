@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from totemd.cli.cluster.replica_setup import connect_store
+from totemd.admin.replica_setup import connect_store
 from totemd.client._decoding import decode
 from totemd.client.errors import ProtocolError, TotemdClientError
 from totemd.client.files import TOTEMD_FILES

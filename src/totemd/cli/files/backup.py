@@ -18,14 +18,15 @@ from functools import lru_cache
 from pathlib import Path
 from typing import IO, Any, Final
 
+from totemd.admin.files.paths import kind_of
+from totemd.admin.files.sources import open_source
+from totemd.admin.files.staging import is_staged
+from totemd.admin.files.tree_upload import merge, path_of, upload_tree, without_runtime_state
+from totemd.admin.files.uploading import Uploader
 from totemd.cli.command import CommandError, counted, print_result
-from totemd.cli.files.command import connected, kind_of
-from totemd.cli.files.progress import Progress
-from totemd.cli.files.sources import open_source
-from totemd.cli.files.staging import is_staged
-from totemd.cli.files.tree_upload import merge, path_of, report_refused, upload_tree, without_runtime_state
+from totemd.cli.files.command import connected
+from totemd.cli.files.progress import Progress, report_refused
 from totemd.cli.files.trees import replacing, report_unreadable, unreadable_directories
-from totemd.cli.files.uploading import Uploader
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused, Undecided
 from totemd.files.core.entry import DIRECTORY, PRIVATE

@@ -8,10 +8,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from totemd.admin.files.paths import below, kind_of, parent
 from totemd.cli.command import CommandError, print_result
 from totemd.cli.command_line import WrongUsage
-from totemd.cli.files.command import connected, kind_of
-from totemd.cli.files.paths import below, parent
+from totemd.cli.files.command import connected
 from totemd.errors import printable
 from totemd.files.core.entry import FILE
 from totemd.files.core.round import OVERRIDABLE
@@ -57,10 +57,10 @@ def _read_file(source: BinaryIO) -> bytes:
 
 def _put_directory(arguments: Namespace) -> int:
     # Imported here because they load SQLite and tarfile, which the other commands do not need.
-    from totemd.cli.files.progress import Progress
-    from totemd.cli.files.sources import read_directory
-    from totemd.cli.files.tree_upload import merge, report_refused, upload_tree, without_runtime_state
-    from totemd.cli.files.uploading import Uploader
+    from totemd.admin.files.sources import read_directory
+    from totemd.admin.files.tree_upload import merge, upload_tree, without_runtime_state
+    from totemd.admin.files.uploading import Uploader
+    from totemd.cli.files.progress import Progress, report_refused
 
     if arguments.file in (None, "-") or not Path(arguments.file).is_dir():
         raise CommandError("with -r, the FILE argument must name a local directory to upload")

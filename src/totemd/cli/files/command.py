@@ -41,15 +41,3 @@ def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
             raise UndecidedError(error.message) from None
         except Refused as error:
             raise _ERRORS.get(error.code, CommandError)(error.message or error.code) from None
-
-
-def kind_of(files: Files, path: str) -> str:
-    """Return the type of `path` in the replicated file system: "file", "directory", "link" (symbolic), or "" if
-    missing.
-    """
-    try:
-        return files.stat(path).kind
-    except Refused as error:
-        if error.code != "not_found":
-            raise
-        return ""

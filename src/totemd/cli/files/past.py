@@ -15,8 +15,8 @@ from functools import partial
 from operator import itemgetter
 from typing import Final
 
-from totemd.cli.files.paths import below, parent
-from totemd.cli.files.staging import is_staged
+from totemd.admin.files.paths import below, parent
+from totemd.admin.files.staging import is_staged
 from totemd.client import FileEntry, Files
 from totemd.client import files as requests
 from totemd.client.errors import Refused

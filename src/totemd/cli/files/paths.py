@@ -18,25 +18,6 @@ def shared_path(text: str) -> str:
     return text.rstrip("/") or "/"
 
 
-def parent(path: str) -> str:
-    """Return the parent directory of `path`."""
-    return path.rpartition("/")[0] or "/"
-
-
-def ancestors(path: str) -> list[str]:
-    """Return the directories above `path`, nearest first."""
-    found = []
-    while path != "/":
-        path = parent(path)
-        found.append(path)
-    return found
-
-
-def below(directory: str, name: str) -> str:
-    """Return the path of `name` in `directory`."""
-    return f"{directory.rstrip('/')}/{name}"
-
-
 def add_path(parser: ArgumentParser, help_: str = "absolute path within the shared file system") -> None:
     """Add the positional argument PATH, an absolute path in the shared files, to `parser`."""
     parser.add_argument("path", metavar="PATH", type=shared_path, help=help_)

@@ -1,36 +1,28 @@
-"""Progress output for `totemctl files` commands that process many files."""
+"""Progress output for `totemctl` commands that process many files."""
 
-import time
+import sys
 from argparse import Namespace
-from collections.abc import Collection, Iterable, Iterator
-from typing import Final, TypeVar
+from functools import partial
 
+from totemd.admin import progress as operations
+from totemd.admin.files.checks import listed
+from totemd.admin.files.tree_upload import path_of
+from totemd.admin.files.uploading import Uploader
 from totemd.cli.command import progress
-
-T = TypeVar("T")
-
-INTERVAL_S: Final = 1.0
+from totemd.errors import printable
 
 
-class Progress:
-    """A printer of progress lines such as "written 10 of 50 entries".
-
-    It prints at most one such line per second, so a fast command prints none.
-    """
+class Progress(operations.Progress):
+    """Prints an operation's progress on standard error, except with --json."""
 
     def __init__(self, arguments: Namespace) -> None:
-        self._arguments = arguments
-        self._printed_at = time.monotonic()
+        super().__init__(partial(progress, arguments))
 
-    def note(self, text: str) -> None:
-        """Print `text` as a progress line at once, regardless of the limit of one line per second."""
-        progress(self._arguments, text)
-        self._printed_at = time.monotonic()
 
-    def count(self, verb: str, entries: Iterable[T], total: int = 0) -> Iterator[T]:
-        """Iterate over `entries`, reporting how many are done. Pass `total` if `entries` has no length."""
-        total = len(entries) if isinstance(entries, Collection) else total
-        for done, entry in enumerate(entries):
-            if time.monotonic() - self._printed_at >= INTERVAL_S:
-                self.note(f"{verb} {done} of {total} entries")
-            yield entry
+def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> list[str]:
+    """Warn about uploaded files and directories whose mode, mtime or owner could not be set. Return their paths."""
+    paths = sorted(path_of(directory, names) for names in uploader.refused)
+    if paths and not arguments.json:
+        reason = printable("; ".join(dict.fromkeys(uploader.refused.values())))
+        print(f"totemctl: cannot set the mode, time or owner of {listed(paths)}: {reason}", file=sys.stderr)
+    return paths

@@ -8,10 +8,10 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, Final
 
+from totemd.admin.files.staging import is_staged
 from totemd.cli.command import CommandError, counted, print_json
 from totemd.cli.files.command import connected
 from totemd.cli.files.paths import MOUNTPOINT
-from totemd.cli.files.staging import is_staged
 from totemd.cli.files.times import format_time
 from totemd.cli.files.trees import local_mode, report_unreadable, write_file, write_tree
 from totemd.cli.render import jsonable

@@ -9,16 +9,16 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from totemd.admin.files.checks import Usage, check_items
+from totemd.admin.files.paths import ancestors, below, kind_of, parent
+from totemd.admin.files.sources import Item, constant
+from totemd.admin.files.tree_upload import path_of, upload_tree
+from totemd.admin.files.uploading import KINDS, TIMEOUT_S, Uploader
 from totemd.cli.command import CommandError, counted, print_result
-from totemd.cli.files.checks import Usage, check_items
-from totemd.cli.files.command import connected, kind_of
+from totemd.cli.files.command import connected
 from totemd.cli.files.past import Past, PastTree, current_content
-from totemd.cli.files.paths import ancestors, below, parent
 from totemd.cli.files.progress import Progress
-from totemd.cli.files.sources import Item, constant
 from totemd.cli.files.times import format_time
-from totemd.cli.files.tree_upload import path_of, upload_tree
-from totemd.cli.files.uploading import KINDS, TIMEOUT_S, Uploader
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from totemd.admin.files.paths import parent
 from totemd.cli.command import CommandError
-from totemd.cli.files.paths import parent
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.errors import printable

@@ -4,7 +4,7 @@ import os
 from argparse import Namespace
 from typing import Final
 
-from totemd.cli.service_units import FILES_UNIT, REPLACING_FILE, is_masked
+from totemd.admin.service_units import FILES_UNIT, REPLACING_FILE, is_masked
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES

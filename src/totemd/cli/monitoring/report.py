@@ -12,12 +12,12 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.service_units import FILES_UNIT, daemon_unit
 from totemd.cli.command import CommandError, connect, print_result, progress
 from totemd.cli.command_line import version_line
 from totemd.cli.monitoring.why import reason
 from totemd.cli.render import jsonable
 from totemd.cli.secret_words import without_secrets
-from totemd.cli.service_units import FILES_UNIT, daemon_unit
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, Refused
 from totemd.client.records import HistoryEvent

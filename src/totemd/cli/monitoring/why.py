@@ -7,20 +7,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.service_units import replaces_corosync
 from totemd.cli.command import connect, names_of, print_json
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key, missing_address
-from totemd.cli.host_configuration import read_configuration
 from totemd.cli.monitoring import health_state
 from totemd.cli.monitoring.health_state import measured
 from totemd.cli.monitoring.history import line, with_names
 from totemd.cli.render import jsonable
-from totemd.cli.service_units import replaces_corosync
 from totemd.client.errors import CannotConnect
 from totemd.client.records import HistoryEvent, decode_history_event
 from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.registry import diagnose, evaluate
 from totemd.errors import BadPacket, MachineError, OperatorError
+from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
 from totemd.ipc.native.events import history_map
 from totemd.limits import STATE_FILE_BYTES_MAX

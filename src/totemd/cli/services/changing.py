@@ -5,7 +5,7 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
-from totemd.cli.cluster.replica_setup import connect_store
+from totemd.admin.replica_setup import connect_store
 from totemd.cli.command import CommandError, Reminder, ask_yes_no, connect, find_node, print_result
 from totemd.cli.command_line import EXIT_OK
 from totemd.cli.render import jsonable

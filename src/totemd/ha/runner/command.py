@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.service_units import RUNNER_UNIT, release_managed_units, stop_runner, systemctl
 from totemd.cli.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
-from totemd.cli.service_units import RUNNER_UNIT, release_managed_units, stop_runner, systemctl
 from totemd.errors import OperatorError
 from totemd.ha.host_files import RESTART_SOCKET
 from totemd.ha.runner.deadman import Deadman, kill_services

@@ -13,7 +13,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final, NoReturn
 
-from totemd.cli.service_units import RUNNER_UNIT
+from totemd.admin.service_units import RUNNER_UNIT
 from totemd.ha.host_files import ServiceFiles, active_services
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.footprint import Killer, load

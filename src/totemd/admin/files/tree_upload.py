@@ -5,21 +5,17 @@ nothing. If the size limits leave no room for a temporary copy, the tree is writ
 Repeating an interrupted upload removes the old temporary directory and starts over.
 """
 
-import sys
-from argparse import Namespace
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
-from totemd.cli.command import CommandError
-from totemd.cli.files import staging
-from totemd.cli.files.checks import Usage, check_items, listed
-from totemd.cli.files.command import kind_of
-from totemd.cli.files.paths import ancestors, below, parent
-from totemd.cli.files.sources import Item
-from totemd.cli.files.uploading import KINDS, PRIVATE_PATH, Group, Step, Uploader, batches
+from totemd.admin.errors import CommandError
+from totemd.admin.files import staging
+from totemd.admin.files.checks import Usage, check_items, listed
+from totemd.admin.files.paths import ancestors, below, kind_of, parent
+from totemd.admin.files.sources import Item
+from totemd.admin.files.uploading import KINDS, PRIVATE_PATH, Group, Step, Uploader, batches
 from totemd.client import FileEntry, Files
 from totemd.client.errors import TotemdClientError
-from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
 from totemd.ha.core.model import is_runtime_state
@@ -33,15 +29,6 @@ def path_of(directory: str, names: Sequence[str]) -> str:
 def without_runtime_state(items: Iterable[Item], directory: str) -> list[Item]:
     """Filter an upload to `directory`: drop the files in which highly available services keep their run-time state."""
     return [item for item in items if not is_runtime_state(path_of(directory, item.names))]
-
-
-def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> list[str]:
-    """Warn about uploaded files and directories whose mode, mtime or owner could not be set. Return their paths."""
-    paths = sorted(path_of(directory, names) for names in uploader.refused)
-    if paths and not arguments.json:
-        reason = printable("; ".join(dict.fromkeys(uploader.refused.values())))
-        print(f"totemctl: cannot set the mode, time or owner of {listed(paths)}: {reason}", file=sys.stderr)
-    return paths
 
 
 def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from totemd.cli.command import CommandError
-from totemd.cli.files.sources import OTHER, Item
+from totemd.admin.errors import CommandError
+from totemd.admin.files.sources import OTHER, Item
 from totemd.client import FileEntry
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, check_length, check_name, is_safe_link, size_of, split

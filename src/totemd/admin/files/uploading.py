@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from totemd.cli.files.progress import Progress
-from totemd.cli.files.sources import Item
+from totemd.admin.files.sources import Item
+from totemd.admin.progress import Progress
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE

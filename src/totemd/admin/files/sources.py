@@ -17,7 +17,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from totemd.cli.command import CommandError
+from totemd.admin.errors import CommandError
 from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
 from totemd.files.core.operations import NUMBER_MAX

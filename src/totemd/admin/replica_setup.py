@@ -5,9 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.cli.command_line import DEFAULT_FILE
-from totemd.cli.files_daemon import STATE
-from totemd.cli.service_units import (
+from totemd.admin.service_units import (
     FILES_UNIT,
     OWN_UNIT,
     daemon_unit,
@@ -22,6 +20,9 @@ from totemd.client import Files, open_files
 from totemd.client.errors import TotemdClientError
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE
+from totemd.host.configuration import DEFAULT_FILE
+
+STATE: Final = "/var/lib/totemd-files"
 
 START: Final = "totemd-files serve"
 """The shell command that starts totemd-files, suggested to the user if no systemd service starts it."""

@@ -1,0 +1,1 @@
+"""Uploads of whole directory trees into the shared files."""
