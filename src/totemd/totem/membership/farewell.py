@@ -31,6 +31,8 @@ class Farewell:
         self._core = core
         self._unacknowledged = others
         self._acknowledged: set[NodeId] = set()
+        self._waiting: set[NodeId] = set()
+        """The peers that know of the leave only from others, and wait for their grants to this node to expire."""
         self._attempts = 0
         self._gone: Callable[[], None] | None = gone
         self._send_or_end()
@@ -45,12 +47,13 @@ class Farewell:
         sender = packet.system_from
         if core.membership.is_credible(packet.ring_seq):
             core.membership.token_ring_seq = max(core.membership.token_ring_seq, packet.ring_seq)
+        self._waiting.discard(sender)
         if packet.is_leave:
             # The sender is leaving too, and may not have passed our leave on.
             self._unacknowledged.discard(sender)
             self._acknowledged.discard(sender)
         elif packet.flags & JOIN_WAITS:
-            # The sender may know of the leave only from others, and still wait for its grant to this node to expire.
+            self._waiting.add(sender)
             return
         elif core.me in packet.failed_list or core.me not in packet.proc_list:
             self._unacknowledged.discard(sender)
@@ -61,11 +64,11 @@ class Farewell:
     def handle_timer(self) -> None:
         """Handle a timeout while waiting for peers to acknowledge this node's leave message.
 
-        Stop waiting if any peer has acknowledged or no attempts remain. Otherwise resend the message.
+        Stop waiting if a peer has acknowledged and none waits, or if no attempts remain. Otherwise resend the message.
         """
-        if self._acknowledged:
+        if self._acknowledged and not self._waiting:
             # The nodes that acknowledged will tell the rest. Another leave would make a corosync node abandon its new
-            # ring.
+            # ring. But their word does not end a grant that was made in a ring that none of them has installed.
             self._end()
         else:
             self._send_or_end()

@@ -452,17 +452,18 @@ def _is_outvoted(core: Core, join: Join) -> bool:
     """Return whether to reject a join message's claim that other nodes have failed.
 
     The claim is rejected if this node still reaches one of the accused nodes, and can form a majority without the
-    sender. The caller then declares the sender failed instead.
+    sender. The caller then declares the sender failed instead. A claim that this node adopts without a majority
+    of its own stays unilateral, or a node that reaches both sides would take it for a majority's verdict.
 
     Call this only for joins flagged JOIN_UNILATERAL, whose claim rests on the sender's own observations.
     """
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)
-    if set(answering).isdisjoint(join.failed_list):
-        return False
-    if core.detector.is_majority([core.me, *answering]):
+    reaches_accused = not set(answering).isdisjoint(join.failed_list)
+    if reaches_accused and core.detector.is_majority([core.me, *answering]):
         return True
-    core.membership.unilateral = True
+    if reaches_accused or not core.detector.is_majority([core.me, join.system_from, *answering]):
+        core.membership.unilateral = True
     return False
 
 
