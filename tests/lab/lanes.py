@@ -45,6 +45,7 @@ DAEMONS: Final = (
     "tests/integration/systemd/test_new_machines.py",
     "tests/integration/systemd/test_migration.py",
     "tests/integration/systemd/test_crmsh.py",
+    "tests/integration/systemd/disasters/",
     "tests/integration/systemd/test_service_graphs.py",
     "tests/integration/systemd/test_service_packages.py",
     "tests/integration/systemd/test_service_runner.py",

@@ -154,14 +154,16 @@ class BootedMachine:
         enabled: Sequence[str],
         *,
         image: Image = WORK_TREE,
+        disk: Path | None = None,
     ) -> None:
         """Boot the host, attached to `bridge`, and wait until systemd responds.
 
         `units` holds extra unit files and drop-ins by name ("guest.service", "totemd.service.d/lab.conf"). Those in
-        `enabled` start in the background. If `corosync_conf` is empty, the host has no corosync.conf.
+        `enabled` start in the background. If `corosync_conf` is empty, the host has no corosync.conf. `disk` is from
+        `copy_disk`, and makes the host a clone.
         """
         self._directory = Path(tempfile.mkdtemp(prefix="totemd-boot-"))
-        self.cgroup = _unified_hierarchy() / f"totemd-lab-{os.getpid()}-{name}"
+        self.cgroup = cgroup_of(name)
         self._popen: subprocess.Popen[bytes] | None = None
         self.pid = 0
         self.image = image
@@ -175,6 +177,8 @@ class BootedMachine:
         # Holds the disk from one boot to the next.
         self._disk = Namespace(mounts=[str(self._directory / "disk")])
         try:
+            if disk is not None:
+                self.restore_disk(disk)
             self._boot(enabled)
         except BaseException:
             self.close()
@@ -208,8 +212,38 @@ class BootedMachine:
         (self.out / "fuse").touch()
         run(self, ["mknod", "-m", "666", "/dev/fuse", "c", "10", "229"])
 
-    def power_on(self, *, with_address: bool = True) -> None:
-        """Boot again after `power_off`, from the same disk. Everything in /run, /dev and /lab is new."""
+    def is_on(self) -> bool:
+        """Return whether the host has power."""
+        return self._popen is not None and self._popen.poll() is None
+
+    def copy_disk(self, archive: Path) -> None:
+        """Save the disk as a power cut would leave it. A running host is frozen meanwhile."""
+        with ExitStack() as thaw:
+            if self.is_on():
+                (self.cgroup / "cgroup.freeze").write_text("1")
+                thaw.callback((self.cgroup / "cgroup.freeze").write_text, "0")
+                if not wait_until(lambda: "frozen 1" in (self.cgroup / "cgroup.events").read_text(), PATIENCE_S, 0.005):
+                    raise LabError("the host does not freeze")
+            self._tar("--create", "--sparse", f"--file={archive}", "upper", "installed")
+
+    def restore_disk(self, archive: Path) -> None:
+        """Replace the disk of a host that is off with one from `copy_disk`."""
+        assert not self.is_on()
+        run(self._disk, ["find", str(self._directory / "disk"), "-mindepth", "1", "-delete"])
+        self._tar("--extract", f"--file={archive}")
+
+    def _tar(self, *words: str) -> None:
+        # The overlay marks replaced directories with extended attributes.
+        options = ["--xattrs", "--xattrs-include=*", "--numeric-owner", f"--directory={self._directory / 'disk'}"]
+        run(self._disk, ["tar", *options, *words])
+
+    def power_on(self, *, with_address: bool = True, address: str = "") -> None:
+        """Boot again after `power_off`, from the same disk. Everything in /run, /dev and /lab is new.
+
+        `address` ("10.78.0.7/24") replaces the host's address from now on.
+        """
+        name, bridge, old_address = self._plugged
+        self._plugged = name, bridge, address or old_address
         self._boot((), with_address=with_address)
 
     def _boot(self, enabled: Sequence[str], *, with_address: bool = True) -> None:
@@ -329,9 +363,20 @@ class MachineRoom:
         machine = BootedMachine(f"n{number}", self.bridge, address, conf, units, enabled, image=self._image)
         return self._opened.enter_context(closing(machine))
 
+    def clone(self, name: str, number: int, units: dict[str, str], disk: Path) -> BootedMachine:
+        """Boot a copy of a disk at the address of machine `number`. The clone keeps the disk's host name."""
+        address = f"{self.SETTINGS.network.format(number)}/24"
+        machine = BootedMachine(name, self.bridge, address, "", units, (), image=self._image, disk=disk)
+        return self._opened.enter_context(closing(machine))
+
     def close(self) -> None:
         """Power off and delete all hosts. Idempotent."""
         self._opened.close()
+
+
+def cgroup_of(name: str) -> Path:
+    """Return the control group that the host `name` has while it is on."""
+    return _unified_hierarchy() / f"totemd-lab-{os.getpid()}-{name}"
 
 
 def _unified_hierarchy() -> Path:

@@ -29,19 +29,19 @@ def read_reports(file: Path, since: float) -> list[list[Any]]:
 
 
 class NamedHosts:
-    """The hosts hake, ling and tope on one switch, each with the further unit files `units`."""
+    """The hosts hake, ling and tope (or `names`) on one switch, each with the further unit files `units`."""
 
-    def __init__(self, room: MachineRoom, units: dict[str, str]) -> None:
+    def __init__(self, room: MachineRoom, units: dict[str, str], names: Sequence[str] = NAMES) -> None:
         self.switch = room.bridge.place
-        units = {"stop-all.target": _SHUTDOWN, **units}
-        self.hosts = {name: room.power_on(number, 0, units, ()) for number, name in enumerate(NAMES, 1)}
-        for name in NAMES:
+        self.units = {"stop-all.target": _SHUTDOWN, **units}
+        self.hosts = {name: room.power_on(number, 0, self.units, ()) for number, name in enumerate(names, 1)}
+        for name in names:
             self.shell(name, f"hostname {name}; echo {name} >/etc/hostname")
 
     def create_cluster(self, nodes: Sequence[str], failure_timeout_s: float) -> None:
         """Create a managed cluster whose nodes start totemd at boot."""
         first, *others = nodes
-        address = MachineRoom.SETTINGS.network.format(NAMES.index(first) + 1)
+        address = MachineRoom.SETTINGS.network.format(list(self.hosts).index(first) + 1)
         self.shell(first, f"totemctl cluster create sea --address {address}")
         silence = f"/^totem {{/a silence: {failure_timeout_s * 1000:.0f}"
         self.shell(first, f"sed -i '{silence}' /etc/corosync/corosync.conf && systemctl enable --now totemd")

@@ -48,13 +48,20 @@ class Sample(NamedTuple):
 class Holders:
     """Records the parts of the booted hosts with these control groups."""
 
-    def __init__(self, stack: ExitStack, cgroups: Sequence[Path]) -> None:
+    def __init__(
+        self,
+        stack: ExitStack,
+        cgroups: Sequence[Path],
+        names: Sequence[str] = NAMES,
+        interval_s: float = probes.INTERVAL_S,
+    ) -> None:
+        self._names = names
         output = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-probes-")), "holders")
-        argv = [sys.executable, "-P", probes.__file__, "holders", *map(str, cgroups)]
+        argv = [sys.executable, "-P", probes.__file__, "holders", str(interval_s), *map(str, cgroups)]
         self._probe = stack.enter_context(closing(Process(Machine(), argv, output)))
         self._file = stack.enter_context(output.open())
         self._partial_line = ""
-        self._samples = [Sample(0, {name: set() for name in NAMES})]
+        self._samples = [Sample(0, {name: set() for name in names})]
 
     def samples(self) -> list[Sample]:
         """Return all samples so far; there is at least one."""
@@ -62,7 +69,7 @@ class Holders:
             raise LabError(f"the probe has ended: {self._probe.output.read_text()[-2000:]}")
         *lines, self._partial_line = (self._partial_line + self._file.read()).split("\n")
         for at, held in map(json.loads, lines):
-            self._samples.append(Sample(at, dict(zip(NAMES, map(set, held), strict=True))))
+            self._samples.append(Sample(at, dict(zip(self._names, map(set, held), strict=True))))
         return self._samples
 
 

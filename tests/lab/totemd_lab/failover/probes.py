@@ -1,4 +1,4 @@
-"""Observe services from outside the cluster every 10 ms: `probes.py request ADDRESS` or `probes.py holders CGROUP...`.
+"""Observe services from outside the cluster: `probes.py request ADDRESS` or `probes.py holders SECONDS CGROUP...`.
 
 Each prints JSON arrays that start with the monotonic time, and runs until it is killed.
 """
@@ -89,7 +89,7 @@ def _parts(cgroup: str) -> frozenset[str]:
     return _parse(*tables).union(_units(f"{cgroup}/system.slice"))
 
 
-def holders(cgroups: list[str]) -> None:
+def holders(interval_s: float, cgroups: list[str]) -> None:
     """Report each host's parts whenever they change. With many parts, slow down to use a tenth of a CPU."""
     os.setpriority(os.PRIO_PROCESS, 0, -20)
     reported = None
@@ -101,11 +101,11 @@ def holders(cgroups: list[str]) -> None:
             # One pass is not atomic: it could see the old owner before a move and the new owner after it.
             reported = [parts & _parts(cgroup) for parts, cgroup in zip(seen, cgroups, strict=True)]
             _report([sorted(parts) for parts in reported])
-        time.sleep(max(INTERVAL_S, 9 * cost_s))
+        time.sleep(max(interval_s, 9 * cost_s))
 
 
 if __name__ == "__main__":
     if sys.argv[1] == "request":
         asyncio.run(request(sys.argv[2]))
     else:
-        holders(sys.argv[2:])
+        holders(float(sys.argv[2]), sys.argv[3:])
