@@ -138,3 +138,15 @@ def test_a_deleted_invalid_or_restored_record_binds_for_the_last_owners_terms(fo
     view.observe(found, version, Terms(), 1.0, 1.0)
     assert not view.may_claim(0.9 + terms.takeover_s)
     assert view.may_claim(1.1 + terms.takeover_s)
+
+
+@pytest.mark.parametrize(("away_s", "token"), [(2.9, 10), (3.0, 500), (86_400.0, 500)])
+def test_an_owner_that_had_to_stop_gets_a_new_token(away_s, token):
+    """OWN-15: the record still names it, as after a recovery that gave up the writes of its successor."""
+    me, versions = Contender("a", 1), [10, 500]
+    view = Ownership(me, lambda record, done: done(versions.pop(0), now))
+    view.observe(None, 0, Terms(), 0.0, 0.0)
+    for now, term in ((0.0, "first"), (away_s, "second")):
+        view.polled(LeaseState(term, True, "", {"a": 1}), now, now)
+        view.hold(OwnerRecord(me, Terms()), now)
+    assert (view.token, view.record.token or view.version) == (token, token)

@@ -360,6 +360,8 @@ class Ownership:
         terms, term = wanted.terms, self._lease.term
         if not self._may_write(now) or not self._confirms(terms, term):
             return
+        # OWN-15: after the deadline, nodes whose writes are now lost may have had an owner with a larger token.
+        token = 0 if self.token and now >= self.stop_at else self.token or wanted.token
         if self.token:
             assert self.record is not None
             same = replace(self.record, previous=wanted.previous, token=wanted.token, tenure=wanted.tenure) == wanted
@@ -371,7 +373,7 @@ class Ownership:
             self._set_deadlines()
         self._submitted = _Promise(terms, term, self._polled_at)
         self._tenure = self._tenure or self._next_tenure()
-        self._submit(replace(wanted, token=self.token or wanted.token, tenure=self._tenure), now)
+        self._submit(replace(wanted, token=token, tenure=self._tenure), now)
 
     def release(self, reason: str, now: float) -> None:
         """Mark the service or leader role as free. Call this only when its last owner is known to have stopped."""
