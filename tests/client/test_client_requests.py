@@ -36,6 +36,7 @@ NO_METHOD = {
     "lease_poll": "only the service runner and leader elections send it",
     "presence_watch": "only the file store sends it",
     "presence_confirm": "only the file store sends it",
+    "replicas_report": "only the file store sends it",
     "witness_report": "only the file store sends it",
     "untrack": "the end of a subscription's `with`",
 }

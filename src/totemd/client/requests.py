@@ -23,6 +23,7 @@ from totemd.client.records import (
 )
 from totemd.ha.core.ownership import LeaseState
 from totemd.ids import NodeId
+from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreReport, StoreView
 
 T = TypeVar("T")
@@ -240,6 +241,11 @@ def witness_report(report: StoreReport) -> Request[StoreView]:
     """
     arguments = {**asdict(report), "state": report.state.value}
     return Request("witness_report", arguments, lambda value: _decoding.decode(StoreView, value))
+
+
+def replicas_report(report: ReplicaSet) -> Request[None]:
+    """Tell totemd which replicas of the shared files count towards the write majority, and which stores work."""
+    return Request("replicas_report", asdict(report), records.nothing)
 
 
 def presence_watch(timeout_s: float) -> Request[None]:

@@ -17,6 +17,7 @@ from typing import Final, Literal
 from totemd.config.model import Configuration, NodeEntry
 from totemd.errors import OperatorError
 from totemd.ids import NodeId
+from totemd.managed.departure import NO_STORES, Stores
 from totemd.managed.editing.nodelist import (
     JOINING_VOTES,
     LEAVING,
@@ -127,11 +128,18 @@ class CompletionPlanner:
         """
         self._retry_delay_s = RETRY_S
 
-    def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:
+    def update(
+        self,
+        configuration: Configuration,
+        members: Collection[NodeId],
+        quorate: bool,
+        now: float,
+        stores: Stores = NO_STORES,
+    ) -> None:
         """Work out which edits of corosync.conf are still needed to finish adding or removing nodes.
 
-        Call this when the file, the membership or quorum has changed. `members` must come from a ring whose services
-        have finished synchronizing.
+        Call this when the file, the membership, quorum or `stores` has changed. `members` must come from a ring whose
+        services have finished synchronizing.
         """
         view = (configuration.config_version, frozenset(members), quorate)
         if view != self._last_view:
@@ -151,7 +159,7 @@ class CompletionPlanner:
         absent = joining_or_leaving.keys() - set(members)
         self._absent_since = {nodeid: self._absent_since.get(nodeid, now) for nodeid in absent}
         for node in joining_or_leaving.values():
-            self._plan(configuration, node)
+            self._plan(configuration, node, stores)
         self._due.sort(key=lambda due: (due[0], due[1].nodeid))
 
     def next_deadline(self) -> float:
@@ -171,11 +179,12 @@ class CompletionPlanner:
         self._retry_delay_s = min(2 * self._retry_delay_s, RETRY_MAX_S)
         return self._due[0][1]
 
-    def _plan(self, configuration: Configuration, node: NodeEntry) -> None:
+    def _plan(self, configuration: Configuration, node: NodeEntry, stores: Stores) -> None:
         nodeid, name = node.nodeid, node.name or node.address
         absent_since = self._absent_since.get(nodeid)
         if is_leaving(configuration, node):
-            if absent_since is not None:
+            # A node that stopped before its replica was dropped must be able to return and repeat its departure.
+            if absent_since is not None and not stores.are_waiting_for(nodeid):
                 self._due.append((-inf, Completion("leave", nodeid, name)))
         elif absent_since is not None:
             # A node with votes has already been a member. It stays listed and gets the rest when it returns.

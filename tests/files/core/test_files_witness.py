@@ -13,6 +13,7 @@ from replica_group import Group
 from mutations import Mutation, planted
 from totemd.errors import BadPacket
 from totemd.files.core import replica as replica_module
+from totemd.files.core import replica_set
 from totemd.files.core import round as round_module
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import FEATURE_WITNESS, FEATURES, Hello, WitnessView, decode_message, encode_message
@@ -273,8 +274,8 @@ given_back = test_the_vote_is_not_used_once_the_daemon_may_release_it
             partial(test_a_replica_that_missed_writes_needs_a_takeover, 1, 2),
         ),
         (
-            replica_module.Replica,
-            "_update_replica_set",
+            replica_set,
+            "next_change",
             "(WITNESSED_REPLICAS if",
             "(3 if",
             test_the_number_of_replicas_changes_only_without_the_witness,

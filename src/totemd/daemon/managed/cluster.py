@@ -14,10 +14,13 @@ from typing import Final
 import trio
 
 from totemd.config.model import Configuration, NodeEntry, TransportKind
+from totemd.daemon.managed.departures import KILL_TIMEOUT_S as KILL_TIMEOUT_S
+from totemd.daemon.managed.departures import Departures
 from totemd.daemon.managed.invitations import Invitations
 from totemd.daemon.managed.link_trials import LinkTester
 from totemd.daemon.managed.node_settings import NodeEditor
 from totemd.daemon.managed.proposals import Proposer, explained
+from totemd.daemon.managed.replicas import KnownReplicas
 from totemd.daemon.managed.slow_requests import answer
 from totemd.daemon.witness.enrolment import WitnessEnroller
 from totemd.errors import Code, OperatorError, ServiceError
@@ -26,8 +29,9 @@ from totemd.ipc.native.cluster_requests import Done
 from totemd.ipc.native.ports import NodeChange
 from totemd.managed.change import Change, Kind
 from totemd.managed.completion import AlreadyCompleted, Completion, CompletionPlanner
+from totemd.managed.departure import witness_obstacle
 from totemd.managed.editing.links import NewLink, check_removable, link_numbers, plan_link, without_link
-from totemd.managed.editing.nodelist import check_node_name, mark_leaving, set_votes
+from totemd.managed.editing.nodelist import check_node_name
 from totemd.managed.editing.witness import drop_witness
 from totemd.managed.join.issued_tickets import IssuedTicket, Tickets
 from totemd.managed.join.joiner import SponsorAction
@@ -45,7 +49,7 @@ from totemd.managed.join.replacement import ReplacedHost, full_votes, plan_repla
 from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.join.ticket import Ticket
 from totemd.managed.link_trial import Trial
-from totemd.managed.removal import Removal, find_listed, plan_leaving, plan_removal, removal_advice
+from totemd.managed.removal import find_listed
 from totemd.node import Node
 from totemd.node.effects import SendNow
 from totemd.node.links.admission import KNOWS_LINKS, PROVES_ANSWERS, REPLACES_NODES
@@ -53,9 +57,7 @@ from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.link_trials import IDENT_SIZE
 from totemd.services.quorum import MODEL_MEMBERSHIP
-
-KILL_TIMEOUT_S: Final = 15.0
-"""How long a forced removal waits for the killed node to drop out of the ring and the nodelist."""
+from totemd.wire.replicas import ReplicaSet
 
 LEAVE_PAUSE_S: Final = 0.2
 """How long the daemon delays its exit after `totemctl cluster leave`, so that the command gets its reply."""
@@ -110,8 +112,26 @@ class ClusterFront:
             node.sealing.on_unencrypted = self._handle_join_probe
         assert node.trials is not None, "managed"
         self._trier = LinkTester(node, node.trials, cluster_id, self._secrets, pump)
+        self._replicas = KnownReplicas(node, state_dir, cluster_id)
         self._editor = NodeEditor(
-            node, changes, proposer, self._trier, state_dir, name_of=self._name_of, check_accepted=self._check_accepted
+            node,
+            changes,
+            proposer,
+            self._trier,
+            self._replicas,
+            state_dir,
+            name_of=self._name_of,
+            check_accepted=self._check_accepted,
+        )
+        self._departures = Departures(
+            node,
+            changes,
+            proposer,
+            self._replicas,
+            pump,
+            name_of=self._name_of,
+            check_quorum=self._check_quorum,
+            check_accepted=self._check_accepted,
         )
         node.quorum.track_start(self, MODEL_MEMBERSHIP, current=False, changes=True)
 
@@ -125,6 +145,7 @@ class ClusterFront:
             self._trier.serve(nursery)
             nursery.start_soon(self._editor.commit_provisional, lambda: self._changed)
         nursery.start_soon(self._invitations.run)
+        nursery.start_soon(self._replicas.keep_saved)
         await self._run_follow_up_changes()
 
     def push(self, event: object) -> None:
@@ -180,6 +201,8 @@ class ClusterFront:
             witness = self.configuration.quorum.witness
             if witness is None:
                 raise OperatorError("this cluster has no witness")
+            if reason := await self._replicas.wait(witness_obstacle):
+                raise OperatorError(f"the witness cannot be removed yet: {reason}. Then repeat this command")
             what = f"the witness at {witness.address} is removed"
             outcome = await self._proposer.propose("edit", lambda base: drop_witness(base.text), who=who, what=what)
             self._check_accepted(outcome)
@@ -199,30 +222,19 @@ class ClusterFront:
         self._answer(revoke, done)
 
     def remove(self, node: str, force: bool, who: str, done: Done) -> None:
-        async def remove() -> dict[str, object]:
-            await self._check_quorum()
-            plan = plan_removal(self.configuration, self._members(), self._node.nodeid, node, force=force)
-            await self._lower_votes("remove", plan, who)
-            if plan.is_member:
-                return await self._remove_running_member(plan, who)
-            return await self._remove_from_nodelist("remove", plan, who, f"node {plan.nodeid} ({plan.name}) is removed")
-
-        self._answer(remove, done)
+        self._answer(partial(self._departures.remove, node, force, who), done)
 
     def leave(self, who: str, done: Done) -> None:
         async def leave() -> dict[str, object]:
-            await self._check_quorum()
-            plan = plan_leaving(self.configuration)
-            await self._lower_votes("leave", plan, who)
-            what = f"node {plan.nodeid} ({plan.name}) leaves"
-            outcome = await self._proposer.propose(
-                "leave", lambda base: mark_leaving(base.text, plan.nodeid), who=who, what=what
-            )
-            self._check_accepted(outcome)
+            reply = await self._departures.leave(who)
             self._nursery.start_soon(self._leave_ring)
-            return self._removal_reply(plan, outcome)
+            return reply
 
         self._answer(leave, done)
+
+    def replicas_reported(self, report: ReplicaSet, pid: int) -> None:
+        self._replicas.reported(report, pid)
+        self.notice()
 
     def set_node(self, change: NodeChange, who: str, done: Done) -> None:
         async def set_node() -> dict[str, object]:
@@ -311,72 +323,6 @@ class ClusterFront:
 
     def _answer(self, work: Callable[[], Awaitable[dict[str, object]]], done: Done) -> None:
         self._nursery.start_soon(answer, self._node, self._pump, work, done)
-
-    def _removal_reply(self, plan: Removal, outcome: Outcome) -> dict[str, object]:
-        sealed = self.configuration.seal is not None
-        unable = [
-            f"{self._name_of(nodeid)} cannot store this version of the configuration "
-            f"and cannot vote on changes until it does: {reason}"
-            for nodeid, reason in sorted(outcome.reasons.items())
-        ]
-        advice = ". ".join(filter(None, (*unable, removal_advice(self.configuration, plan.nodeid))))
-        found = {"nodeid": plan.nodeid, "name": plan.name, "version": outcome.version, "sealed": sealed}
-        return {**found, "advice": advice}
-
-    async def _remove_from_nodelist(self, kind: Kind, plan: Removal, who: str, what: str) -> dict[str, object]:
-        def compose(base: Change) -> str:
-            return plan.edit(base.text, base.version + 1)
-
-        outcome = await self._proposer.propose(kind, compose, who=who, what=what, new_key_without=plan.nodeid)
-        self._check_accepted(outcome)
-        return self._removal_reply(plan, outcome)
-
-    async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
-        """Prepare to remove the node named in `plan`, by lowering its quorum_votes step by step until one is left.
-
-        Each step is a separate change of corosync.conf that takes away one vote, so that the majorities before and
-        after the step always overlap.
-        """
-        while (node := self.configuration.node(plan.nodeid)) is not None and node.quorum_votes > 1:
-            votes = node.quorum_votes - 1
-            what = f"node {plan.nodeid} ({plan.name}) has {votes} vote{'' if votes == 1 else 's'} left"
-            compose = partial(_with_votes, plan.nodeid, votes)
-            outcome = await self._proposer.propose(kind, compose, who=who, what=what)
-            self._check_accepted(outcome)
-
-    async def _remove_running_member(self, plan: Removal, who: str) -> dict[str, object]:
-        """Remove a running node from the cluster, which stops its daemon.
-
-        Its votes are taken away first, so that the others keep quorum when it stops.
-        """
-        label = f"node {plan.nodeid} ({plan.name})"
-        outcome = await self._proposer.propose(
-            "remove", lambda base: mark_leaving(base.text, plan.nodeid), who=who, what=f"{label} is to be removed"
-        )
-        self._check_accepted(outcome)
-        try:
-            return await self._remove_from_nodelist("remove", plan, who, f"{label} is removed")
-        except (OperatorError, ServiceError) as error:
-            self._log(
-                "warning",
-                f"could not remove {label} from the cluster while it was running: {error}; "
-                "stopping its daemon now, after which the removal will continue",
-            )
-        self._node.set_time(trio.current_time())
-        self._node.cfg.kill_node(plan.nodeid, "the node is being removed from the cluster")
-        self._pump()
-        # The acting member completes the removal as soon as the node is gone.
-        with trio.move_on_after(KILL_TIMEOUT_S):
-            while self.configuration.node(plan.nodeid) is not None:
-                changed = self._changed
-                with trio.move_on_after(1.0):
-                    await changed.wait()
-        if self.configuration.node(plan.nodeid) is not None:
-            raise OperatorError(
-                f"{plan.name} did not stop when asked, and is still a member with no votes; "
-                "power off its host to complete the removal"
-            )
-        return self._removal_reply(plan, Outcome(True, self._changes.current().version))
 
     # The view for joins
 
@@ -526,7 +472,7 @@ class ClusterFront:
         while True:
             changed = self._changed
             now = trio.current_time()
-            self._completing.update(self.configuration, self._members(), self.quorate, now)
+            self._completing.update(self.configuration, self._members(), self.quorate, now, self._replicas.stores())
             due = self._completing.decide(now)
             if due is not None:
                 await self._propose_follow_up(due)
@@ -626,7 +572,3 @@ def _describe_ticket(ticket: IssuedTicket, now: int) -> dict[str, object]:
         "uses_left": ticket.max_uses - len(ticket.users),
         "uses": uses,
     }
-
-
-def _with_votes(nodeid: NodeId, votes: int, base: Change) -> str:
-    return set_votes(base.text, nodeid, votes)

@@ -18,11 +18,13 @@ from totemd.config.model import NodeEntry
 from totemd.daemon.managed.link_trials import LinkTester
 from totemd.daemon.managed.proposals import Compose, Proposer
 from totemd.daemon.managed.provisional_files import delete_provisional, load_provisional
+from totemd.daemon.managed.replicas import KnownReplicas
 from totemd.errors import MachineError, OperatorError, ServiceError
 from totemd.ids import NodeId
 from totemd.ipc.native.ports import NodeChange
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, Change
 from totemd.managed.completion import AlreadyCompleted
+from totemd.managed.departure import disagreement, vote_obstacle
 from totemd.managed.editing.links import check_link_exists
 from totemd.managed.editing.node_settings import (
     check_name,
@@ -62,6 +64,7 @@ class NodeEditor:
         changes: ReplicatedConfiguration,
         proposer: Proposer,
         tester: LinkTester,
+        replicas: KnownReplicas,
         state_dir: Path,
         *,
         name_of: Callable[[NodeId], str],
@@ -71,6 +74,7 @@ class NodeEditor:
         self._changes = changes
         self._proposer = proposer
         self._tester = tester
+        self._replicas = replicas
         self._state_dir = state_dir
         self._name_of = name_of
         self._check_accepted = check_accepted
@@ -85,6 +89,8 @@ class NodeEditor:
         votes = self._entry(nodeid).quorum_votes
         if wanted.votes is not None and wanted.votes != votes:
             self._check_vote_change(nodeid, wanted.votes)
+            if not wanted.votes:
+                await self._check_replica_can_go(nodeid)
         settings = self._new_settings(nodeid, wanted)
         address = settings.get(f"ring{wanted.link}_addr")
         problems = [] if address is None else await self._test_address(nodeid, wanted.link, address)
@@ -108,6 +114,11 @@ class NodeEditor:
             await self._drop_provisional(nodeid, wanted.link)
         if wanted.votes is not None:
             await self._change_votes(nodeid, wanted.votes, who)
+            if reason := await self._replicas.wait(partial(disagreement, nodeid=nodeid)):
+                raise OperatorError(
+                    f"the votes of {self._name_of(nodeid)} are set, but its replica has not followed yet: {reason}. "
+                    "Then repeat this command"
+                )
         node = self._entry(nodeid)
         return {
             "nodeid": nodeid,
@@ -206,6 +217,15 @@ class NodeEditor:
             votes = await trio.to_thread.run_sync(next_votes, rights, nodeid, target)
             what = f"node {nodeid} ({self._name_of(nodeid)}) has quorum_votes {votes}"
             await self._commit(partial(compose, votes, rights), who, what)
+
+    async def _check_replica_can_go(self, nodeid: NodeId) -> None:
+        """Raise OperatorError if the node's replica would have to keep counting after the node has lost its votes."""
+        if nodeid in self._replicas.stores().running and (
+            reason := await self._replicas.wait(partial(vote_obstacle, nodeid=nodeid))
+        ):
+            raise OperatorError(
+                f"{self._name_of(nodeid)} cannot give up its votes yet: {reason}. Then repeat this command"
+            )
 
     def _check_vote_change(self, nodeid: NodeId, target: int) -> VotingRights:
         """Raise OperatorError if it is unsafe to give node `nodeid` a total of `target` votes.

@@ -28,7 +28,16 @@ FEATURE_COMMITS: Final = 8
 """Feature bit: the sender understands `CommitPoint`, and answers a `Poll`."""
 FEATURE_LEASED_FILES: Final = 16
 """Feature bit: the sender applies leased files and the steps that check a condition."""
-FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS | FEATURE_WITNESS | FEATURE_COMMITS | FEATURE_LEASED_FILES
+FEATURE_FOLLOWS_VOTES: Final = 64
+"""Feature bit: the sender drops the replicas of nodes without a vote, and announces when its own node has none."""
+FEATURES: Final = (
+    FEATURE_MARKS
+    | FEATURE_PRIVATE_RIGHTS
+    | FEATURE_WITNESS
+    | FEATURE_COMMITS
+    | FEATURE_LEASED_FILES
+    | FEATURE_FOLLOWS_VOTES
+)
 
 ROUND_BYTES: Final = 8
 INCARNATION_BYTES: Final = 8
@@ -113,6 +122,8 @@ class Hello:
     witness: WitnessView = NO_WITNESS
     requires: int = 0
     """The features that a store needs to hold the sender's state."""
+    abstains: bool = False
+    """Whether the sender's node has no vote, so that its replica must not be added in this round."""
 
 
 @record
@@ -359,6 +370,8 @@ def encode_message(message: Message) -> bytes:
         extension = {"features": named.pop("features"), "marks": dict(named.pop("marks"))}
         if requires := named.pop("requires"):
             extension["requires"] = requires
+        if named.pop("abstains"):
+            extension["abstains"] = True
         witness = named.pop("witness")
         if witness.ident:
             extension["witness"] = [witness.ident, witness.covers, witness.floor, witness.has_vote]
@@ -433,6 +446,7 @@ def decode_message(data: bytes) -> Message:
                 *_hello_extension(replica_ids),
                 _hello_witness(replica_ids),
                 _hello_requires(replica_ids),
+                _hello_abstains(replica_ids),
             )
         case [1, bytes(round_), int(protocol), *_] if protocol > PROTOCOL:
             return Hello(_check_round_id(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
@@ -525,6 +539,11 @@ def _hello_requires(replica_ids: list[object]) -> int:
     if type(requires) is not int or not _are_numbers(requires):
         raise BadPacket("files message", text="a replica's state report (Hello) has a malformed field 'requires'")
     return requires
+
+
+def _hello_abstains(replica_ids: list[object]) -> bool:
+    last = replica_ids[-1] if replica_ids else None
+    return isinstance(last, dict) and last.get("abstains") is True
 
 
 def _check_round_id(value: bytes) -> bytes:

@@ -65,16 +65,18 @@ from totemd.files.core.messages import (
 )
 from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
-from totemd.files.core.operations import AddReplica, Change, Operation, RemoveReplica
+from totemd.files.core.operations import Change, Operation, RemoveReplica
 from totemd.files.core.pending import PendingOperations
 from totemd.files.core.reads.committed import CommittedView, Scope
 from totemd.files.core.reads.waiting import Reads
+from totemd.files.core.replica_set import counted_nodes, describe, next_change
 from totemd.files.core.round import OVERRIDABLE, REASONS, WITNESSED_REPLICAS, Decision, Peer, decide
-from totemd.files.core.state import OUTCOMES_MAX, REPLICAS_MAX, Outcome, State, Stored, first_version
+from totemd.files.core.state import OUTCOMES_MAX, Outcome, State, Stored, first_version
 from totemd.files.core.state_transfer import Buckets, DeliveredOperation, Receiver, Source
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, SetRights, Step
 from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
 from totemd.record import record
+from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreView
 
 # The delay usually lets one message confirm both "applied" and "on disk". If the disk takes longer, two are sent.
@@ -298,6 +300,14 @@ class Replica:
         """
         return message.round in (b"", self._round)
 
+    def replica_set(self) -> ReplicaSet:
+        """Describe the replicas for the daemon, which lets a node depart only if the files can do without it."""
+        state = self.state
+        if not self._is_up_to_date:
+            return ReplicaSet(counted_nodes(state), is_blocked=self.reason not in ("", "comparing"))
+        is_due = next_change(state, self._peers, self._listed, self._without_votes) is not None
+        return describe(state, self._peers, is_committed=self.committed >= state.copies_since, is_due=is_due)
+
     # Inputs
 
     def view(self, me: Member, members: Collection[Member], now: float) -> None:
@@ -361,13 +371,14 @@ class Replica:
         self._update_replica_set()
 
     def set_without_votes(self, nodeids: Collection[int], now: float) -> None:
-        """Record which nodes have no quorum vote.
-
-        Their replicas normally count towards a write majority. In a cluster with a witness (an external tie-breaker)
-        they do not, because the witness can side only with a voting node.
-        """
+        """Record which nodes have no quorum vote. Their replicas stop counting towards a write majority."""
         self.now = now
+        nodeid = self.identity.nodeid
+        is_news = (nodeid in nodeids) != (nodeid in self._without_votes)
         self._without_votes, self._replica_set_checked = frozenset(nodeids), -1
+        if is_news and self._me in self._members:
+            # The next `Hello` announces it.
+            self._request_round()
         self._update_replica_set()
 
     def ask_about_witness(self, now: float) -> None:
@@ -668,6 +679,7 @@ class Replica:
                 self.marks.items(),
                 self.witness.view,
                 FEATURE_LEASED_FILES if state.leased.tokens else 0,
+                identity.nodeid in self._without_votes,
             )
         )
         # The operator's request applied only to the replicas that are absent now.
@@ -693,7 +705,8 @@ class Replica:
         elif isinstance(message, Submitted):
             self._on_operations(sender, peer, message)
         elif isinstance(message, Progress):
-            peer.slow = False
+            if peer.slow:
+                peer.slow, self._replica_set_checked = False, -1
             peer.lags = message.stored < message.applied and message.stored <= peer.stored
             self._on_progress(sender, peer, message)
         elif isinstance(message, CommitPoint):
@@ -1089,33 +1102,17 @@ class Replica:
 
     def _update_replica_set(self) -> None:
         """Update the list of replicas that count towards a write majority. Each call adds or removes at most one."""
-        # A new replica is added once it has caught up. An absent replica is removed if its node has left the nodelist,
-        # or if its node now runs a new replica.
-        replicas, since = self.state.copies, self.state.copies_since
-        if since == self._replica_set_checked or self._pending.has_own or self.committed < self.state.version:
+        since = self.state.copies_since
+        # The previous change and the start of the round must be committed, or two majorities might not overlap.
+        if since == self._replica_set_checked or self._pending.has_own or self.committed < since:
             return
         if not self._is_leader:
             return
-        present = {peer.hello.copy: member for member, peer in sorted(self._peers.items()) if peer.synced}
-        # Two of three replicas could commit writes that the third, with the witness's vote, would never learn of.
-        has_witness = any(peer.hello.witness.ident for peer in self._peers.values())
-        if has_witness:
-            # Only a voting node can get the witness's vote.
-            present = {copy: member for copy, member in present.items() if member[0] not in self._without_votes}
-        new = next((replica_id for replica_id in present if replica_id not in replicas), None)
-        if new is not None and len(replicas) < (WITNESSED_REPLICAS if has_witness else REPLICAS_MAX):
-            member = present[new]
-            self._submit_internal(AddReplica(new, member[0], self._peers[member].hello.name, since))
-            return
-        replaced = {member[0] for replica_id, member in present.items() if has_witness or replica_id in replicas}
-        kept = self.present if has_witness else frozenset(present)
-        for replica_id, one in sorted(replicas.items()):
-            is_listed = one.nodeid in self._listed or not self._listed
-            is_surplus = has_witness and len(replaced) == WITNESSED_REPLICAS and one.nodeid in self._without_votes
-            if is_surplus or (replica_id not in kept and (one.nodeid in replaced or not is_listed)):
-                self._submit_internal(RemoveReplica(replica_id, since))
-                return
-        self._replica_set_checked = since
+        change = next_change(self.state, self._peers, self._listed, self._without_votes)
+        if change is None:
+            self._replica_set_checked = since
+        else:
+            self._submit_internal(change)
 
     def _submit_internal(self, operation: Operation) -> None:
         self._pending.add(*checked_operation(operation), inf, is_own=True)

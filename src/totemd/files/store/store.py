@@ -53,6 +53,7 @@ from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
+from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreReport, StoreView
 
 T = TypeVar("T")
@@ -64,6 +65,9 @@ BARRIERS_MAX: Final = 1000
 """Maximum number of consistent reads that wait for a write, as they must beside older stores."""
 
 JOIN_WAIT_S: Final = 2.0
+
+REPLICAS_REPORT_S: Final = 0.05
+"""The shortest interval between two checks of whether the daemon must be told about the replicas."""
 
 Follower = Callable[[Stored], None]
 Ready = Callable[[FileError | None], None]
@@ -114,6 +118,8 @@ class FileStore:
         self._witness_daemon: Daemon | None = None
         """The connection to totemd for requests about the witness. None if totemd is disconnected or too old."""
         self._nodes_changed = trio.Event()
+        self._activity = trio.Event()
+        """Set whenever the replica has handled an event."""
         self._wakes_at = inf
         """The monotonic time at which the task that runs the replica's timers will next wake up."""
         self._timer_wakeup = trio.Event()
@@ -370,6 +376,7 @@ class FileStore:
         """
         self.disk.begin()
         self._is_busy = True
+        self._activity.set()
         if self._wakes_at < self._clock() + UNICAST_ACK_S:
             # The timer task wakes up soon enough for any new deadline.
             return
@@ -433,6 +440,8 @@ class FileStore:
         self._flush_outbox()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_nodes, daemon)
+            if "replicas_report" in daemon.welcome.features:
+                nursery.start_soon(self._report_replicas, daemon, self.replica)
             if daemon.confirms_presence:
                 self.presence = Presence(Extensions(self.replica.identity.life, self.state, self.replica.leases))
                 nursery.start_soon(self.presence.run, daemon, self.socket, self.readiness)
@@ -448,6 +457,19 @@ class FileStore:
                 await self._nodes_changed.wait()
                 self._nodes_changed = trio.Event()
                 await self._load_nodes(daemon)
+
+    async def _report_replicas(self, daemon: Daemon, replica: Replica) -> None:
+        """Tell the daemon whenever the set of replicas or the state of their stores has changed."""
+        reported: ReplicaSet | None = None
+        with suppress(TotemdClientError):
+            while True:
+                self._activity = trio.Event()
+                current = replica.replica_set()
+                if current != reported:
+                    reported = current
+                    await daemon.ask(requests.replicas_report(current))
+                await self._activity.wait()
+                await trio.sleep(REPLICAS_REPORT_S)
 
     async def _load_nodes(self, daemon: Daemon) -> None:
         status = await daemon.ask(requests.status())
@@ -568,6 +590,7 @@ class FileStore:
                 await self._timer_wakeup.wait()
             if self.replica is not None and self.replica.next_deadline() <= self._clock():
                 self.replica.handle_timer(self._clock())
+                self._activity.set()
                 self.disk.begin()
 
     def _on_written(self, batch: Unwritten) -> None:

@@ -14,6 +14,7 @@ from totemd.ids import NodeId, RingId
 from totemd.record import record
 from totemd.services.base import Listener
 from totemd.totem.api import RingMembership
+from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreReport, StoreView
 
 
@@ -229,6 +230,9 @@ class ClusterPort(Protocol):
 
         The reply has the resulting values. Its `changed` flag is false if the node already had those values.
         """
+
+    def replicas_reported(self, report: ReplicaSet, pid: int) -> None:
+        """Take note of what the local file store, the process `pid`, knows about the replicas."""
 
     def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
         """Add a link to all nodes. `addresses` maps each node's name or id to its address on the new link.

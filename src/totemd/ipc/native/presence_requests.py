@@ -5,11 +5,13 @@ from functools import partial
 from typing import Final
 
 from totemd.errors import Code, ServiceError
-from totemd.ipc.native.arguments import BOOLEAN, BYTES, Argument, Arguments, BadRequest, choice, integer
+from totemd.ipc.native.arguments import BOOLEAN, BYTES, Argument, Arguments, BadRequest, Kind, choice, integer
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.ports import PresencePort
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
+from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import IDENT_SIZE, NUMBER_MAX, StoreReport, StoreState, StoreView
 
 _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
@@ -75,6 +77,26 @@ def _report(services: Services, client: Client, ident: int, given: Arguments) ->
     return asdict(StoreView() if services.witness is None else services.witness.report(StoreReport(**given)))
 
 
+def _report_replicas(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    if services.cluster is not None:
+        services.cluster.replicas_reported(ReplicaSet(**given), client.credentials.pid)
+    return {}
+
+
+def _node_ids(value: object) -> tuple[int, ...]:
+    if not isinstance(value, list | tuple) or len(value) > PROCESSOR_COUNT_MAX:
+        raise ValueError
+    return tuple(map(integer(0, 0xFFFFFFFF).convert, value))
+
+
+_NODE_IDS: Final = Kind("a list of node ids", _node_ids)
+
+_REPLICAS: Final = (
+    *(Argument(name, _NODE_IDS) for name in ("counted", "ready", "abstaining", "outdated")),
+    Argument("is_settled", BOOLEAN),
+    Argument("is_blocked", BOOLEAN),
+)
+
 _REPORT: Final = (
     Argument("witness", BYTES),
     Argument("serial", integer(0, NUMBER_MAX)),
@@ -89,4 +111,5 @@ PRESENCE_REQUESTS = (
     Request("presence_confirm", (_TIMEOUT,), _confirm, administrative=True),
     Request("lease_poll", (Argument("prefix", BYTES), Argument("instance", BYTES), _TIMEOUT), _poll),
     Request("witness_report", _REPORT, _report, administrative=True),
+    Request("replicas_report", _REPLICAS, _report_replicas, administrative=True),
 )

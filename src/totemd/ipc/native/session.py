@@ -50,6 +50,7 @@ FEATURES: Final = (
     "node_set",
     "ticket_uses",
     "node_replace",
+    "replicas_report",
 )
 """The optional protocol features that the daemon announces to each new client. Older daemons may lack them."""
 

@@ -26,6 +26,8 @@ class Retirement:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._serial = 0
+        self.is_pending = False
+        """Whether a removal notice is still being sent."""
 
     def begin(self, settings: WitnessSettings, serial: int) -> None:
         """Start sending a removal notice to a witness that the cluster no longer uses. `serial` is the request id."""
@@ -35,11 +37,13 @@ class Retirement:
 
     def _send(self, effect: AskWitness, attempts: int) -> None:
         context = self._context
-        if attempts and context.configuration.quorum.witness is None:
+        self.is_pending = attempts > 0 and context.configuration.quorum.witness is None
+        if self.is_pending:
             context.emit(effect)
             context.timers.set(_TIMER, context.now + ANSWER_TIMEOUT_S, lambda: self._send(effect, attempts - 1))
 
     def answered(self, reply: Reply) -> None:
         """Stop resending the removal notice to the witness if `reply` acknowledges it."""
         if reply.serial == self._serial:
+            self.is_pending = False
             self._context.timers.cancel(_TIMER)

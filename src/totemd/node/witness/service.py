@@ -209,6 +209,14 @@ class WitnessService:
     # Facts
 
     @property
+    def has_recorded_voters(self) -> bool:
+        """Whether the witness's record lists today's voting nodes, or the witness knows that it has been removed."""
+        configuration, record = self._context.configuration, self.exchange.record
+        if configuration.quorum.witness is None:
+            return self._settings is None and not self._retirement.is_pending
+        return record is None or set(record.nodes) == set(configuration.voter_keys.values())
+
+    @property
     def _is_voter(self) -> bool:
         return self._context.configuration.local.quorum_votes > 0
 

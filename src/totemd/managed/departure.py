@@ -1,0 +1,213 @@
+"""The order of the steps by which a node leaves the cluster or gives up its vote (protocol/, chapter "Joining").
+
+The replicas of the shared files follow the votes. So a running node gives up its votes, waits until its replica has
+stopped counting, and is then unlisted. Each step is chosen from the current state alone, so a departure can be
+interrupted anywhere and repeated. The daemon and the simulator run the same procedure.
+"""
+
+from collections.abc import Collection
+from enum import Enum, auto
+from typing import Final
+
+from totemd.config.model import Configuration
+from totemd.ids import NodeId
+from totemd.managed.editing.nodelist import mark_leaving, remove_node, set_votes
+from totemd.managed.node_status import is_leaving
+from totemd.record import record
+from totemd.wire.replicas import ReplicaSet
+
+CHANGING: Final = "the replicas of the shared files are still changing or catching up; see: totemctl files status"
+"""The one reason for waiting that normally passes by itself."""
+
+
+@record
+class Stores:
+    """What a daemon knows about the replicas of the shared files."""
+
+    running: frozenset[NodeId] = frozenset()
+    """The nodes whose stores are in the process group `totemd.files`."""
+    report: ReplicaSet = ReplicaSet()
+    """The local store's latest report. If that store is not running, only `counted` is used."""
+    is_current: bool = False
+    """Whether the store that sent `report` is still running."""
+
+    @property
+    def ready(self) -> frozenset[NodeId]:
+        return self.running.intersection(self.report.ready) if self.is_current else self.running
+
+    @property
+    def are_writable(self) -> bool:
+        """Whether the local store runs, and accepts writes or is about to."""
+        return self.is_current and not self.report.is_blocked
+
+    def are_waiting_for(self, nodeid: NodeId) -> bool:
+        """Return whether the files may need the replica of the absent node `nodeid` to become writable."""
+        return nodeid in self.report.counted and not self.ready
+
+
+NO_STORES: Final = Stores()
+
+
+class Action(Enum):
+    LOWER_VOTES = auto()
+    """Take away one vote, so that the majorities before and after overlap."""
+    MARK = auto()
+    """Take away the last vote, and mark the node as leaving."""
+    WAIT = auto()
+    """Look again soon. A caller that gives up reports the step's `reason`."""
+    UNLIST = auto()
+    """Remove the node from the nodelist. The node itself stops instead, and `completion` then unlists it."""
+    DONE = auto()
+
+
+@record
+class Step:
+    """What to do next for a node's departure. `votes` is what the node has after LOWER_VOTES."""
+
+    action: Action
+    nodeid: NodeId
+    votes: int = 0
+    reason: str = ""
+
+    def edit(self, text: str, version: int) -> str:
+        """Return the corosync.conf `text` after this step, which is to become `version`."""
+        if self.action is Action.LOWER_VOTES:
+            return set_votes(text, self.nodeid, self.votes)
+        if self.action is Action.MARK:
+            return mark_leaving(text, self.nodeid)
+        assert self.action is Action.UNLIST
+        return remove_node(text, self.nodeid, version)
+
+
+def next_step(configuration: Configuration, members: Collection[NodeId], stores: Stores, nodeid: NodeId) -> Step:
+    """Return the next step in the departure of node `nodeid`, as seen by the node that has `configuration`."""
+    node = configuration.node(nodeid)
+    if node is None:
+        reason = disagreement(configuration, stores, nodeid)
+        return Step(Action.WAIT if reason else Action.DONE, nodeid, reason=reason)
+    # An absent node's replica is absent already, so unlisting it takes nothing from the files.
+    runs = nodeid in members
+    if runs and (reason := _departure_obstacle(configuration, stores, nodeid)):
+        return Step(Action.WAIT, nodeid, reason=reason)
+    if node.quorum_votes > 1:
+        return Step(Action.LOWER_VOTES, nodeid, node.quorum_votes - 1)
+    if runs and (node.quorum_votes or not is_leaving(configuration, node)):
+        return Step(Action.MARK, nodeid)
+    if nodeid in stores.running and (reason := disagreement(configuration, stores, nodeid)):
+        return Step(Action.WAIT, nodeid, reason=reason)
+    return Step(Action.UNLIST, nodeid)
+
+
+def disagreement(configuration: Configuration, stores: Stores, nodeid: NodeId) -> str:
+    """Return why the replica of `nodeid` does not match the node's votes yet; "" if it does, or no store can fix it."""
+    node, report = configuration.node(nodeid), stores.report
+    if not stores.are_writable or (report.outdated and node is not None):
+        return ""
+    counts, runs = nodeid in report.counted, nodeid in stores.running
+    if node is not None and node.quorum_votes:
+        agrees = counts or not runs
+    else:
+        # Until its store has announced the loss of the vote, a change that adds the replica may be in flight.
+        agrees = not counts and (not runs or node is None or nodeid in report.abstaining)
+    if agrees and report.is_settled:
+        return ""
+    stopped = configuration.voter_keys.keys() - stores.running
+    if counts and report.is_settled and stopped:
+        return f"the shared files still need the replica on {_names(configuration, [nodeid])}; " + _start(
+            configuration, stores, stopped
+        )
+    return CHANGING
+
+
+def vote_obstacle(configuration: Configuration, stores: Stores, nodeid: NodeId) -> str:
+    """Return why the replica of `nodeid` could not stop counting if the node lost its vote; "" if it could."""
+    counted, ready = stores.report.counted, stores.ready
+    if nodeid not in counted:
+        return ""
+    voters = configuration.voter_keys.keys() - {nodeid}
+    remaining = voters & {*counted, *ready}
+    # The witness's vote does not help: it ends with the second node's vote.
+    if not _is_majority(ready, counted):
+        missing = set(counted) - ready
+    elif not _is_majority(ready, remaining):
+        missing = (remaining or voters) - ready
+    else:
+        return ""
+    return (
+        f"without the replica on {_names(configuration, [nodeid])}, too few replicas of the shared files would be "
+        f"running, and the files would be read-only; {_start(configuration, stores, missing)}"
+    )
+
+
+def witness_obstacle(configuration: Configuration, stores: Stores) -> str:
+    """Return why removing the witness would make the files read-only; "" if it would not."""
+    counted = stores.report.counted
+    if not stores.running or not counted or _is_majority(stores.ready, counted):
+        return ""
+    if stores.is_current and stores.report.is_blocked:
+        return ""
+    advice = _start(configuration, stores, set(counted) - stores.ready)
+    return f"the shared files are writable only with the witness's vote; {advice}"
+
+
+def read_only_advice(configuration: Configuration, stores: Stores) -> str:
+    """Return what to do if the files are read-only because replicas are missing; otherwise ""."""
+    counted = stores.report.counted
+    if not stores.is_current or stores.are_writable or not counted or _is_majority(stores.running, counted):
+        return ""
+    return f"The shared files are read-only; {_start(configuration, stores, set(counted) - stores.running)}"
+
+
+def _departure_obstacle(configuration: Configuration, stores: Stores, nodeid: NodeId) -> str:
+    """Return why the files may become read-only if the member `nodeid` departs; "" if they will not."""
+    report, me = stores.report, configuration.local.nodeid
+    if nodeid not in stores.running:
+        return vote_obstacle(configuration, stores, nodeid)
+    name = _names(configuration, [nodeid])
+    if not stores.is_current:
+        if me in stores.running:
+            return (
+                "totemd-files on this node does not report its replicas, as in older releases; "
+                "run: systemctl restart totemd-files"
+            )
+        return (
+            f"totemd-files is not running on this node, so it is unknown whether the shared files need the replica on "
+            f"{name}; on {name}, run: totemctl cluster leave"
+        )
+    if not report.is_settled and not report.is_blocked:
+        return CHANGING
+    if reason := vote_obstacle(configuration, stores, nodeid):
+        return reason
+    # An older store drops a replica only after its node has gone, which takes a majority without that node.
+    leaving = {nodeid, *(node.nodeid for node in configuration.nodes if is_leaving(configuration, node))}
+    if report.outdated and nodeid in report.counted and not _is_majority(stores.ready - leaving, report.counted):
+        older = _names(configuration, report.outdated)
+        return (
+            f"the shared files would be read-only without the replica on {name}, because an older release cannot drop "
+            f"it in time; upgrade totemd on {older}, and run there: systemctl restart totemd-files"
+        )
+    return ""
+
+
+def _start(configuration: Configuration, stores: Stores, missing: Collection[NodeId]) -> str:
+    """Return the advice for files that need some of the replicas on the nodes in `missing`."""
+    listed = {nodeid for nodeid in missing if configuration.node(nodeid) is not None}
+    counted = stores.report.counted
+    if stores.is_current and counted and not _is_majority(stores.running | listed, counted):
+        return (
+            "to go on without the replicas of removed nodes, and lose any writes that only they had, run: "
+            "totemctl files forget --lost --yes"
+        )
+    if stopped := listed - stores.running:
+        return f"on {_names(configuration, stopped)}, run: systemctl start totemd-files"
+    return "a replica is catching up, hung or damaged; see: totemctl files status"
+
+
+def _is_majority(nodes: Collection[NodeId], replicas: Collection[NodeId]) -> bool:
+    # A node with a new disk can have two replicas for a moment, of which only one runs.
+    return 2 * len(set(nodes).intersection(replicas)) > len(replicas)
+
+
+def _names(configuration: Configuration, nodeids: Collection[NodeId]) -> str:
+    nodes = ((nodeid, configuration.node(nodeid)) for nodeid in sorted(nodeids))
+    return ", ".join(node.name if node is not None and node.name else f"node {nodeid}" for nodeid, node in nodes)

@@ -1,0 +1,22 @@
+"""What totemd-files tells its daemon about the replicas of the shared files (protocol/, chapter "Files")."""
+
+from totemd.ids import NodeId
+from totemd.record import record
+
+
+@record
+class ReplicaSet:
+    """Which replicas count towards the write majority, and which stores work, as one store sees it."""
+
+    counted: tuple[NodeId, ...] = ()
+    """The node of each replica that counts."""
+    ready: tuple[NodeId, ...] = ()
+    """The nodes whose stores are up to date and responsive; empty unless the reporting store accepts writes."""
+    abstaining: tuple[NodeId, ...] = ()
+    """The nodes whose stores have announced that they have no vote. Their replicas cannot be added in this round."""
+    outdated: tuple[NodeId, ...] = ()
+    """The nodes whose stores run a release in which the replicas do not follow the votes."""
+    is_settled: bool = False
+    """Whether `counted` is committed, and no change to it is due."""
+    is_blocked: bool = False
+    """Whether the files are read-only until something changes, such as the return of a store."""

@@ -1,0 +1,91 @@
+"""The replicas that count follow the votes ([FIL-30]), and the stores report them ([FIL-31])."""
+
+from itertools import combinations
+
+import pytest
+from replica_group import Group
+
+from totemd.files.core import replica as replica_module
+from totemd.files.core.messages import FEATURE_FOLLOWS_VOTES, FEATURES
+
+
+def started(count):
+    group = Group(count)
+    group.settle(1)
+    return group
+
+
+def take_votes(group, nodeids, *, known_to=None):
+    for nodeid in known_to or group.members:
+        group[nodeid].replica.set_without_votes(nodeids, group.now)
+    group.settle(1)
+
+
+def counted(group, nodeid):
+    return set(group[nodeid].replica.replica_set().counted)
+
+
+@pytest.mark.parametrize(
+    ("count", "voteless"),
+    [
+        (count, set(some))
+        for count in (2, 3, 4)
+        for n in range(1, count)
+        for some in combinations(range(1, count + 1), n)
+    ],
+)
+def test_the_files_do_not_need_nodes_without_votes(count, voteless):
+    group = started(count)
+    voters = set(group.members) - voteless
+    take_votes(group, voteless)
+    for member in group.members.values():
+        report = member.replica.replica_set()
+        assert (set(report.counted), set(report.abstaining), report.is_settled) == (voters, voteless, True)
+    number = group[min(voteless)].put("/from-an-observer")
+    group.settle(1)
+    assert not group[min(voteless)].answers[number].code
+    group.check_alike(*group.members)
+    group.end(*voteless)
+    group.settle(1)
+    assert group.writable == voters
+
+
+def test_a_replica_counts_again_when_its_node_gets_a_vote():
+    group = started(3)
+    take_votes(group, {1})
+    take_votes(group, ())
+    assert counted(group, 1) == {1, 2, 3}
+
+
+def test_a_store_that_abstains_is_dropped_by_one_that_has_not_seen_the_change_yet():
+    group = started(2)
+    take_votes(group, {2}, known_to=[2])
+    assert counted(group, 2) == {1}
+
+
+def test_a_replica_keeps_counting_while_the_others_are_no_majority():
+    group = started(3)
+    group.end(3)
+    take_votes(group, {2})
+    assert (counted(group, 1), group.writable) == ({1, 2, 3}, {1, 2})
+    group.start(3)
+    group.settle(2)
+    assert counted(group, 1) == {1, 3}
+
+
+def test_absent_replicas_are_dropped_first():
+    group = started(3)
+    group.end(3)
+    take_votes(group, {2, 3})
+    assert counted(group, 1) == {1}
+
+
+def test_the_last_replicas_stay_until_a_voting_node_has_one():
+    group = started(2)
+    take_votes(group, {1, 2})
+    assert (counted(group, 1), group.writable) == ({1, 2}, {1, 2})
+
+
+def test_older_stores_are_reported(monkeypatch):
+    monkeypatch.setattr(replica_module, "FEATURES", FEATURES & ~FEATURE_FOLLOWS_VOTES)
+    assert started(2)[1].replica.replica_set().outdated == (1, 2)
