@@ -41,6 +41,7 @@ SENTENCES = {
     "the address fe80::{1} is up again": Cause(CauseKind.ADDRESS_UP, (), ("fe80::{1}",)),
     "the MTU of eth0 is now 1400 bytes": Cause(CauseKind.MTU_CHANGED, (), ("eth0", 1400)),
     "rejoining to test whether the MTU problem is fixed": Cause(CauseKind.MTU_TRIED),
+    "this daemon has lost or gained the right to act for its node": Cause(CauseKind.STANDING),
     "a new membership was requested (runtime.force_gather)": Cause(CauseKind.REQUESTED),
     "node 2, 3 may not join the new ring: not in this node's nodelist": Cause(CauseKind.EXCLUDED, (2, 3)),
     "node 2, 3 was removed from the nodelist": Cause(CauseKind.UNLISTED, (2, 3)),

@@ -130,7 +130,11 @@ def current_problems(
 ) -> tuple[Explanation, ...]:
     """Return the current problems, the most important first. The result is empty for a healthy cluster."""
     found = [each for area in problems_by_area(status, nodes, events, now).values() for each in area]
-    return tuple(found if status.quorate else _without_quorum(status, found, _force_quorum_hint(status, nodes, events)))
+    return tuple(
+        found
+        if status.quorate or _given_up(status, events)
+        else _without_quorum(status, found, _force_quorum_hint(status, nodes, events))
+    )
 
 
 def problems_by_area(
@@ -146,7 +150,7 @@ def problems_by_area(
     suspects = [*_findings(status, [path for path in status.paths if path.absent_s is None], len(nodes))]
     suspects = [each for each in suspects if not any(_is_same(each, loss) for loss in losses)]
     absences = [*_refusals(status), *_absences(status, nodes, events)]
-    return {
+    areas = {
         "members": absences,
         "state_disk": [*_disk_failures(events)],
         "configuration_file": [*_refused_files(events)],
@@ -154,6 +158,15 @@ def problems_by_area(
         "daemon_warnings": [*_warnings(status, events)],
         "ring_stability": [*_crash_loops(events, now), *(() if losses or suspects else _lost_tokens(events, now))],
     }
+    if given_up := _given_up(status, events):
+        # The other nodes only seem absent, and no repair would bring them back.
+        return {area: given_up if area == "members" else [] for area in areas}
+    return areas
+
+
+def _given_up(status: Status, events: Sequence[HistoryEvent]) -> list[Explanation]:
+    """Return why this daemon no longer acts for its node, if that is so."""
+    return [each for each in _warnings(status, events) if each.cause in ("removed", "clone")]
 
 
 def is_measured(found: Explanation) -> bool:

@@ -39,6 +39,8 @@ class NodeContext:
         joins are ignored."""
         self.serving = False
         """Whether clients are served: true from the first completed synchronization until shutdown."""
+        self.barred = ""
+        """Why this node must not claim quorum, whatever the votes; empty if it may."""
         self.stopping = False
         """Whether shutdown has begun and clients have been told that the daemon is stopping."""
         self.ended = False

@@ -101,6 +101,7 @@ if TYPE_CHECKING:
     from totemd.node.links.knet_links import KnetLinks, KnetMaker
     from totemd.node.replication import OpenBox
     from totemd.node.reporting.reporter import Reporter
+    from totemd.node.standing.standing import Standing
     from totemd.node.witness.service import WitnessService
     from totemd.services.changes.service import ReplicatedConfiguration
     from totemd.services.link_trials import LinkTrials
@@ -193,6 +194,8 @@ class Node:
         """
         self.trials: LinkTrials | None = None
         """The service that runs connectivity tests between the nodes. None unless totemd replicates corosync.conf."""
+        self.standing: Standing | None = None
+        """Decides whether this daemon may act for its node. None unless totemd replicates corosync.conf."""
         if managed:
             self._make_managed_services(stored_changes, open_box)
         for make in FURTHER_SERVICES:
@@ -298,12 +301,23 @@ class Node:
     def _make_managed_services(self, stored_changes: Mapping[str, bytes], open_box: "OpenBox | None") -> None:
         # Imported lazily, because only managed clusters need them.
         from totemd.node.replication import Replication
+        from totemd.node.standing import standing
         from totemd.node.witness import service as witness
         from totemd.services import link_trials
 
-        host = self.service_host("CHANGES")
+        self.standing = standing.Standing(
+            self.context, self.files, self.ring, self.gate, self.sealing, self.voting, self.incarnation
+        )
         self.changes = Replication(
-            self.context, host, self.ring, self.envelope, self.votequorum, self.put_in_force, stored_changes, open_box
+            self.context,
+            self.service_host("CHANGES"),
+            self.ring,
+            self.envelope,
+            self.votequorum,
+            self.put_in_force,
+            stored_changes,
+            open_box,
+            self.standing.taken_out,
         ).changes
         self._registry.add(self.changes)
         self.trials = link_trials.LinkTrials(self.service_host("TRIALS"))
@@ -483,6 +497,8 @@ class Node:
             self.reporter.started()
         if self.votequorum is not None:
             self.votequorum.start()
+        if self.standing is not None:
+            self.standing.start()
         self.voting.start()
         self.envelope.start(now)
         self.envelope.start_ring_when_ready(self.ring.start, now)
@@ -933,6 +949,8 @@ class Node:
             self.kept_out.ring_formed()
             self.beats.ring_formed(change)
             self.membership_at = self.context.now
+            if self.standing is not None:
+                self.standing.review()
         self.paths.membership_changed(change)
         if self.reporter is not None:
             self.reporter.membership_changed(change)
@@ -974,6 +992,8 @@ class Node:
     def _quorum_changed(self, view: QuorumView) -> None:
         self.quorum.provider_changed(view)
         self.nodelists.quorum_changed()
+        if self.standing is not None:
+            self.standing.quorum_changed(quorate=view.quorate)
         if self.reporter is not None:
             self.reporter.quorum_changed()
 
@@ -1004,6 +1024,8 @@ class Node:
         if self.votequorum is not None:
             self.votequorum.reconfigure(configuration.quorum, configuration.votes if self.changes is not None else None)
         self.voting.review_witness()
+        if self.standing is not None:
+            self.standing.review_soon()
 
     def _use_timing(self, totem: TotemParameters) -> None:
         self.ring.set_parameters(self.ring_parameters(totem))

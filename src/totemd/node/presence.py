@@ -89,7 +89,7 @@ class Presence:
         present = sum(votes.get(nodeid, 0) for nodeid in nodes)
         if self._context.configuration.quorum.witness is not None:
             present, total = present + (self._witness_holder in nodes), WITNESS_EXPECTED_VOTES
-        self._granted = nodes if 2 * present > total else ()
+        self._granted = nodes if 2 * present > total and not self._context.barred else ()
         if not self._granted:
             self.lapses += 1
             self._terms = {pid: self._new_term() for pid in self._terms}

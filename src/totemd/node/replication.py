@@ -52,6 +52,7 @@ class Replication:
         apply_configuration: Callable[[Configuration], str | None],
         stored: Mapping[str, bytes],
         open_box: OpenBox | None,
+        on_taken_out: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the configuration replication service from its `stored` state files. Raise BadPacket if they are
         corrupt.
@@ -63,6 +64,7 @@ class Replication:
         self._votequorum = votequorum
         self._apply_configuration = apply_configuration
         self._open_box = open_box
+        self._on_taken_out = on_taken_out
         self.changes = ReplicatedConfiguration(host, self, stored, context.configuration)
         self._set_digest(self.changes.active())
         if envelope.keys.accepts_several():
@@ -101,6 +103,7 @@ class Replication:
         self._envelope.start(self._context.now)
 
     def taken_out(self) -> None:
+        self._on_taken_out()
         self._ring.renounce_grants(self._context.now)
 
     def quorate(self) -> bool:

@@ -116,7 +116,14 @@ class NodeVoting:
             # While services synchronize, the verdict of the previous ring stands.
             return self._votequorum.claims_quorum
         members = self._context.members
-        return self.suffice(members if self._granted is None else self._granted)
+        return not self._context.barred and self.suffice(members if self._granted is None else self._granted)
+
+    def bar(self, reason: str) -> None:
+        """Give up quorum, and with it all locks and services, for `reason`. An empty reason lifts the bar."""
+        self._context.barred = reason
+        self._presence.grants_changed(self._granted)
+        if self._votequorum is not None:
+            self._votequorum.bar(reason)
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         self._granted = granted

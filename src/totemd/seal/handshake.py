@@ -200,7 +200,8 @@ class Handshake:
         if reason is not None:
             if peer.full is not None:
                 self._environment.session_lost(peer.full)
-            verdict = refused(reason, printable(ruling.verdict.text), printable(ruling.verdict.remedy))
+            given = ruling.verdict
+            verdict = refused(reason, printable(given.text), printable(given.remedy), given.evidence)
             self._logger.refused(peer, verdict, f"node {peer.nodeid} refuses this node", now, here=False)
             self.on_refused(peer.nodeid, verdict)
 
@@ -400,7 +401,7 @@ def _with_configuration(credentials: Credentials, other: Credentials) -> Credent
     """Return a copy of `credentials` whose config_version and config_digest are taken from `other`."""
     return Credentials(
         credentials.cluster_id, credentials.uuid, credentials.nodeid, credentials.name,
-        other.config_version, other.config_digest, credentials.features,
+        other.config_version, other.config_digest, credentials.features, credentials.run,
     )  # fmt: skip
 
 

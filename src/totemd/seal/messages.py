@@ -14,6 +14,7 @@ from totemd.record import record
 from totemd.seal.verdict import ADMITTED, REASON_OF_CODE, Verdict
 
 NONCE_SIZE: Final = 16
+DAEMON_SIZE: Final = 8
 NAME_SIZE_MAX: Final = 255
 TEXT_SIZE_MAX: Final = 400
 """Maximum size in bytes of each of the two texts in a rejection message: the problem and its remedy."""
@@ -24,6 +25,9 @@ It is small enough for any network's MTU.
 """
 
 _CREDENTIALS: Final = Struct("<16s16sIQ16sIB")
+_RUN: Final = Struct("<B8sQQ")
+_EXTENDED: Final = 1
+"""The first byte of the fields that earlier releases ignore, at the end of credentials and of a ruling."""
 _RULING: Final = Struct("<16s16sBH")
 
 
@@ -35,6 +39,15 @@ class MessageType(IntEnum):
     RESPONSE = 3
     RULING = 4
     BODY = 5
+
+
+@record
+class Run:
+    """One run of a daemon: its random id, its age, and for how long it has had quorum without interruption."""
+
+    daemon: bytes
+    uptime_ms: int
+    quorate_ms: int
 
 
 @record
@@ -52,6 +65,8 @@ class Credentials:
     config_version: int
     config_digest: bytes
     features: int
+    run: Run | None = None
+    """None outside a managed cluster, and from earlier releases."""
 
 
 @record
@@ -104,13 +119,14 @@ Message: TypeAlias = Hello | Challenge | Response | Ruling | Body
 
 def encode_credentials(credentials: Credentials) -> bytes:
     """Encode a node's identity and configuration version for the handshake. An overlong node name is truncated."""
-    name = _cut(credentials.name, NAME_SIZE_MAX)
+    name, run = _cut(credentials.name, NAME_SIZE_MAX), credentials.run
     return (
         _CREDENTIALS.pack(
             credentials.cluster_id, credentials.uuid, credentials.nodeid, credentials.config_version,
             credentials.config_digest, credentials.features, len(name),
         )
         + name
+        + (b"" if run is None else _RUN.pack(_EXTENDED, run.daemon, run.uptime_ms, run.quorate_ms))
     )  # fmt: skip
 
 
@@ -123,7 +139,9 @@ def decode_credentials(data: bytes) -> Credentials:
         )
     cluster_id, uuid, nodeid, version, digest, features, length = _CREDENTIALS.unpack_from(data)
     name = _text(data, _CREDENTIALS.size, length)
-    return Credentials(cluster_id, uuid, nodeid, name, version, digest, features)
+    rest = data[_CREDENTIALS.size + length :]
+    run = Run(*_RUN.unpack_from(rest)[1:]) if len(rest) >= _RUN.size and rest[0] == _EXTENDED else None
+    return Credentials(cluster_id, uuid, nodeid, name, version, digest, features, run)
 
 
 def encode_message(message: Message) -> bytes:
@@ -139,7 +157,8 @@ def encode_message(message: Message) -> bytes:
         text, remedy = _cut(verdict.text, TEXT_SIZE_MAX), _cut(verdict.remedy, TEXT_SIZE_MAX)
         code = 0 if verdict.reason is None else verdict.reason.code
         head = _RULING.pack(message.session, message.nonce, code, len(text))
-        return bytes((MessageType.RULING,)) + head + text + len(remedy).to_bytes(2, "little") + remedy
+        evidence = verdict.evidence and bytes((_EXTENDED,)) + _sized(verdict.evidence)
+        return bytes((MessageType.RULING,)) + head + text + _sized(remedy) + evidence
     return bytes((MessageType.BODY,)) + message.data
 
 
@@ -179,8 +198,10 @@ def _decode_ruling(data: bytes) -> Ruling:
     remedy_at = _RULING.size + length + 2
     if len(data) < remedy_at:
         raise BadPacket("control message truncated", "the peer's reply to this node's handshake is truncated")
-    remedy = _text(data, remedy_at, int.from_bytes(data[remedy_at - 2 : remedy_at], "little"))
-    return Ruling(session, nonce, ADMITTED if code == 0 else Verdict(REASON_OF_CODE[code], text, remedy))
+    length = int.from_bytes(data[remedy_at - 2 : remedy_at], "little")
+    remedy, rest = _text(data, remedy_at, length), data[remedy_at + length :]
+    evidence = rest[3 : 3 + int.from_bytes(rest[1:3], "little")] if rest and rest[0] == _EXTENDED else b""
+    return Ruling(session, nonce, ADMITTED if code == 0 else Verdict(REASON_OF_CODE[code], text, remedy, evidence))
 
 
 _DECODERS: Final[dict[int, Callable[[bytes], Message]]] = {
@@ -213,6 +234,10 @@ def _text(data: bytes, start: int, length: int) -> str:
         raise BadPacket(
             "text of a control message is not UTF-8", text="a text field in the peer's handshake is not UTF-8"
         ) from None
+
+
+def _sized(data: bytes) -> bytes:
+    return len(data).to_bytes(2, "little") + data
 
 
 def _cut(text: str, size: int) -> bytes:

@@ -57,6 +57,8 @@ class Verdict:
     reason: Reason | None
     text: str = ""
     remedy: str = ""
+    evidence: bytes = b""
+    """What the rejected node needs in order to check the verdict and act on it. The format depends on `reason`."""
 
     @property
     def admitted(self) -> bool:
@@ -67,9 +69,9 @@ class Verdict:
 ADMITTED: Final = Verdict(None)
 
 
-def refused(reason: Reason, text: str, remedy: str) -> Verdict:
+def refused(reason: Reason, text: str, remedy: str, evidence: bytes = b"") -> Verdict:
     """Return the result of a failed check of a peer's credentials.
 
     `text` describes the problem, and `remedy` tells the operator how to fix it.
     """
-    return Verdict(reason, text, remedy)
+    return Verdict(reason, text, remedy, evidence)

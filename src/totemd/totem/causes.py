@@ -45,6 +45,7 @@ class CauseKind(Enum):
     ADDRESS_UP = "address_up"
     MTU_CHANGED = "mtu_changed"
     MTU_TRIED = "mtu_tried"
+    STANDING = "standing"
     # Requested by the operator or the configuration
     REQUESTED = "requested"
     EXCLUDED = "excluded"
@@ -83,6 +84,7 @@ _TEMPLATES: Final = {
     CauseKind.ADDRESS_UP: "the address {0} is up again",
     CauseKind.MTU_CHANGED: "the MTU of {0} is now {1} bytes",
     CauseKind.MTU_TRIED: "rejoining to test whether the MTU problem is fixed",
+    CauseKind.STANDING: "this daemon has lost or gained the right to act for its node",
     CauseKind.REQUESTED: "a new membership was requested (runtime.force_gather)",
     CauseKind.EXCLUDED: "node {nodes} may not join the new ring: not in this node's nodelist",
     CauseKind.UNLISTED: "node {nodes} was removed from the nodelist",

@@ -7,10 +7,12 @@ If totemd replicates the configuration (a managed cluster), the node's identity 
 too (protocol/, chapter "Sealed datagrams").
 """
 
+from collections.abc import Callable
 from typing import Final
 
-from totemd.config.model import Configuration, NodeEntry, RemovedNode
-from totemd.seal.messages import Credentials
+from totemd.config.model import Configuration, RemovedNode
+from totemd.seal.messages import Credentials, Run
+from totemd.seal.notice import Notice
 from totemd.seal.verdict import ADMITTED, Reason, Verdict, refused
 
 UNKNOWN_DIGEST: Final = bytes(16)
@@ -58,6 +60,9 @@ class Admission:
         # Nodes compare this hash in the encryption handshake to detect conflicting configurations.
         self.digest = UNKNOWN_DIGEST
         """Hash of the settings that must be equal on all nodes; all zeros if unknown."""
+        self.run: Callable[[], Run | None] = lambda: None
+        self.notice: Notice | None = None
+        """The notice of this node's own removal, which it passes on to the other nodes that the notice names."""
 
     def credentials(self) -> Credentials:
         """Return this node's identity, configuration version and features, to be sent in the encryption handshake."""
@@ -71,6 +76,7 @@ class Admission:
             config_version=configuration.config_version,
             config_digest=self.digest,
             features=ANNOUNCED,
+            run=self.run(),
         )
 
     def judge(self, shown: Credentials) -> Verdict:
@@ -86,18 +92,13 @@ class Admission:
                 f"belongs to a cluster other than {mine.cluster_name}",
                 "give the two clusters different keys, ports or multicast addresses",
             )
-        removed = self._tombstone(shown)
-        if removed is not None:
-            return refused(
-                Reason.REMOVED,
-                f"was removed from the cluster in configuration version {removed.version}",
-                "to add the host again, let it join as a new node: totemctl cluster join --replace",
-            )
+        if removal := self._reject_removed(shown):
+            return removal
         entry = mine.node(shown.nodeid)
         if entry is None:
             return self._unlisted(shown)
         if entry.uuid is not None and shown.uuid != bytes.fromhex(entry.uuid):
-            return self._reject_other_host(entry, shown)
+            return self._reject_other_host(shown)
         if shown.features & FEATURES != FEATURES:
             return refused(
                 Reason.FEATURES,
@@ -106,6 +107,43 @@ class Admission:
             )
         return ADMITTED if mine.cluster_id is None else self._judge_config_version(shown)
 
+    def has_removed(self, shown: Credentials) -> bool:
+        """Return whether this node's configuration has removed or replaced the host with these credentials."""
+        return self._tombstone(shown) is not None or self._replaced_in(shown) > 0
+
+    def _reject_removed(self, shown: Credentials) -> Verdict | None:
+        remedy = "to add the host again, let it join as a new node: totemctl cluster join --replace"
+        notice = self.notice
+        if removed := self._tombstone(shown):
+            text = f"was removed from the cluster in configuration version {removed.version}"
+        elif version := self._replaced_in(shown):
+            text = f"was replaced by another host in configuration version {version}"
+            remedy = (
+                "stop the daemon on the replaced host; to set aside its old state and add it as a new node, "
+                "run on that host: totemctl cluster join --replace"
+            )
+        elif notice is not None and notice.covers(shown):
+            text = f"was removed from the cluster or replaced, as node {notice.origin.nodeid} has reported"
+            return refused(Reason.REMOVED, text, remedy, notice.encode())
+        else:
+            return None
+        return refused(Reason.REMOVED, text, remedy, self._notice_for(shown).encode())
+
+    def _notice_for(self, shown: Credentials) -> Notice:
+        """Return the notice for a removed host. It names all that may share a ring with that host and are out too."""
+        mine, version = self.configuration, shown.config_version
+        replaced = [node.nodeid for node in mine.nodes if node.replaced_in > version]
+        newest_first = sorted(mine.removed, key=lambda removed: -removed.version)
+        return Notice(self.credentials(), version, (*replaced, *(removed.nodeid for removed in newest_first)))
+
+    def _replaced_in(self, shown: Credentials) -> int:
+        """Return the configuration version that gave this host's node id to another host, or 0."""
+        entry = self.configuration.node(shown.nodeid)
+        if entry is None or entry.uuid in (None, shown.uuid.hex()):
+            return 0
+        # A host with a newer version may be a later replacement, which this node has missed.
+        return entry.replaced_in if shown.config_version <= self.configuration.config_version else 0
+
     def _tombstone(self, shown: Credentials) -> RemovedNode | None:
         uuid = shown.uuid.hex()
         for removed in self.configuration.removed:
@@ -113,19 +151,9 @@ class Admission:
                 return removed
         return None
 
-    def _reject_other_host(self, entry: NodeEntry, shown: Credentials) -> Verdict:
-        """Reject a host that uses the node id of the nodelist `entry`, but has a different uuid.
-
-        `shown` holds the credentials from that host's handshake.
-        """
+    def _reject_other_host(self, shown: Credentials) -> Verdict:
+        """Reject a host that uses the id of a listed node, but has a different uuid."""
         mine = self.configuration
-        if shown.config_version < entry.replaced_in:
-            return refused(
-                Reason.REMOVED,
-                f"was replaced by another host in configuration version {entry.replaced_in}",
-                "stop the daemon on the replaced host; to set aside its old state and add it as a new node, "
-                "run on that host: totemctl cluster join --replace",
-            )
         if mine.cluster_id is not None and shown.config_version > mine.config_version:
             # This node may have missed a replacement.
             return self._judge_config_version(shown)

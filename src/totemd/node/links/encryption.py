@@ -109,6 +109,8 @@ class EncryptedEnvelope(Envelope):
         self.keys = EncryptionKeys(self.seal)
         self.networks = Networks(context, link_changed, self.seal)
         self.dropped: Counter[str] = Counter()
+        self.opened_at = context.now
+        """The time at which the latest datagram was read."""
         self.on_unencrypted: Callable[[bytes, str], object] = _ignore
         """Called with (datagram, source address) when a datagram arrives unencrypted.
 
@@ -160,6 +162,7 @@ class EncryptedEnvelope(Envelope):
         """Decrypt a datagram and return the packet and its sender; None if it is dropped or is a control message."""
         # The sender is authenticated, so the source address is not checked. A check would do harm if a copy arrived
         # first from another address: the copy would fail the check, and the original would be dropped as a replay.
+        self.opened_at = now
         several = self.networks.several
         if several and self.networks.is_copy(data, now):
             return None

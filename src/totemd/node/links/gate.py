@@ -62,6 +62,7 @@ class Gate:
         """Called for each whisper: a client's message that is unicast to this node, and so is not totally ordered."""
         self.on_echo: Callable[[Echo], None] = _ignore
         self._shut = False
+        self._isolated_by: set[str] = set()
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
         """Maps a packet's sender to its id in the nodelist. The key is an IP address or an authenticated node id."""
@@ -98,6 +99,14 @@ class Gate:
     def shut(self, shut: bool) -> None:
         self._shut = shut
         self._accept_from(self._senders)
+
+    def isolate(self, reason: str, applies: bool) -> None:
+        """Add or withdraw one reason to shut the gate. It stays shut while any reason applies."""
+        if applies:
+            self._isolated_by.add(reason)
+        else:
+            self._isolated_by.discard(reason)
+        self.shut = bool(self._isolated_by)
 
     def _accept_from(self, senders: dict[Sender, NodeId]) -> None:
         self._accepted = senders

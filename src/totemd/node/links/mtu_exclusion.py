@@ -85,8 +85,8 @@ class MtuExclusion:
         context.log("err", "TOTEM", f"to do: {self._remedy}")
         self._until = context.now + self._wait_s
         self._wait_s = min(2 * self._wait_s, RETRY_MAX_S)
+        self._gate.isolate("mtu", True)
         core.membership.keep_silent(True)
-        self._gate.shut = True
         context.timers.set("kept out", self._until, lambda: self._end(Cause(CauseKind.MTU_TRIED)))
 
     def status(self) -> dict[str, object] | None:
@@ -105,8 +105,8 @@ class MtuExclusion:
         context = self._context
         self._until = None
         context.timers.cancel("kept out")
-        self._ring.core.membership.keep_silent(False)
-        self._gate.shut = False
+        self._gate.isolate("mtu", False)
+        self._ring.core.membership.keep_silent(self._gate.shut)
         context.log(
             "notice",
             "TOTEM",

@@ -8,6 +8,7 @@ from totemd.ha.core import RUNNERS
 from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
 from totemd.ipc.native.services import Services
+from totemd.node.context import NodeContext
 from totemd.node.links.envelope import Envelope
 from totemd.node.links.reachability import LinkQuality
 from totemd.node.nodelist.report import RingWarning
@@ -66,6 +67,10 @@ class WarningSources(Protocol):
     def beats(self) -> LinkQuality: ...
     @property
     def processor(self) -> _CpuMonitor: ...
+    @property
+    def standing(self) -> _Monitor | None: ...
+    @property
+    def context(self) -> NodeContext: ...
     @property
     def envelope(self) -> Envelope: ...
 
@@ -200,11 +205,13 @@ def _lease_blocks_quorum(node: StatusSources) -> str | None:
     # This happens when some members withhold their quorum leases, or their leases have lapsed.
     if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
         return None
-    return detector_report.missing_grants(node.ring.core, node.now)
+    return node.context.barred.partition("; ")[0] or detector_report.missing_grants(node.ring.core, node.now)
 
 
 def warnings(node: WarningSources) -> Iterator[RingWarning]:
     """Yield this node's current warnings, such as differing nodelists or faulty links, for the `status` reply."""
+    if node.standing is not None:
+        yield from node.standing.warnings()
     yield from node.nodelists.warnings()
     yield from node.unlisted_peers.warnings()
     yield from _link_warnings(node)

@@ -171,6 +171,8 @@ class VoteQuorum:
 
         The lease lasts as long as enough members keep promising not to vote in a ring without this node.
         """
+        self._barred = ""
+        """Why this node must report no quorum, whatever the votes. It is handled like an expired lease."""
         self._granted: Collection[NodeId] | None = None
         # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
@@ -232,6 +234,14 @@ class VoteQuorum:
           settings allow two quorate partitions anyway, as two_node does.
         """
         self._granted, self._withheld = granted, tuple(withheld)
+        self._review_lease()
+
+    def bar(self, reason: str) -> None:
+        """Report no quorum from now on, even with forced expected votes. An empty `reason` lifts the bar."""
+        self._barred = reason
+        self._review_lease()
+
+    def _review_lease(self) -> None:
         if self._update_lease_state():
             if not self._host.sync_in_progress:
                 self._publish()
@@ -243,8 +253,8 @@ class VoteQuorum:
 
         A quorum lease is a member's time-limited promise not to vote in a ring without this node.
         """
-        granted, lapsed = self._granted, False
-        if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
+        granted, lapsed = self._granted, bool(self._barred)
+        if granted is not None and not lapsed and (self._electorate.quorate or self._host.sync_in_progress):
             if 2 * self._electorate.quorum <= self._expected:
                 # With two_node or lowered votes, two sides can have quorum anyway: withholding would protect nothing.
                 granted = {*granted, *self._withheld}
@@ -252,7 +262,7 @@ class VoteQuorum:
         if lapsed == self._lease_lapsed:
             return False
         self._lease_lapsed = lapsed
-        if lapsed and self._published.quorate:
+        if lapsed and self._published.quorate and not self._barred:
             self._host.log(
                 "warning",
                 "quorum lost: too few members confirmed their votes before this node's quorum lease expired; "
