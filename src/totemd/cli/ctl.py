@@ -820,6 +820,8 @@ Fault sets for long runs (minutes), with production timeouts:
   overlap              rejecting firewalls, restarts and `totemctl pause`
   paths                multicast stops, or single unicast paths fail; if
                        combined, it is added to the runs of the other sets
+  admin                nodes join, leave and change; forced quorum, recovery,
+                       rolled-back disks, clones; best combined with others
   everything           combines all, wills, cuts, machines, services, lossy,
                        delayed, flapping, blackhole, stolen, overlap
   on-udp, on-udpu, on-knet, on-encrypted, on-managed

@@ -92,7 +92,8 @@ class Cluster(Simulation):
             strict = verbs <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
             self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
         self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
-        self.file_checker = FileChecker(self, self.witness_server) if verbs & {"work", "hold", "service_add"} else None
+        has_files = schedule.founders or verbs & {"work", "hold", "service_add"}
+        self.file_checker = FileChecker(self, self.witness_server) if has_files else None
         """Checks that the replicated file system keeps its guarantees. None if the simulation uses no files or
         locks.
         """
@@ -146,13 +147,17 @@ class Cluster(Simulation):
         """Create a simulated CPG client for the daemon `life`. It sends messages and records what it receives."""
         return Process(life)
 
+    def environment(self) -> Environment:
+        """Return what a new daemon needs."""
+        return Environment(
+            self, self.files, self.health, self.seals, self.file_checker, self.new_process, self.ring_seq_margin
+        )
+
     def start_daemon(self, host: Host) -> None:
         """Start a daemon on a host."""
         stored = host.ring_seq
         number = self._life_count + 1
-        env = Environment(
-            self, self.files, self.health, self.seals, self.file_checker, self.new_process, self.ring_seq_margin
-        )
+        env = self.environment()
         try:
             if self.links is None:
                 life = Incarnation(self, env, host, number)
@@ -201,6 +206,17 @@ class Cluster(Simulation):
             self.seals.overhear(self.lives[host.nodeid], target, data)
         for arrival in self.arrivals(self.network, host.nodeid, target, data, unicast=unicast):
             self.at(arrival, self.arrive, host.nodeid, target, data, self.now, unicast)
+
+    def send_to(self, host: Host, where: str, data: bytes) -> None:
+        """Send a packet from `host` to the address `where`."""
+        if (target := self.node_at(where)) is not None:
+            self.transmit(host, target, data, unicast=True)
+
+    def broadcast(self, host: Host, data: bytes) -> None:
+        """Send a multicast from `host`."""
+        for nodeid in self.hosts:
+            if nodeid != host.nodeid:
+                self.transmit(host, nodeid, data, unicast=False)
 
     def arrivals(
         self, network: Network, source: NodeId, target: NodeId, data: bytes, *, unicast: bool

@@ -9,10 +9,12 @@ from totemd.config.load import load
 from totemd.config.model import Configuration
 from totemd.ids import NodeId
 from totemd.knet.cipher import KEY_SIZE_MIN
+from totemd.managed.editing.provisional import with_addresses
 from totemd.sim.device import device_lines
+from totemd.sim.host import Host
 from totemd.sim.links import link_address
 from totemd.sim.schedules.schedule import Schedule
-from totemd.sim.witness.configuration import key_line, witness_lines
+from totemd.sim.witness.configuration import identity_lines, key_line, witness_lines
 
 
 def address(nodeid: NodeId) -> str:
@@ -27,6 +29,7 @@ def configuration_text(
     listed: tuple[NodeId, ...] | None = None,
     renumbered: tuple[NodeId, NodeId] = (0, 0),
     links: int = 0,
+    has_identities: bool = False,
 ) -> str:
     """Return the text of a corosync.conf for a simulated cluster with one node for each entry of `votes`.
 
@@ -34,8 +37,11 @@ def configuration_text(
     - `listed`: the nodes to include in the nodelist; None for all.
     - `renumbered`: a pair (real id, false id), to list one node under a false id.
     - `links`: the number of knet links; 0 selects the udp transport.
+    - `has_identities`: whether the nodes have names and uuids.
     """
     keys = {i: key_line(i) if "witness" in dict(quorum) else "" for i in range(1, len(votes) + 1)}
+    if has_identities:
+        keys = {i: identity_lines(i) for i in keys}
     sections: dict[str, Callable[[int], str]] = {"device": device_lines, "witness": witness_lines}
     ids = {renumbered[0]: renumbered[1]}
     nodes = "".join(
@@ -62,9 +68,10 @@ def _addresses(nodeid: NodeId, links: int) -> str:
 
 
 @lru_cache(maxsize=512)
-def configuration(text: str, nodeid: NodeId) -> Configuration:
+def configuration(text: str, nodeid: NodeId, addresses: tuple[str, ...] = ()) -> Configuration:
     """Parse a configuration file for node `nodeid`. Raise ConfigError if it is invalid."""
-    return load(text, file="simulation", resolve=lambda name, version: [name], local_addresses=[address(nodeid)])
+    local = addresses or (address(nodeid),)
+    return load(text, file="simulation", resolve=lambda name, version: [name], local_addresses=local)
 
 
 class ConfigFiles:
@@ -87,13 +94,19 @@ class ConfigFiles:
     def text(self, nodeid: NodeId) -> str:
         """Return a simulated node's corosync.conf. If the cluster replicates that file, return its initial text."""
         schedule = self._schedule
-        listed = self._listed.get(nodeid)
+        listed = tuple(range(1, schedule.founders + 1)) or self._listed.get(nodeid)
         renumbered = self._renumbered.get(nodeid, (0, 0))
         totem = tuple(self._totem[nodeid].items())
         quorum = dict(schedule.quorum)
         if nodeid in self._device_votes:
             quorum["device"] = self._device_votes[nodeid]
-        return configuration_text(schedule.votes, totem, tuple(quorum.items()), listed, renumbered, schedule.links)
+        return configuration_text(
+            schedule.votes, totem, tuple(quorum.items()), listed, renumbered, schedule.links, bool(schedule.founders)
+        )
+
+    def load_on(self, host: Host, text: str) -> Configuration:
+        """Parse a managed cluster's configuration on a host. Raise ConfigError if it is invalid there."""
+        return configuration(with_addresses(text, host.provisional), host.nodeid, host.addresses)
 
     def load(self, text: str, nodeid: NodeId) -> Configuration:
         """Parse a configuration file for a node. Raise ConfigError if it is invalid."""

@@ -5,6 +5,8 @@ from random import Random
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.managed.editing.provisional import ProvisionalAddress
+from totemd.sim.witness.configuration import identity_of
 
 CLOCK_GRAIN_S: Final = 1e-6
 """The delay after which the simulator wakes a daemon again if rounding woke it just before its timer was due."""
@@ -28,6 +30,10 @@ class Host:
         self.files: dict[str, bytes] = {}
         self.changes: dict[str, bytes] = {}
         """The files in which the daemon stores the cluster configuration and changes to it, as {file name: content}."""
+        self.identity = identity_of(nodeid)
+        self.key_file = b""
+        """Empty while the host has the cluster's first key."""
+        self.provisional: tuple[ProvisionalAddress, ...] = ()
         self.disk_delay_s = 0.0
         """The extra latency of the disk."""
         self.disk_has_spikes = True
@@ -44,6 +50,7 @@ class Host:
         self.is_on = True
         """Whether the simulated host is powered on."""
         # The interface
+        self.addresses: tuple[str, ...] = (f"10.0.0.{nodeid}",)
         self.link_up = True
         self.choke_until = 0.0
         self.choke_share = 0.0

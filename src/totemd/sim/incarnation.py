@@ -43,7 +43,6 @@ from totemd.sim.replicated import CONFIGURATION_EFFECTS, Replicated, stored_on
 from totemd.sim.seals import Seals
 from totemd.sim.simulation import Daemon, Simulation
 from totemd.sim.stores import FileChecker, SimulatedStore
-from totemd.sim.witness.configuration import identity_of
 from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.stored_number import stored_at_start
@@ -62,6 +61,7 @@ TURN_SPREAD_S: Final = 0.00008
 RELOAD_S: Final = 0.005
 TAKEN_OUT: Final = "was taken out of the cluster"
 KILLED: Final = "the schedule wants it"
+_REQUESTED: Final = TAKEN_OUT, KILLED, "has left the cluster", "was replaced by another host"
 
 _PHASES: Final = {"gather": State.GATHER, "commit": State.COMMIT, "recovery": State.RECOVERY}
 
@@ -81,8 +81,11 @@ class Transport(Protocol):
     def ask_witness(self, asker: "Incarnation", request: Request) -> None:
         """Send a request to the simulated witness."""
 
-    def node_at(self, where: str) -> NodeId | None:
-        """Return the node with this address, or None."""
+    def send_to(self, host: Host, where: str, data: bytes) -> None:
+        """Send a packet from `host` to the address `where`."""
+
+    def broadcast(self, host: Host, data: bytes) -> None:
+        """Send a multicast from `host`."""
 
     def probe_host(self, asker: "Incarnation", target: NodeId, *, wants_daemon: bool) -> None:
         """Test whether the host of node `target` is up, and pass any reply to the daemon `asker`.
@@ -133,10 +136,11 @@ class Incarnation(Daemon):
         self.process = env.new_process(self)
         self.guests: list[Guest] = []
         stored: dict[str, bytes] = {}
-        configuration = env.files.configuration(self.nodeid)
         if sim.schedule.managed:
             stored = stored_on(host, env.files.text(self.nodeid))
-            configuration = env.files.load(Change.decode(stored[COMMITTED_FILE]).text, self.nodeid)
+            configuration = env.files.load_on(host, Change.decode(stored[COMMITTED_FILE]).text)
+        else:
+            configuration = env.files.configuration(self.nodeid)
         self.replicated = Replicated(self, env.files) if stored else None
         self.node = Node(
             configuration,
@@ -150,12 +154,13 @@ class Incarnation(Daemon):
             seal=env.seals.maker(self) if env.seals is not None else None,
             knet=knet,
             stored_changes=stored,
+            open_box=None if self.replicated is None else self.replicated.open_box,
             ring_seq_margin=env.ring_seq_margin,
             boot="1" if sim.schedule.history else None,
         )
         host.ring_seq = stored_seq
         if stored and self.node.sealing is not None:
-            identity = identity_of(self.nodeid) if sim.schedule.has_witness else None
+            identity = host.identity if sim.schedule.has_witness else None
             CatchingUp(self.node, identity, Random(f"{sim.schedule.seed} catching up {number}").randbytes)
         self.process.connect()
         self.store = SimulatedStore(self, env.file_checker) if env.file_checker is not None else None
@@ -390,12 +395,12 @@ class Incarnation(Daemon):
         if isinstance(effect, Unicast):
             self.env.transport.transmit(host, effect.nodeid, self._wrapped(effect.data, effect.nodeid), unicast=True)
         elif isinstance(effect, Broadcast):
-            self._send_to_all(self._wrapped(effect.data, None))
+            self.env.transport.broadcast(host, self._wrapped(effect.data, None))
         elif isinstance(effect, SendNow):
             if effect.address is None:
-                self._send_to_all(effect.data)
-            elif (target := self.env.transport.node_at(effect.address)) is not None:
-                self.env.transport.transmit(host, target, effect.data, unicast=True)
+                self.env.transport.broadcast(host, effect.data)
+            else:
+                self.env.transport.send_to(host, effect.address, effect.data)
         elif isinstance(effect, ProbeHosts):
             for nodeid in effect.nodes:
                 self.env.transport.probe_host(self, nodeid, wants_daemon=bool(effect.data))
@@ -411,7 +416,7 @@ class Incarnation(Daemon):
         elif isinstance(effect, CONFIGURATION_EFFECTS) and self.replicated is not None:
             self.replicated.perform(effect)
         elif isinstance(effect, Exit):
-            requested = self.leaving or TAKEN_OUT in effect.reason or KILLED in effect.reason
+            requested = self.leaving or any(words in effect.reason for words in _REQUESTED)
             self.end(End.LEAVE if requested else End.EXIT, effect.reason)
         elif isinstance(effect, LastWill):
             data = effect.data and self._envelope.wrap_will(effect.data)
@@ -426,11 +431,6 @@ class Incarnation(Daemon):
         if self.env.seals is not None:
             self.env.seals.sealed(self, wrapped, data)
         return wrapped
-
-    def _send_to_all(self, data: bytes) -> None:
-        for nodeid in self.sim.hosts:
-            if nodeid != self.nodeid:
-                self.env.transport.transmit(self.host, nodeid, data, unicast=False)
 
     def _write_ring_seq(self, seq: int) -> None:
         self._ring_seq_in_flight = seq

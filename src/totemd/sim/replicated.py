@@ -10,13 +10,14 @@ from hashlib import sha256
 from typing import Final
 
 from totemd.config.model import Configuration
-from totemd.errors import ConfigError, OperatorError
+from totemd.errors import BadPacket, ConfigError, OperatorError
 from totemd.ids import NodeId
-from totemd.managed.change import IDENT_SIZE, Change
+from totemd.managed.boxes import open_box
+from totemd.managed.change import IDENT_SIZE, Change, box_context
 from totemd.managed.editing.nodelist import remove_node, set_votes
 from totemd.managed.text import digest
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
-from totemd.services.changes.api import Outcome
+from totemd.services.changes.api import Outcome, OutcomeDone
 from totemd.services.changes.ledger import COMMITTED_FILE, WriteOrder
 from totemd.services.changes.listed import lists_node
 from totemd.sim.config_files import ConfigFiles
@@ -75,6 +76,15 @@ class Replicated:
             committed = (current.version, current.ident, current.base_version)
             life.note(VersionInForce(life.sim.now, life.nodeid, life.number, active.version, active.ident, *committed))
 
+    def open_box(self, change: Change) -> bytes | None:
+        """Decrypt the new cluster keys that come with a change. Raise BadPacket if that fails."""
+        configuration = self.life.node.configuration
+        sender = configuration.node(change.proposer)
+        if sender is None or sender.public_key is None or configuration.cluster_id is None:
+            raise BadPacket("bad box", text=f"the public key of node {change.proposer} is unknown")
+        context = box_context(configuration.cluster_id, change)
+        return open_box(self.life.host.identity, sender.public_key, change.boxes[self.life.nodeid], context)
+
     def perform(self, effect: ConfigurationEffect) -> None:
         """Simulate the node's request (`effect`) to validate or store a corosync.conf, with a random delay."""
         sim, host = self.life.sim, self.life.host
@@ -84,6 +94,8 @@ class Replicated:
             self._disk.append(effect)
             if len(self._disk) == 1:
                 sim.at(sim.now + host.draw_write_latency_s(), self._stored, effect)
+        elif effect.key_ring:
+            host.key_file = effect.key_ring
 
     def _checked(self, effect: CheckConfiguration) -> None:
         life, sim = self.life, self.life.sim
@@ -95,7 +107,7 @@ class Replicated:
             result = "simulated fault: this host rejects every new configuration"
         else:
             try:
-                result = self._files.load(effect.text, life.nodeid)
+                result = self._files.load_on(life.host, effect.text)
             except ConfigError as error:
                 result = str(error)
         life.call(lambda: life.node.configuration_checked(effect.ident, result, life.host.clock(sim.now)))
@@ -137,14 +149,14 @@ class Replicated:
         lines = [line for line in changes.current().text.split("\n") if not line.startswith(" token: ")]
         at = next(number for number, line in enumerate(lines) if line.startswith(" cluster_name"))
         lines.insert(at, f" token: {token_ms}")
-        self._propose("\n".join(lines), rollback_after_s)
+        self.propose("\n".join(lines), rollback_after_s)
 
     def revote(self, nodeid: NodeId, votes: int) -> None:
         """Propose a configuration change that sets the votes of node `nodeid` to `votes`."""
         changes = self.life.node.changes
         assert changes is not None
         try:
-            self._propose(set_votes(changes.current().text, nodeid, votes), 2)
+            self.propose(set_votes(changes.current().text, nodeid, votes), 2)
         except OperatorError:
             return
 
@@ -154,7 +166,7 @@ class Replicated:
         assert changes is not None
         base = changes.current()
         try:
-            self._propose(remove_node(base.text, nodeid, base.version + 1), 2)
+            self.propose(remove_node(base.text, nodeid, base.version + 1), 2)
         except OperatorError:
             return
 
@@ -166,26 +178,34 @@ class Replicated:
         node = self.life.node
         assert node.changes is not None
         text = with_witness(node.changes.current().text, number)
-        self._propose(text if number else text.replace("quorum_votes: 0", "quorum_votes: 1"), 2)
+        self.propose(text if number else text.replace("quorum_votes: 0", "quorum_votes: 1"), 2)
 
-    def _propose(self, text: str, rollback_after_s: int) -> None:
+    def propose(
+        self,
+        text: str,
+        rollback_after_s: int,
+        prepare: Callable[[Change], Change] = lambda change: change,
+        done: OutcomeDone = lambda outcome: None,
+    ) -> None:
+        """Propose `text` as the next version. `prepare` may amend the change, and `done` gets the outcome."""
         life = self.life
         changes = life.node.changes
         assert changes is not None
         self._proposal_count += 1
         ident = sha256(f"change {life.number} {self._proposal_count}".encode()).digest()[:IDENT_SIZE]
         base = changes.current().version
-        change = Change(ident, "edit", base, 0, text, rollback_after_s=rollback_after_s)
+        change = prepare(Change(ident, "edit", base, 0, text, rollback_after_s=rollback_after_s))
         self.unanswered.add(ident)
-        life.call(lambda: changes.propose(change, lambda outcome: self._answered(ident, outcome)))
+        life.call(lambda: changes.propose(change, lambda outcome: self._answered(ident, outcome, done)))
 
-    def _answered(self, ident: bytes, outcome: Outcome) -> None:
+    def _answered(self, ident: bytes, outcome: Outcome, done: OutcomeDone) -> None:
         life = self.life
         time = life.sim.now
         self.unanswered.discard(ident)
         self.last_answer = outcome
         word = "accepted" if outcome.accepted else "undecided" if outcome.undecided else "refused"
         life.note(ChangeAnswered(time, life.nodeid, life.number, ident, outcome.version, word))
+        done(outcome)
 
 
 def try_change(sim: Simulation, replicas: Sequence[Replicated], settled: Callable[[], bool]) -> None:

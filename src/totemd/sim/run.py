@@ -3,6 +3,7 @@
 from typing import Final
 
 from totemd.record import record
+from totemd.sim.administrator.world import AdministeredWorld
 from totemd.sim.checkers import check_all
 from totemd.sim.device import configured_votes
 from totemd.sim.health import GRACE_TIMEOUTS
@@ -68,7 +69,7 @@ def run_seed(
     if schedule is None:
         schedule = generate(seed, nodes, faults)
     bound_s = settle_bound_s(schedule)
-    world = World(schedule, trace)
+    world = (AdministeredWorld if schedule.founders else World)(schedule, trace)
     world.play(bound_s)
     violations = [*world.violations, *_check_final_state(world), *check_all(world.history, limits_of(world))]
     return Outcome(

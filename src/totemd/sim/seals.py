@@ -49,7 +49,7 @@ class Seals:
         sender's node id) to the serial number of the sender's latest process from which a packet was accepted.
         """
         other_cluster = self._make(
-            1, bytes(16), "stranger", _no_credentials, lambda shown: ADMITTED, lambda level, text: None
+            1, self._keys, bytes(16), "stranger", _no_credentials, lambda shown: ADMITTED, lambda level, text: None
         )
         self._attacker = Attacker(seed, other_cluster.seal(b"\x00" * 90))
 
@@ -66,11 +66,13 @@ class Seals:
         log: Callable[[str, str], None],
     ) -> Seal:
         """Create the `Seal` that encrypts and decrypts the packets of the simulated daemon `life`."""
-        return self._make(life.nodeid, cluster_id, f"life {life.number}", credentials, judge, log)
+        keys = KeyRing.parse(life.host.key_file) if life.host.key_file else self._keys
+        return self._make(life.nodeid, keys, cluster_id, f"life {life.number}", credentials, judge, log)
 
     def _make(
         self,
         nodeid: NodeId,
+        keys: KeyRing,
         cluster_id: bytes,
         name: str,
         credentials: Callable[[], Credentials],
@@ -81,7 +83,7 @@ class Seals:
         settings = self._files.configuration(1).seal
         assert isinstance(settings, SealSettings)
         return Seal(
-            keys=self._keys,
+            keys=keys,
             suite=settings.suite,
             cluster_id=cluster_id,
             nodeid=nodeid,

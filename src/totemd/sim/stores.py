@@ -5,7 +5,7 @@ daemon's events with a small delay, and occasionally stalls while the daemon kee
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -49,7 +49,6 @@ from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
 from totemd.sim.checkers.reads import LEASED_PREFIX, ReadChecker
 from totemd.sim.host import Host
 from totemd.sim.simulation import Daemon, Simulation
-from totemd.sim.witness.configuration import identity_of
 from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
@@ -70,6 +69,9 @@ RETRY_S: Final = 0.02
 RECONNECT_S: Final = 0.5
 TIMEOUT_S: Final = 2.0
 """The timeout for a simulated client's file or lock operation."""
+
+WRITABLE_S: Final = 20.0
+"""How long a cluster that has settled may take to acknowledge a write."""
 
 LEASE_S: Final = 0.5
 
@@ -239,7 +241,7 @@ class FileChecker:
         """
         # A write that was committed with the vote may be acknowledged after the store has stopped using the vote.
         record = self._witness_record(store)
-        reserved = record is not None and record.files_alone and record.holder == identity_of(store.nodeid).public_key
+        reserved = record is not None and record.files_alone and record.holder == store.life.host.identity.public_key
         return reserved or store.replica.witness.view.has_vote
 
     def check_witness(self, store: "SimulatedStore") -> None:
@@ -258,7 +260,9 @@ class FileChecker:
         eligible = (record.holder,) if record.holder and record.files_alone else record.nodes
         for nodeid, disk in self.disks.items():
             is_replica = disk.copy in store.replica.state.copies
-            if is_replica and identity_of(nodeid).public_key in eligible and disk.version < newest:
+            # A disk that was rolled back below the floor cannot continue ([FIL-23]).
+            is_behind = record.floor <= disk.version < newest
+            if is_replica and self._sim.hosts[nodeid].identity.public_key in eligible and is_behind:
                 text = (
                     f"an acknowledged write could be lost: the witness would let node {nodeid} continue alone, "
                     f"but that node's disk lacks the write (file system version {newest})"
@@ -278,6 +282,37 @@ class FileChecker:
                 self._sim.violated("the survivor takes writes", "FIL-22", text)
 
         self._sim.at(self._sim.now + seconds, check)
+
+    def check_writable(self, settled: Callable[[], bool]) -> None:
+        """Check that a quorate cluster accepts a write, if it has a majority of its listed nodes' replicas."""
+        sim, stores = self._sim, [store for store in self.current_stores() if store.alive]
+        if not stores or not all(store.life.node.has_quorum for store in stores):
+            return
+        store = max(stores, key=lambda each: each.replica.state.version)
+        replicas = {one.nodeid for one in store.replica.state.copies.values()}
+        listed = replicas & store.life.node.configuration.votes.keys()
+        if listed and 2 * len(listed & {each.nodeid for each in stores}) <= len(listed):
+            return
+        versions: list[int] = []
+        end = sim.now + WRITABLE_S
+        while store.replica.store and not any(versions):
+            if sim.now >= end:
+                text = f"the cluster is quorate, but node {store.nodeid} accepts no write: {store.replica.reason}"
+                sim.violated("the files are writable", "FIL-5", text)
+                return
+            store.change(Change((Put("/writable", b""),)), versions.append)
+            sim.run_until(sim.now + TIMEOUT_S, lambda: any(versions))
+        sim.run_until(sim.now + WRITABLE_S, settled)
+
+    def give_up_all_but(self, survivors: Collection[NodeId]) -> None:
+        """Accept the loss of the operations that no disk of the `survivors` has."""
+        state = max((self.disks[nodeid] for nodeid in survivors), key=lambda disk: disk.version).state()
+
+        def counts(version: int) -> bool:
+            return state.common_with(version) == version
+
+        self._answered = {name: version for name, version in self._answered.items() if counts(version)}
+        self.reads.give_up(counts)
 
     def holds(self, name: str, token: int, until: float) -> None:
         """Record that a client holds lock `name` up to the time `until`, and check that the lock is exclusive.
@@ -414,7 +449,11 @@ class SimulatedStore:
             committed_view=view,
         )
         self.readers = SimulatedReaders(self, witness, Random(f"{life.sim.schedule.seed} readers {number}"))
-        self.replica.set_listed(range(1, len(life.sim.hosts) + 1), life.sim.now)
+        self._votes: Mapping[NodeId, int] = {}
+        if life.sim.schedule.founders:
+            self._follow_nodes()
+        else:
+            self.replica.set_listed(range(1, len(life.sim.hosts) + 1), life.sim.now)
         self._pending: dict[int, tuple[float, Operation]] = {}
         """The clients' file and lock operations that await a result, as request id -> (submission time, operation)."""
         self._granted: dict[int, Callable[[int], None]] = {}
@@ -437,6 +476,8 @@ class SimulatedStore:
         if self._sim.schedule.has_witness:
             node.cmap.track(self, WITNESS_KEYS, prefix=True)
             self.replica.ask_about_witness(self._sim.now)
+        if self._sim.schedule.founders:
+            node.cmap.track(self, "nodelist.", prefix=True)
         node.subscribe_membership(self)
         node.quorum.track_start(self, MODEL_NOTIFICATION, current=True, changes=True)
         if not self._is_old:
@@ -567,6 +608,8 @@ class SimulatedStore:
         now = self._sim.now
         if self._is_old and self.replica.reason:
             self.replica.leases.fell_behind()
+        if self._sim.schedule.founders and isinstance(event, CmapChanged | QuorumNotification):
+            self._follow_nodes()
         if event is _DISCONNECTED:
             self.presence = None
             self.replica.apart(now)
@@ -599,6 +642,13 @@ class SimulatedStore:
             self.replica.set_quorate(event.quorate, now)
         elif isinstance(event, RingMembership) and event.kind is MembershipKind.TRANSITIONAL:
             self.replica.handle_transitional(event.left, now)
+
+    def _follow_nodes(self) -> None:
+        votes, now = self.life.node.configuration.votes, self._sim.now
+        if votes != self._votes:
+            self._votes = votes
+            self.replica.set_without_votes([nodeid for nodeid in votes if not votes[nodeid]], now)
+            self.replica.set_listed(votes, now)
 
     # The replica's effects
 
@@ -785,6 +835,11 @@ class SimulatedStore:
         if granted is not None:
             self._granted[number] = granted
         return number
+
+    def go_on(self) -> None:
+        """Declare the absent replicas lost. Raise FileError if that would not help."""
+        self.replica.go_on(self._sim.now)
+        self._set_timer()
 
     def change(self, change: Change, done: Callable[[int], None]) -> None:
         """Submit a simulated client's file transaction.

@@ -98,10 +98,11 @@ class World(Cluster):
         self.run_until(
             max([self.schedule.calm_s, *(action.at_s for action in self.schedule.actions)]) + 2 * LOOK_AGAIN_S
         )
-        settled = self.run_until(self.schedule.calm_s + settle_s, self.settled)
+        calm_s = self._finish_work(settle_s)
+        settled = self.run_until(calm_s + settle_s, self.settled)
         self.health.close()
         if settled:
-            self.settled_s = self.now - self.schedule.calm_s
+            self.settled_s = self.now - calm_s
             if self.services is not None:
                 self.services.finish()
                 self.run_until(self.now + LINGER_S)
@@ -119,6 +120,7 @@ class World(Cluster):
                     self._check_histories()
                 if self.file_checker is not None:
                     self.file_checker.check()
+                    self.file_checker.check_writable(self.settled)
                 if self.arbiter is None and not {"auto_tie_breaker", "witness"} & dict(self.schedule.quorum).keys():
                     self._check_votes()
                 if self.schedule.managed and self.schedule.stops and self.living:
@@ -133,6 +135,10 @@ class World(Cluster):
                         self.run_until(self.now + LINGER_S)
                 for stop in self.schedule.stops:
                     self._stop_together(stop, settle_s)
+
+    def _finish_work(self, settle_s: float) -> float:
+        """Complete what must go on after the last fault, and return the time from which the cluster has to settle."""
+        return self.schedule.calm_s
 
     def _check_rings_stable(self) -> None:
         """Run the simulation a little longer, and report a violation if the membership keeps changing.
@@ -208,7 +214,6 @@ class World(Cluster):
     def _act(self, action: Action) -> None:
         if self.is_calm and action.verb not in WORKLOAD:
             return
-        life = self.lives.get(action.node)
         if (
             action.verb in LIFE_ACTIONS
             and action.verb not in ("crash", "will")
@@ -217,10 +222,13 @@ class World(Cluster):
             # Clients wait while the daemon is busy or stalled.
             self.at(self.hosts[action.node].free_at(self.now), self._act, action)
             return
+        self._carry_out(action)
+
+    def _carry_out(self, action: Action) -> None:
         if self.trace is not None:
             self.trace.line(self.now, NETWORK, f"= {action}")
         if action.verb not in SERVICE_VERBS:
-            self._perform(action, life)
+            self._perform(action, self.lives.get(action.node))
         if self.services is not None:
             self.services.perform(action)
         if action.verb not in WORKLOAD:
@@ -311,6 +319,9 @@ class World(Cluster):
             if life is not None:
                 life.dies_in = None
                 life.call(lambda: None)
+        self._note_calm()
+
+    def _note_calm(self) -> None:
         # A node that is already stopping, for example after a disk failure, still leaves.
         stay = (nodeid for nodeid, life in sorted(self.lives.items()) if life.alive and not life.node.stopping)
         self.note(Calm(self.now, tuple(stay)))

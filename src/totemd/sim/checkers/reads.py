@@ -65,6 +65,11 @@ class ReadChecker:
             text = f"a read on node {nodeid} shows {path} as of version {view.version}, and misses version {floor}"
             self._violated("reads are current", "FIL-28" if is_consistent else "FIL-27", text)
 
+    def give_up(self, has_survived: Callable[[int], bool]) -> None:
+        """Accept that the other versions that were shown are lost."""
+        self._shown = {version: nodeid for version, nodeid in self._shown.items() if has_survived(version)}
+        self.newest = max(self._shown, default=0)
+
     def check(self, has_survived: Callable[[int], bool]) -> None:
         """Check at the end that no version that was shown has been undone."""
         for version, nodeid in self._shown.items():

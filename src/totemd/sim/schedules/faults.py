@@ -142,8 +142,8 @@ class Faults:
     # The fault set `files`, used alone, also runs the lock scenarios for every fourth seed.
     locks: bool = False
     """Whether to run only the scenarios that test how cluster-wide locks are renewed and expire under faults."""
-    paths: bool = False
-    """Whether multicast stops, and single unicast paths fail. Without other faults, this is a long run on udp."""
+    additions: frozenset[str] = frozenset()
+    """The fault sets that add their actions to the schedule of the others: "paths" and "admin"."""
     history: bool = False
     """Whether the simulated nodes record and exchange their logs of cluster events."""
     lies: bool = False
@@ -259,7 +259,8 @@ PRESETS: Final[dict[str, Faults]] = {
     "announced": replace(_LONG, announcements=3),
     "overlap": replace(_LONG, firewalls=2, restarts=4, announcements=3),
     "everything": _EVERYTHING,
-    "paths": Faults(paths=True),
+    "paths": Faults(additions=frozenset({"paths"})),
+    "admin": Faults(additions=frozenset({"admin"}), long_run=True, replicated=True, sealed=True, files=True),
     "on-udp": Faults(long_run=True, transport="udp"),
     "on-udpu": Faults(long_run=True, transport="udpu"),
     "on-knet": Faults(long_run=True, transport="knet"),
@@ -279,6 +280,7 @@ def preset(names: str) -> Faults:
     together: dict[str, Any] = {
         field.name: max(getattr(faults, field.name) for faults in chosen.values()) for field in fields(Faults)
     }
+    together["additions"] = frozenset().union(*(faults.additions for faults in chosen.values()))
     union = Faults(**together)
     if any(getattr(union, name) and union != PRESETS[name] for name in ("machines", "cuts", "services")):
         # On their own, these sets exclude all other faults. Only a long run mixes their faults with others.
@@ -299,9 +301,9 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if union.locks and union != PRESETS["locks"]:
         # It checks the timing of lock renewal and failover, which other faults would upset.
         return "'locks' must be the only fault set in a simulation"
-    if union.witness and not chosen.keys() <= {"witness", "files", "sealed", "paths"}:
+    if union.witness and "admin" not in chosen and not chosen.keys() <= {"witness", "files", "sealed", "paths"}:
         # It generates its own cluster and faults.
-        return "the only fault sets allowed together with 'witness' are 'files', 'sealed' and 'paths'"
+        return "the only fault sets allowed together with 'witness' are 'files', 'sealed', 'paths' and 'admin'"
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from totemd.sim.schedules.admin_runs import AdminRun
 from totemd.sim.schedules.disturbances import disturbed
 from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.sim.schedules.generator import Generator
@@ -16,9 +17,14 @@ from totemd.sim.schedules.witness_runs import WitnessRun
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
-    if faults.paths:
-        others = PRESETS["on-udp"] if faults == PRESETS["paths"] else replace(faults, paths=False)
+    if "paths" in faults.additions:
+        others = (
+            PRESETS["on-udp"] if faults == PRESETS["paths"] else replace(faults, additions=faults.additions - {"paths"})
+        )
         return with_path_faults(generate(seed, nodes, others))
+    if "admin" in faults.additions:
+        base = generate(seed, nodes, replace(faults, additions=frozenset(), witness=False))
+        return AdminRun(base, has_witness=faults.witness).schedule()
     if faults.witness:
         return (WitnessFileRun if faults.files else WitnessRun)(seed, faults).schedule()
     if faults.long_run:

@@ -151,6 +151,8 @@ class Schedule:
     # Setting this disables the random stalls of file stores.
     locks: int = 0
     """Whether the simulation checks that locks or highly available services fail over in time."""
+    founders: int = 0
+    """With an administrator (`sim/administrator/world.py`): how many of the hosts are nodes at first. Otherwise 0."""
 
     @property
     def token_ms(self) -> int:
@@ -207,6 +209,22 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
 
 `totemd.sim.services.cluster` describes these actions.
 """
+
+ADMIN_VERBS: Final[dict[str, tuple[bool, int]]] = {
+    "add": (True, 1),
+    "retire": (True, 0),
+    "remove": (True, 1),
+    "replace": (True, 0),
+    "move": (True, 0),
+    "votes": (True, 1),
+    "override": (True, 2),
+    "recover": (True, 1),
+    "snapshot": (True, 0),
+    "rollback": (True, 0),
+    "clone": (True, 2),
+    "return": (True, 0),
+}
+"""The syntax of the administrator's actions, which `totemd.sim.administrator.world` describes."""
 
 ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "start": (True, 0),
@@ -284,6 +302,7 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "witness_remove": (True, 0),
     "survivor": (False, 1),
     **SERVICE_VERBS,
+    **ADMIN_VERBS,
 }
 """The syntax of each schedule action by name: whether it takes a node id, and how many further arguments follow."""
 
@@ -303,6 +322,7 @@ def encode_schedule(schedule: Schedule) -> str:
     lines += [f"one_socket {schedule.one_socket}"]
     lines += [f"history {schedule.history}"] if schedule.history else []
     lines += [f"locks {schedule.locks}"] if schedule.locks else []
+    lines += [f"founders {schedule.founders}"] if schedule.founders else []
     lines += [f"at {action}" for action in schedule.actions]
     lines += [f"calm {schedule.calm_s!r}", *(f"stop {stop}" for stop in schedule.stops)]
     return "\n".join([*lines, ""])
@@ -348,7 +368,7 @@ class _Reader:
     def read(self, line: int, words: list[str]) -> None:
         self.line = line
         match words:
-            case [("seed" | "nodes" | "one_socket" | "links" | "history" | "locks") as key, value]:
+            case [("seed" | "nodes" | "one_socket" | "links" | "history" | "locks" | "founders") as key, value]:
                 self.numbers[key] = self.whole(value)
             case ["votes", *values]:
                 self.votes = tuple(map(self.whole, values))
@@ -411,7 +431,16 @@ class _Reader:
         links = self.numbers.get("links", 0)
         if links > LINKS_MAX:
             raise self.error(f"invalid link count {links}: a node has at most {LINKS_MAX} links")
+        founders = self.numbers.get("founders", 0)
+        totem, quorum = dict(self.sections["totem"]), dict(self.sections["quorum"])
+        if founders and not (founders <= nodes and {"cluster_id", "secauth"} <= totem.keys() and "witness" in quorum):
+            raise self.error(
+                f"the line 'founders' needs a count of at most {nodes}, "
+                "and the lines 'totem cluster_id ID', 'totem secauth on' and 'quorum witness 0' (or 1)"
+            )
         for action in self.actions:
+            if action.verb in ADMIN_VERBS and not founders:
+                raise self.error(f"the line 'at {action}' needs an administrator: add 'founders COUNT' to the schedule")
             if action.node > nodes:
                 raise self.error(f"invalid node id in 'at {action}': there are only {nodes} nodes")
             if action.verb.startswith(("witness_", "survivor")) and "witness" not in dict(self.sections["quorum"]):
@@ -437,6 +466,7 @@ class _Reader:
             links=links,
             history=self.numbers.get("history", 0),
             locks=self.numbers.get("locks", 0),
+            founders=founders,
         )
 
     def whole(self, word: str) -> int:

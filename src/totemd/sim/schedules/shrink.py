@@ -88,10 +88,10 @@ def _simplifications(schedule: Schedule) -> Iterator[Callable[[Schedule], Schedu
         yield lambda best, name=name: replace(best, path=replace(best.path, **{name: 0.0}))  # type: ignore[misc]
     yield lambda best: replace(best, one_socket=0)
     yield lambda best: replace(best, votes=(1,) * best.nodes)
-    for option in schedule.quorum:
+    for option in () if schedule.founders else schedule.quorum:
         yield lambda best, option=option: replace(best, quorum=tuple(o for o in best.quorum if o != option))  # type: ignore[misc]
     for option in schedule.totem:
-        if option[0] not in ("token", "token_coefficient"):
+        if option[0] not in ("token", "token_coefficient", *(("cluster_id", "secauth") if schedule.founders else ())):
             yield lambda best, option=option: replace(best, totem=tuple(o for o in best.totem if o != option))  # type: ignore[misc]
     for stop in schedule.stops:
         yield lambda best, stop=stop: replace(best, stops=tuple(s for s in best.stops if s != stop))  # type: ignore[misc]
@@ -142,6 +142,7 @@ def without_node(schedule: Schedule, nodeid: int) -> Schedule:
     return replace(
         schedule,
         nodes=schedule.nodes - 1,
+        founders=schedule.founders - (1 <= nodeid <= schedule.founders > 1),
         votes=votes if any(votes) else (1,) * len(votes),
         quorum=tuple(option for option in schedule.quorum if option[0] != "two_node" or schedule.nodes > 2),
         actions=tuple(actions),

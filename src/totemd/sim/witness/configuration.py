@@ -23,6 +23,11 @@ def key_line(nodeid: NodeId) -> str:
     return f" public_key: {b64encode(identity_of(nodeid).public_key).decode()}\n"
 
 
+def identity_lines(nodeid: NodeId) -> str:
+    """Return the lines with a node's name, uuid and public key."""
+    return f" name: n{nodeid}\n uuid: {identity_of(nodeid).uuid.hex()}\n{key_line(nodeid)}"
+
+
 def witness_lines(number: int) -> str:
     """Return the corosync.conf lines of a `witness` section with the id `number`; empty if `number` is 0."""
     return f" witness {{\n  id: {number:032x}\n  address: witness\n  fingerprint: {0:064x}\n }}\n" if number else ""

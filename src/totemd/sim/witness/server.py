@@ -11,7 +11,6 @@ from totemd.managed.witness import HOLDER_ACTIVE_S, decide
 from totemd.services.changes.ledger import COMMITTED_FILE
 from totemd.sim.history import QuorumChanged
 from totemd.sim.simulation import Daemon, Simulation, running
-from totemd.sim.witness.configuration import identity_of
 from totemd.wire.witness import IDENT_SIZE, Reply, Request, WitnessRecord
 
 LATENCIES_S: Final = (0.001, 0.02, 0.1, 0.2)
@@ -48,7 +47,7 @@ class SimulatedWitness:
         id.
         """
         self._enrolments += 1
-        keys = tuple(identity_of(nodeid).public_key for nodeid in nodes[:2])
+        keys = tuple(self._sim.hosts[nodeid].identity.public_key for nodeid in nodes[:2])
         self.records[self._enrolments.to_bytes(IDENT_SIZE)] = WitnessRecord(keys)
         return self._enrolments
 
@@ -85,7 +84,7 @@ class SimulatedWitness:
         return [at + delay_s * self._random.random() ** 2 for _ in range(2)] if self._lasts(until) else [at]
 
     def _serve(self, life: Daemon, data: bytes) -> None:
-        sim, request, sender = self._sim, Request.decode(data), identity_of(life.nodeid).public_key
+        sim, request, sender = self._sim, Request.decode(data), life.host.identity.public_key
         answer = b""
         if not self._lasts(self._down_until):
             before = self.records.get(request.witness)
@@ -118,13 +117,13 @@ class SimulatedWitness:
             assert life.node.witness is not None
             exchange = life.node.witness.exchange
             record = self.records.get(exchange.witness)
-            if exchange.holds and record is not None and record.holder != identity_of(life.nodeid).public_key:
+            if exchange.holds and record is not None and record.holder != life.host.identity.public_key:
                 text = f"node {life.nodeid} counts the witness's vote, but is not the vote's recorded holder"
                 self._sim.violated("one holder", "WIT-1", text)
 
     def _check_release(self, holder: NodeId, request: Request) -> None:
         for nodeid, host in self._sim.hosts.items():
-            if identity_of(nodeid).public_key in request.nodes:
+            if host.identity.public_key in request.nodes:
                 version = Change.decode(host.changes[COMMITTED_FILE]).version
                 changes = self._lives[nodeid].node.changes
                 reverted = changes is not None and changes.active() != changes.current()

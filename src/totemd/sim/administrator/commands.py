@@ -1,0 +1,194 @@
+"""The ordinary commands of the simulated administrator: nodes and witnesses come and go, and nodes change."""
+
+from totemd.errors import OperatorError
+from totemd.ids import NodeId
+from totemd.managed.editing.node_settings import check_plain_majority, find_changeable
+from totemd.managed.editing.nodelist import (
+    ListedNode,
+    add_node,
+    mark_leaving,
+    replace_host,
+    set_votes,
+    with_settings,
+    withhold_votes,
+)
+from totemd.managed.editing.witness import drop_witness
+from totemd.managed.join.replacement import full_votes, plan_replacement
+from totemd.managed.node_status import is_leaving
+from totemd.managed.removal import find_listed, plan_leaving, plan_removal
+from totemd.services.changes.majorities import next_votes, voting_rights, with_votes
+from totemd.sim.administrator.hosts import Hosts
+from totemd.sim.administrator.terminal import Command, Terminal, changes_of
+from totemd.sim.incarnation import Incarnation
+from totemd.sim.verbs import leave
+from totemd.sim.witness.configuration import with_witness
+
+
+def _text(life: Incarnation) -> str:
+    return changes_of(life).current().text
+
+
+class Commands:
+    """The commands, each with the steps that the daemon takes for it."""
+
+    def __init__(self, terminal: Terminal, hosts: Hosts) -> None:
+        self._terminal = terminal
+        self._world = terminal.world
+        self._hosts = hosts
+
+    def _others(self, nodeid: NodeId) -> set[NodeId]:
+        return self._world.hosts.keys() - {nodeid}
+
+    def add(self, nodeid: NodeId, votes: float) -> Command:
+        """`cluster join` on a spare host."""
+        if self._world.hosts[nodeid].changes or nodeid <= self._world.schedule.founders:
+            return None
+        new = self._hosts.install(nodeid)
+        entry = ListedNode(nodeid, f"n{nodeid}", new.address, new.identity.uuid, new.identity.public_key, 0, int(votes))
+
+        def compose(life: Incarnation) -> str | None:
+            return add_node(_text(life), entry) if nodeid in self._hosts.waiting else None
+
+        return (yield from self._terminal.change(self._others(nodeid), "join", compose))
+
+    def replace(self, nodeid: NodeId) -> Command:
+        """A host dies, and a new one takes its place: `cluster invite --replace` and `cluster join`."""
+        hosts, host = self._hosts, self._world.hosts[nodeid]
+        if not host.changes or nodeid in hosts.kept_off:
+            return None
+        new = hosts.install(nodeid)
+
+        def lower(life: Incarnation) -> str | None:
+            configuration = life.node.configuration
+            dead = find_listed(configuration, str(nodeid))
+            plan_replacement(configuration, dead, (), ())
+            votes = dead.quorum_votes - 1
+            return withhold_votes(_text(life), nodeid, votes, full_votes(configuration, dead)) if votes > 0 else None
+
+        def swap(life: Incarnation) -> str | None:
+            configuration, identity = life.node.configuration, new.identity
+            dead = find_listed(configuration, str(nodeid))
+            if dead.uuid == identity.uuid.hex():
+                return None
+            plan_replacement(configuration, dead, life.node.context.members, ())
+            entry = ListedNode(
+                nodeid, "", new.address, identity.uuid, identity.public_key, 0, full_votes(configuration, dead)
+            )
+            return replace_host(_text(life), entry, configuration.config_version + 1)
+
+        hosts.kept_off.add(nodeid)
+        try:
+            hosts.power_off(nodeid)
+            yield from self._wait_absent(nodeid)
+            others, key = self._others(nodeid), new.identity.public_key
+            if (yield from self._terminal.change(others, "join", lower)):
+                yield from self._terminal.change(others, "join", swap, locks_out=nodeid, successor=key)
+        finally:
+            hosts.kept_off.discard(nodeid)
+        return None
+
+    def _wait_absent(self, nodeid: NodeId) -> Command:
+        while any(nodeid in life.node.context.members for life in self._world.living):
+            yield
+        return None
+
+    def retire(self, nodeid: NodeId) -> Command:
+        """`cluster leave` on the node."""
+
+        def compose(life: Incarnation) -> str | None:
+            configuration = life.node.configuration
+            plan_leaving(configuration)
+            if configuration.local.quorum_votes > 1:
+                return set_votes(_text(life), nodeid, configuration.local.quorum_votes - 1)
+            return None if is_leaving(configuration, configuration.local) else mark_leaving(_text(life), nodeid)
+
+        if (yield from self._terminal.change({nodeid}, "leave", compose)):
+            life = self._world.lives[nodeid]
+            while life.alive and not self._terminal.answers(life):
+                yield
+            leave(self._world, life)
+        return None
+
+    def remove(self, nodeid: NodeId, is_running: float = 0) -> Command:
+        """`cluster remove` on another node; with `--force`, or after the host has been powered off."""
+        if not is_running and self._world.hosts[nodeid].changes:
+            self._hosts.power_off(nodeid)
+            yield from self._wait_absent(nodeid)
+        return (yield from self.unlist(nodeid, self._others(nodeid)))
+
+    def unlist(self, nodeid: NodeId, on: set[NodeId]) -> Command:
+        """Take the votes of a node away, and remove it."""
+
+        def lower(life: Incarnation) -> str | None:
+            configuration = life.node.configuration
+            node = find_listed(configuration, str(nodeid))
+            if node.quorum_votes > 1:
+                return set_votes(_text(life), nodeid, node.quorum_votes - 1)
+            runs = nodeid in life.node.context.members and not is_leaving(configuration, node)
+            return mark_leaving(_text(life), nodeid) if runs else None
+
+        def drop(life: Incarnation) -> str:
+            node = life.node
+            plan = plan_removal(node.configuration, node.context.members, life.nodeid, str(nodeid), force=True)
+            return plan.edit(_text(life), changes_of(life).current().version + 1)
+
+        if (yield from self._terminal.change(on, "remove", lower)):
+            yield from self._terminal.change(on, "remove", drop, locks_out=nodeid)
+        return None
+
+    def set_votes(self, nodeid: NodeId, votes: float) -> Command:
+        """`cluster node set --votes`."""
+
+        def compose(life: Incarnation) -> str | None:
+            configuration = life.node.configuration
+            if find_changeable(configuration, str(nodeid)).quorum_votes == votes:
+                return None
+            check_plain_majority(configuration)
+            rights = voting_rights(configuration)
+            final = with_votes(rights, nodeid, int(votes))
+            if final.present(life.node.context.members) < final.quorum:
+                raise OperatorError("the running nodes would lose quorum")
+            return set_votes(_text(life), nodeid, next_votes(rights, nodeid, int(votes)))
+
+        return (yield from self._terminal.change(self._world.hosts, "edit", compose))
+
+    def move(self, nodeid: NodeId) -> Command:
+        """`cluster node set --address` for a member, whose host has both addresses until the change is confirmed."""
+        host, new = self._world.hosts[nodeid], self._hosts.new_address(nodeid)
+        identity = host.identity
+
+        def compose(life: Incarnation) -> str | None:
+            if find_changeable(life.node.configuration, str(nodeid)).address == new:
+                return None
+            if nodeid not in life.node.context.members or host.identity != identity:
+                raise OperatorError("the new address cannot be tested")
+            host.addresses = (*(each for each in host.addresses if each != new), new)
+            return with_settings(_text(life), nodeid, {"ring0_addr": new})
+
+        if (yield from self._terminal.change(self._world.hosts, "edit", compose)):
+            while not (self._world.lives[nodeid].alive and changes_of(self._world.lives[nodeid]).settled):
+                yield
+            if host.addresses[-1] == new and self._hosts.stored(host).local.address == new:
+                host.addresses = (new,)
+        return None
+
+    def add_witness(self, nodeid: NodeId) -> Command:
+        """`cluster invite --witness` on the node, and `witness join`."""
+        server = self._world.witness_server
+        assert server is not None
+
+        def compose(life: Incarnation) -> str | None:
+            configuration = life.node.configuration
+            if configuration.quorum.witness is not None or len(configuration.voter_keys) != 2:
+                return None
+            return with_witness(_text(life), server.enrol(list(configuration.voter_keys)))
+
+        return (yield from self._terminal.change({nodeid}, "edit", compose))
+
+    def remove_witness(self, nodeid: NodeId) -> Command:
+        """`cluster witness remove` on the node."""
+
+        def compose(life: Incarnation) -> str | None:
+            return None if life.node.configuration.quorum.witness is None else drop_witness(_text(life))
+
+        return (yield from self._terminal.change({nodeid}, "edit", compose))
