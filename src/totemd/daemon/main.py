@@ -431,7 +431,8 @@ class Daemon:
 
     def _update_last_will(self) -> None:
         if self._crash_notifier is not None and self._will is not None:
-            self._crash_notifier.hand_over(self._transport.crash_notices(self._will.data), repeat=self._will.repeat)
+            notices = self._transport.crash_notices(self._will.data, self._will.copies)
+            self._crash_notifier.hand_over(notices, repeat=self._will.repeat)
 
     def _probe_hosts(self, effect: ProbeHosts) -> None:
         if self._host_prober is None:

@@ -242,9 +242,12 @@ class Node:
         upcalls.connect(self.groups)
         self.kept_out = MtuExclusion(context, self.ring, self.gate, self.envelope)
         self.beats = LinkQuality(context, self.ring, self.envelope)
-        self.whispers = UnorderedUnicasts(context, self.ring)
         self.paths = PathProber(context, self.ring.core, self.envelope, self.unlisted_peers.sightings, self.incarnation)
-        self.beats.on_interval = self.paths.check
+        self.whispers = UnorderedUnicasts(context, self.ring, self.paths.unicast.carries)
+        self.beats.on_interval = self.paths.beat_is_due
+        self.gate.accepts_broadcast = self.paths.fallback.accepts
+        if self.sealing is not None:
+            self.paths.fallback.on_copying = self.sealing.networks.ping_by_unicast
         self.gate.on_echo = self.paths.heard
         self.gate.on_beat = self.beats.heard
         self.gate.on_whisper = self.whispers.heard

@@ -4,6 +4,8 @@ They suit replies from many nodes to one, such as acknowledgements. Each reply t
 compete for the token as it would for an ordered multicast.
 """
 
+from collections.abc import Callable
+
 from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
 from totemd.node.context import NodeContext
@@ -17,9 +19,11 @@ from totemd.wire.packets import FEATURE_BEATS, UnorderedUnicast, encode_unordere
 class UnorderedUnicasts:
     """Sends and receives client messages that go directly from one node to another, outside the ring's total order."""
 
-    def __init__(self, context: NodeContext, ring: Ring) -> None:
+    def __init__(self, context: NodeContext, ring: Ring, carries: Callable[[NodeId], bool]) -> None:
+        """`carries(nodeid)` says whether unicast reaches a member."""
         self._context = context
         self._ring = ring
+        self._carries = carries
 
     def deliver_to(self, cpg: Cpg) -> None:
         """Set the process group service that receives incoming unicasts. Call this before the node starts."""
@@ -29,7 +33,7 @@ class UnorderedUnicasts:
         """Send a client's message directly to one other member, outside the total order. Return whether it was sent.
 
         Nothing is sent if the data is too long or the membership is changing. The receiver must be a member that
-        supports direct messages.
+        supports direct messages, on a path that is not known to be broken.
         """
         context = self._context
         core = self._ring.core
@@ -40,6 +44,7 @@ class UnorderedUnicasts:
             or nodeid == context.nodeid
             # Beats and unordered unicasts were introduced together and share a feature bit.
             or not core.membership.features.get(nodeid, 0) & FEATURE_BEATS
+            or not self._carries(nodeid)
         ):
             return False
         packet = encode_unordered_unicast(UnorderedUnicast(context.nodeid, core.membership.ring, pid, group, data))

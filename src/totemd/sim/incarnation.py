@@ -45,6 +45,7 @@ from totemd.sim.simulation import Daemon, Simulation
 from totemd.sim.stores import FileChecker, SimulatedStore
 from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
+from totemd.totem.membership.last_will import NO_WILL
 from totemd.totem.membership.stored_number import stored_at_start
 from totemd.wire.witness import Request
 
@@ -121,8 +122,7 @@ class Incarnation(Daemon):
     ) -> None:
         super().__init__(sim, host, number)
         self.env = env
-        # Each entry is (datagram, whether to send it several times).
-        self.wills: deque[tuple[bytes, bool]] = deque([(b"", False)], maxlen=WILLS_MAX)
+        self.wills: deque[LastWill] = deque([NO_WILL], maxlen=WILLS_MAX)
         """The latest datagrams that this daemon has prepared to tell its peers if it crashes, oldest first."""
         self._tokens: deque[tuple[bytes, str]] = deque()
         self._inbox: deque[tuple[bytes, str]] = deque()
@@ -158,6 +158,9 @@ class Incarnation(Daemon):
             ring_seq_margin=env.ring_seq_margin,
             boot="1" if sim.schedule.history else None,
         )
+        if any(action.verb == "nounicast" for action in sim.schedule.actions):
+            # Elsewhere echoes would change no decision, and only cost time.
+            self.node.paths.enable()
         host.ring_seq = stored_seq
         if stored and self.node.sealing is not None:
             identity = host.identity if sim.schedule.has_witness else None
@@ -422,7 +425,7 @@ class Incarnation(Daemon):
             data = effect.data and self._envelope.wrap_will(effect.data)
             if data and self.env.seals is not None:
                 self.env.seals.sealed(self, data, effect.data)
-            self.wills.append((data, effect.repeat))
+            self.wills.append(LastWill(data, effect.repeat, effect.copies))
         else:
             assert isinstance(effect, Log | ReopenLogs | ConfigureLogs | UseNodelist)
 

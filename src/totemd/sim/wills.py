@@ -11,6 +11,7 @@ from totemd.sim.history import Calm, End
 from totemd.sim.incarnation import Incarnation
 from totemd.sim.knet_incarnation import KnetIncarnation
 from totemd.sim.links import USED_S
+from totemd.totem.effects import LastWill
 
 SEND_AFTER_S: Final = (0.0005, 0.01, 0.05)
 """The delays, in seconds after a daemon's crash, at which its crash notice is sent to the other nodes."""
@@ -26,12 +27,13 @@ def send_will(world: Cluster, life: Incarnation, late_s: float = 0.0, older: int
 
     `older` selects an outdated notice: 0 is the latest that the daemon prepared, 1 the one before, and so on.
     """
-    data, repeat = life.wills[max(0, len(life.wills) - 1 - older)]
-    for after_s in SEND_AFTER_S if repeat else SEND_AFTER_S[:1]:
-        world.at(world.now + late_s + after_s, _send_will, world, life, data)
+    will = life.wills[max(0, len(life.wills) - 1 - older)]
+    for after_s in SEND_AFTER_S if will.repeat else SEND_AFTER_S[:1]:
+        world.at(world.now + late_s + after_s, _send_will, world, life, will)
 
 
-def _send_will(world: Cluster, life: Incarnation, data: bytes) -> None:
+def _send_will(world: Cluster, life: Incarnation, will: LastWill) -> None:
+    data = will.data
     if not data or not life.host.link_up:
         return
     if isinstance(life, KnetIncarnation):
@@ -41,8 +43,9 @@ def _send_will(world: Cluster, life: Incarnation, data: bytes) -> None:
         if target != life.nodeid:
             if world.seals is not None:
                 world.seals.overhear(life, target, data)
-            for arrival in world.arrivals(world.network, life.nodeid, target, data, unicast=False):
-                world.at(arrival, world.arrive, life.nodeid, target, data, world.now, False)
+            for unicast in (False, True) if target in will.copies else (False,):
+                for arrival in world.arrivals(world.network, life.nodeid, target, data, unicast=unicast):
+                    world.at(arrival, world.arrive, life.nodeid, target, data, world.now, unicast)
 
 
 def kill_each(world: Cluster) -> None:
@@ -68,7 +71,7 @@ def kill_each(world: Cluster) -> None:
         world.start_daemon(victim.host)
         back_s = within_s + (USED_S if world.links is not None else 0.0)
         for number in range(int(within_s / COPY_S)):
-            world.at(world.now + number * COPY_S, _send_will, world, victim, victim.wills[-1][0])
+            world.at(world.now + number * COPY_S, _send_will, world, victim, victim.wills[-1])
         if not world.run_until(world.now + back_s, world.whole):
             _violated(
                 world,

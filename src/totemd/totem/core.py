@@ -21,6 +21,7 @@ from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX, Members
 from totemd.totem.ordering.state import Ordering
 from totemd.totem.recorder import Recorder
 from totemd.totem.stats import RingStats
+from totemd.wire.packets import PacketType
 
 __all__ = ["RING_SEQ_MARGIN", "RING_SEQ_MAX", "Core", "Random", "State"]
 
@@ -34,6 +35,13 @@ An idle ring lends its token by sending it directly to a node that wants to send
 """
 LOAN_ANSWER_S: Final = 0.05
 """Upper limit on the retransmit timeout for a lent token, that is, one sent directly to a node that asked for it."""
+
+_TYPE_OFFSET: Final = 3
+_MCAST: Final = int(PacketType.MCAST)
+
+
+def _ignore(data: bytes) -> None:
+    """Do nothing (the default callback)."""
 
 
 class Core:
@@ -59,6 +67,11 @@ class Core:
         self.loopback: deque[bytes] = deque()
         self.answers_echoes = False
         """Whether this node advertises in its join messages that it answers totemd's diagnostic pings."""
+        self.sends_copies = False
+        """Whether this node advertises in its join messages that it requests and sends unicast copies of broadcasts."""
+        self.on_broadcast: Callable[[bytes], None] = _ignore
+        """Called after each broadcast other than a message, and after messages too if `copies_messages` is set."""
+        self.copies_messages = False
         self.stats = RingStats()
         self.recorder = Recorder(self.stats)
         self.membership = Membership(nodeid, stored_ring_seq, ring_seq_margin)
@@ -109,6 +122,8 @@ class Core:
         """Send a packet to all other nodes. With `to_self`, this node also processes the packet itself."""
         if not self.membership.silent:
             self.emit(Broadcast(data))
+            if self.copies_messages or data[_TYPE_OFFSET] != _MCAST:
+                self.on_broadcast(data)
         if to_self:
             self.loopback.append(data)
 

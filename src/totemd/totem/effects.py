@@ -48,11 +48,12 @@ class LastWill:
     """A request to set the packet that a helper process sends to all nodes if this daemon dies.
 
     `data` replaces any earlier packet, and empty `data` cancels it. With `repeat`, the helper may send the packet more
-    than once.
+    than once. The nodes in `copies` get it by unicast too, in case multicast has failed.
     """
 
     data: bytes
     repeat: bool
+    copies: tuple[NodeId, ...] = ()
 
 
 @record

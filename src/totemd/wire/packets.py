@@ -122,7 +122,9 @@ JOIN_FRESH: Final = 16
 """Join flag: the sender has not shared a ring with any other node since it started."""
 JOIN_ECHO: Final = 32
 """Join flag: the sender answers `Echo` packets, which test network paths for diagnosis."""
-JOIN_FLAGS: Final = 63
+JOIN_COPIES: Final = 64
+"""Join flag: the sender requests and sends unicast copies of broadcasts where multicast fails."""
+JOIN_FLAGS: Final = 127
 
 LEASES_MAGIC: Final = b"tot;"
 """The marker that starts totemd's extension of the commit token. Each member's failure timeout follows it."""

@@ -228,10 +228,10 @@ class KnetTransport:
         assert self._links is not None
         return self._links.wrap(data, nodeid, self._clock())[0]
 
-    def crash_notices(self, data: bytes) -> list[CrashNotice]:
+    def crash_notices(self, data: bytes, copies: tuple[NodeId, ...] = ()) -> list[CrashNotice]:
         """Encode the crash announcement `data` in advance, and return a ready-to-send copy for each knet link.
 
-        If this daemon crashes, a helper process sends the copies to the other nodes.
+        If this daemon crashes, a helper process sends them to the other nodes. knet needs no extra `copies`.
         """
         if not data:
             return []

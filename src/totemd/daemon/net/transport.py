@@ -356,21 +356,23 @@ class Transport:
         for target in targets:
             outlet.send(data, target)
 
-    def crash_notices(self, data: bytes) -> list[CrashNotice]:
+    def crash_notices(self, data: bytes, copies: tuple[NodeId, ...] = ()) -> list[CrashNotice]:
         """Prepare the packet `data`, which announces a crash of this daemon, for sending on each link.
 
-        Nothing is sent now. A helper process sends the result to the other nodes if the daemon dies.
+        Nothing is sent now. A helper process sends the result to the other nodes if the daemon dies. The nodes in
+        `copies` get it by unicast as well as by multicast.
         """
         if not data:
             return []
         if self._envelope is not None:
             data = self._envelope.wrap_will(data)
-        parts = [CrashNotice(self._sockets.sender, self._broadcast_targets(), [data])]
+        unicasts = [self._targets[nodeid] for nodeid in copies if nodeid in self._targets]
+        parts = [CrashNotice(self._sockets.sender, self._broadcast_targets() + unicasts, [data])]
         if self._multilink is not None and self._extra_links is not None:
-            parts += [
-                CrashNotice(outlet.socket, self._multilink.targets(number), [data])
-                for number, outlet in self._extra_links.outlets.items()
-            ]
+            links = [link for nodeid in copies for link in self._multilink.links_to(nodeid)]
+            for number, outlet in self._extra_links.outlets.items():
+                unicasts = [link.target for link in links if link.number == number]
+                parts.append(CrashNotice(outlet.socket, self._multilink.targets(number) + unicasts, [data]))
         return parts
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:

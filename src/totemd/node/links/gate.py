@@ -10,6 +10,7 @@ could not be sent to it, and a ring that included it could never form (protocol/
 
 from collections import Counter
 from collections.abc import Callable, Collection
+from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.errors import BadPacket
@@ -18,6 +19,9 @@ from totemd.node.links.envelope import Sender
 from totemd.totem.core import RING_SEQ_MAX
 from totemd.wire.echo import Echo
 from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Packet, UnorderedUnicast, decode_packet
+from totemd.wire.routes import MARKED_TYPES
+
+_TYPE_OFFSET: Final = 3
 
 UNLISTED_SOURCE = "source address is not in the nodelist"
 
@@ -61,6 +65,8 @@ class Gate:
         self.on_whisper: Callable[[UnorderedUnicast], None] = _ignore
         """Called for each whisper: a client's message that is unicast to this node, and so is not totally ordered."""
         self.on_echo: Callable[[Echo], None] = _ignore
+        self.accepts_broadcast: Callable[[NodeId, bytes], bool] = _accept
+        """Sees each valid packet of the MARKED_TYPES with its sender, and says whether to process it."""
         self._shut = False
         self._isolated_by: set[str] = set()
         self._me = nodeid
@@ -162,6 +168,8 @@ class Gate:
         # Any member may retransmit a message unchanged; other packets must come from the node they name.
         if node is not None and node != claimed and not isinstance(packet, Mcast):
             raise BadPacket("node id does not belong to the source address", f"{sender} claims to be node {claimed}")
+        if data[_TYPE_OFFSET] in MARKED_TYPES and not self.accepts_broadcast(claimed, data):
+            return None
         if isinstance(packet, Beat):
             self.on_beat(packet)
             return None
@@ -240,6 +248,10 @@ class Gate:
                 text=f"the packet lists node {unlisted[0]}, which is unknown to this node; "
                 "use the same nodelist on this node and on the sender",
             )
+
+
+def _accept(sender: NodeId, data: bytes) -> bool:
+    return True
 
 
 def _ignore(*_: object) -> None:

@@ -61,6 +61,7 @@ class Networks:
         With udp, one multicast address for each network in use. With udpu, the links in use to each node.
         """
         self.several = False
+        self._by_unicast: Collection[NodeId] = ()
         self._watch = LinkMonitor(self, self._choose)
         self._now = context.now
         """The time at which the last datagram was read."""
@@ -129,6 +130,12 @@ class Networks:
             return [self._to_all[number].target]
         return [links[number].target for links in self._links.values() if number in links]
 
+    def ping_by_unicast(self, nodes: Collection[NodeId]) -> None:
+        """Set the nodes that multicast does not reach on any network."""
+        if nodes != self._by_unicast:
+            self._by_unicast = nodes
+            self._choose()
+
     def say(self, nodeid: NodeId | None, data: bytes) -> None:
         """Send a datagram over all redundant networks. It goes to node `nodeid`, or to all nodes if that is None."""
         if nodeid is None:
@@ -162,7 +169,8 @@ class Networks:
             for number in self._to_all
             if all(any(link.number == number and link.up and not link.doubted for link in links) for links in here)
         ]
-        chosen = common[:1] if here and common and not doubts else self._to_all
+        # While pings go by unicast, a network that is up may still drop multicast.
+        chosen = common[:1] if here and common and not doubts and not self._by_unicast else self._to_all
         self.ways_to_all = [self._to_all[number] for number in chosen]
 
     # Pings
@@ -196,6 +204,9 @@ class Networks:
         self._seal.send_message(None, Body(body), self._seal.sending_key())
         _, datagram = self._seal.outbox.pop()
         self._context.emit(SendNow(None, datagram, number))
+        for nodeid in self._by_unicast:
+            if number in self._links.get(nodeid, {}):
+                self._send_control(self._links[nodeid][number], body)
 
     def probe(self, link: Link, size: int) -> None:
         """Do nothing. udp and udpu need no path MTU probes, because they rely on IP fragmentation."""

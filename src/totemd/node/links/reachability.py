@@ -21,9 +21,10 @@ from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.loss_report import Way, loss_warnings
 from totemd.totem.api import RingMembership
 from totemd.totem.core import State
-from totemd.totem.effects import Broadcast, Unicast
+from totemd.totem.effects import Unicast
 from totemd.totem.ring import Ring
 from totemd.wire.packets import FEATURE_BEATS, NOT_KNOWN, Beat, encode_beat
+from totemd.wire.routes import UNICAST_ONLY, marked
 
 BEAT_S: Final = 2.0
 """Minimum interval at which each member sends the probe packets that measure loss and latency."""
@@ -181,12 +182,12 @@ class LinkQuality:
             if len(data) <= core.parameters.netmtu_bytes - IP_UDP_HEADERS[True]:
                 break
         if all(entry.nodeid in self._members for entry in context.configuration.nodes):
-            context.emit(Broadcast(data))
+            core.broadcast(data, to_self=False)
             return
         # Use unicast, because nodes outside the ring may not support beats.
         for nodeid in self._members:
             if nodeid != context.nodeid:
-                context.emit(Unicast(nodeid, data))
+                context.emit(Unicast(nodeid, marked(data, UNICAST_ONLY) if core.sends_copies else data))
 
     def _misses_beats(self, peer: _Peer) -> bool:
         since = self._context.now - OVERDUE_BEATS * self._every_s

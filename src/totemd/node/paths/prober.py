@@ -1,11 +1,12 @@
 """Pings other nodes to diagnose network faults (protocol/, chapter "Path probes").
 
 It pings nodes that are missing from the ring, and also members if the ring stalls or loses packets. The pings
-("echoes") are UDP packets that the other daemon answers. A healthy, complete ring sets no timer here. The results
-appear in the `status` reply, and the package `diagnosis` interprets them.
+("echoes") are UDP packets that the other daemon answers. The results appear in the `status` reply, and the
+package `diagnosis` interprets them. A healthy, complete ring sends only the single echoes of `unicast.py`.
 """
 
 from collections import Counter
+from collections.abc import Collection, Iterator
 from math import inf
 from typing import Final
 from zlib import crc32
@@ -16,11 +17,15 @@ from totemd.limits import MCAST_HEADER_SIZE
 from totemd.node.context import NodeContext
 from totemd.node.effects import SendToSidePort
 from totemd.node.links.envelope import Envelope
+from totemd.node.nodelist.report import RingWarning
+from totemd.node.paths.fallback import UnicastFallback
 from totemd.node.paths.peer import Peer
 from totemd.node.paths.rounds import FULL_SIZE, MULTICAST, SIDE_PORT, SLOTS, SMALL
 from totemd.node.paths.sightings import Sightings
+from totemd.node.paths.unicast import SINGLE_ROUND, UnicastPaths
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.core import Core, State
+from totemd.totem.detector.blame import Cut
 from totemd.totem.detector.heartbeats import FULL_SIZE_MAX, U16_MAX
 from totemd.totem.effects import Broadcast, ProbeHosts, Unicast
 from totemd.wire.echo import ECHO_SIZE, Echo
@@ -70,6 +75,8 @@ class PathProber:
         self._replies_since = -inf
         self._stalled_at = -inf
         self._stall_ms = 0
+        self.unicast = UnicastPaths(context, core, self._send_single)
+        self.fallback = UnicastFallback(context, core, self.unicast.check_loan)
 
     def enable(self, side_port: int = 0) -> None:
         """Turn on diagnostic pings, and advertise support for them in join messages. Call this before the node starts.
@@ -95,6 +102,13 @@ class PathProber:
         ]
         return [each for each in found if each["absent_s"] is not None or any(each[key] for key in _NOTABLE)]
 
+    def warnings(self, cuts: Collection[Cut]) -> Iterator[RingWarning]:
+        """Yield the warnings about paths that lack multicast or unicast. The `cuts` lack both, and have their own."""
+        yield from self.fallback.warnings()
+        if self._context.configuration.transport.kind is TransportKind.UDP:
+            cut = {frozenset(ends) for ends in cuts}
+            yield from (warning for warning in self.unicast.warnings() if frozenset(warning.nodes) not in cut)
+
     def _reduced_mtu(self, peer: Peer) -> int | None:
         # knet fragments packets to fit the path, so that full-size echoes pass an MTU black hole.
         links, since = self._envelope.monitored_links(), self._context.now - REDUCED_MTU_S
@@ -119,6 +133,10 @@ class PathProber:
             for nodeid in change.joined:
                 self.peer(nodeid).joined(now)
             self._peers = {peer.nodeid: peer for peer in self._listed()}
+            self.fallback.ring_formed()
+            self.unicast.use_members(
+                [nodeid for nodeid, peer in self._peers.items() if nodeid in change.members and peer.answers_echoes]
+            )
             self._running = False
             self.check(is_lossy=False)
 
@@ -129,6 +147,12 @@ class PathProber:
             self._stall_ms = min(round(seconds * 1000), U16_MAX) if repeated else 0
             self._stalled_at = self._context.now
             self.check(self._is_lossy)
+
+    def beat_is_due(self, is_lossy: bool) -> None:
+        """Run the periodic checks. They share the timer of the beats, so that an idle daemon wakes no more often."""
+        self.check(is_lossy)
+        self.fallback.check(is_lossy)
+        self.unicast.check()
 
     def check(self, is_lossy: bool) -> None:
         """Start diagnostic pings if there is a fault to investigate, such as a missing node or a stalled ring.
@@ -173,7 +197,7 @@ class PathProber:
         if not targets or context.stopping:
             return
         self._schedule()
-        self._round = (self._round + 1) % (1 << 32)
+        self._round = (self._round + 1) % SINGLE_ROUND
         for peer in sorted(targets, key=lambda peer: peer.probed_at)[:TARGETS_MAX]:
             peer.probed_at = context.now
             if peer.answers_echoes:
@@ -197,6 +221,9 @@ class PathProber:
         for slot in sorted(slots):
             padding = self._full_padding() if slot in FULL_SIZE else 0
             self._send(peer, slot, self._encode(peer, self._round, slot, padding, is_reply=False))
+
+    def _send_single(self, nodeid: NodeId) -> None:
+        self._context.emit(Unicast(nodeid, self._encode(self.peer(nodeid), SINGLE_ROUND, 0, 0, is_reply=False)))
 
     def _probe_host(self, peer: Peer) -> None:
         now = self._context.now
@@ -231,7 +258,9 @@ class PathProber:
         if not self._enabled or echo.target != context.nodeid or echo.slot >= SLOTS or context.stopping:
             return
         peer = self.peer(echo.sender)
-        if peer.heard(echo, context.now):
+        if echo.round == SINGLE_ROUND:
+            self.unicast.heard(echo)
+        elif peer.heard(echo, context.now):
             self._news_at = context.now
         if peer.greetings:
             self.check(self._is_lossy)

@@ -13,6 +13,7 @@ from totemd.groups.layer import Groups
 from totemd.node.context import NodeContext
 from totemd.node.links.envelope import Envelope
 from totemd.node.links.gate import Gate
+from totemd.node.paths.prober import PathProber
 from totemd.node.reporting import detector_report
 from totemd.record import record
 from totemd.sync.engine import SyncEngine
@@ -42,6 +43,9 @@ class MetricInputs(Protocol):
 
     @property
     def groups(self) -> Groups: ...
+
+    @property
+    def paths(self) -> PathProber: ...
 
     @property
     def sync(self) -> SyncEngine: ...
@@ -116,6 +120,14 @@ def _seems_cut_off(node: MetricInputs) -> int:
 
 def _quarantined_nodes(node: MetricInputs) -> int:
     return len(detector_report.quarantined(node.ring.core, node.context.now))
+
+
+def _nodes_without_multicast(node: MetricInputs) -> int:
+    return len(node.paths.fallback.nodes)
+
+
+def _avoided_paths(node: MetricInputs) -> int:
+    return len(node.ring.core.lending.detours)
 
 
 def _uptime_s(node: MetricInputs) -> float:
@@ -210,6 +222,11 @@ METRICS: Final = (
         _seems_cut_off, key="stats.srp.firewall_enabled_or_nic_failure", key_type=CmapType.U8,
     ),
     Metric("ring.quarantined_nodes", _GAUGE, "nodes kept out of the ring for network faults", _quarantined_nodes),
+    Metric(
+        "ring.nodes_without_multicast", _GAUGE, "nodes to or from which unicast replaces broken multicast",
+        _nodes_without_multicast,
+    ),
+    Metric("ring.avoided_paths", _GAUGE, "members that do not answer this node's unicasts", _avoided_paths),
     Metric("ring.state", _STATE, "current Totem state, such as operational or gather", attrgetter("ring.state.value")),
     Metric(
         "ring.send_queue_free", _GAUGE, "free space in the send queue, in packets",

@@ -66,6 +66,8 @@ class WarningSources(Protocol):
     @property
     def beats(self) -> LinkQuality: ...
     @property
+    def paths(self) -> PathProber: ...
+    @property
     def processor(self) -> _CpuMonitor: ...
     @property
     def standing(self) -> _Monitor | None: ...
@@ -104,8 +106,6 @@ class StatusSources(WarningSources, Protocol):
     def kept_out(self) -> _SelfExclusion: ...
     @property
     def api(self) -> Services: ...
-    @property
-    def paths(self) -> PathProber: ...
 
 
 def status(node: StatusSources) -> dict[str, object]:
@@ -218,6 +218,7 @@ def warnings(node: WarningSources) -> Iterator[RingWarning]:
     yield from failure_timeout_warnings(node.ring.core.detector.timeouts)
     if node.links is not None:
         yield from node.links.warnings()
+    yield from node.paths.warnings(node.beats.cuts())
     yield from node.beats.warnings()
     yield from node.processor.warnings(node.nodeid)
 

@@ -252,7 +252,8 @@ def _recover_lent_token(core: Core, peers: list[NodeId]) -> bool:
     cut_off = [nodeid for nodeid in peers if nodeid not in answering]
     lending.avoid(cut_off)
     stalled_s = core.now - core.detector.progress_at
-    if not (lending.loan_out and lending.given_to in cut_off and stalled_s >= core.detector.timing.timeout_s):
+    is_broken = lending.given_to in cut_off or lending.given_to in lending.detours
+    if not (lending.loan_out and is_broken and stalled_s >= core.detector.timing.timeout_s):
         return False
     core.log("warning", f"the token was lost on the broken link to node {lending.given_to}")
     gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST, (), (round(stalled_s * 1000),)))

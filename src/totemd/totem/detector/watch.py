@@ -59,6 +59,8 @@ def run(core: Core) -> None:
     due = now >= detector.send_at
     if due:
         probed = probing.share(core.me, core.membership.memb, tested)
+        # In a large ring, the member at the other end of a faulty path may not be among those that share the testing.
+        probed += [n for n in tested if n not in probed and any(core.me in cut for cut in cases[n].evidence)][:1]
         admission.judge_probations(core, probed)
         _send(core, peers, probed, asks=asks, late=late)
     again = detector.send_at

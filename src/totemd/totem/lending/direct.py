@@ -144,14 +144,14 @@ def _use_held_token(core: Core) -> None:
         or packets_max(core) <= 0
         or lending.safe_high > lending.base
         or not core.parameters.direct_token
-        or not lending.unreached.isdisjoint(lending.asks)
+        or not (lending.unreached.isdisjoint(lending.asks) and lending.detours.isdisjoint(lending.asks))
     ):
         lending.lap_due = Lap.ONE
     if lending.lap_due is not Lap.NONE:
         _rotate(core)
     elif lending.asks:
         _give(core, next(iter(lending.asks)))
-    elif lending.parked and lending.favourite and lending.favourite not in lending.unreached:
+    elif lending.parked and lending.favourite and lending.favourite not in lending.unreached | lending.detours:
         _give(core, lending.favourite)
     elif sent or lending.hold_deadline == inf:
         # The delivered messages may have triggered replies.
@@ -357,7 +357,8 @@ def _has_arrived(core: Core) -> None:
 
 def _ask(core: Core) -> None:
     lending = core.lending
-    if not lending.called or not in_force(core):
+    # A borrower must be able to return the token.
+    if not lending.called or not in_force(core) or core.membership.ring.rep in lending.detours:
         cancel_hold(core)
         return
     if core.membership.ring.rep == core.me and not lending.lent:
@@ -371,7 +372,7 @@ def _send_ask(core: Core, nodeid: NodeId) -> None:
     membership, lending = core.membership, core.lending
     lending.asks_sent += 1
     lending.ask_deadline = core.now + core.loan_answer_s / 2
-    if nodeid == core.me or nodeid not in membership.memb:
+    if nodeid == core.me or nodeid not in membership.memb or nodeid in lending.detours:
         nodeid = membership.ring.rep
     if nodeid != core.me:
         core.stats.token_ask_tx += 1
@@ -434,9 +435,9 @@ def _forward(core: Core, ask: TokenAsk) -> None:
     rep = membership.ring.rep
     target = core.lending.ask_target
     elsewhere = (core.me, ask.asker, ask.sender)
-    if target in elsewhere or target not in membership.memb:
+    if target in elsewhere or target not in membership.memb or target in core.lending.detours:
         target = rep
-    if ask.hops < HOPS_MAX and target not in elsewhere:
+    if ask.hops < HOPS_MAX and target not in elsewhere and target not in core.lending.detours:
         core.stats.token_ask_tx += 1
         core.unicast(
             target, encode_token_ask(TokenAsk(core.me, membership.ring, ask.asker, ask.token_seq, ask.hops + 1))

@@ -17,6 +17,8 @@ class Lending:
         # Until they respond again, they get the token through a normal rotation.
         self.unreached: set[NodeId] = set()
         """The nodes that seem unreachable from this one. An idle ring's token is not sent straight to them."""
+        self.detours: frozenset[NodeId] = frozenset()
+        """The members that do not answer unicast echoes. They get neither loans nor asks."""
         self.hurried_laps = 0
         self.loss_seen_at = -inf
         """When this node last noticed that a member was missing a message."""
@@ -187,6 +189,10 @@ class Lending:
         Those nodes still get the token when it rotates around the ring.
         """
         self.unreached.update(nodes)
+
+    def set_detours(self, nodes: Collection[NodeId]) -> None:
+        """Replace the set of members to which unicast is lost."""
+        self.detours = frozenset(nodes)
 
     def note_reachable(self, nodeid: NodeId) -> None:
         """Remove node `nodeid` from the set of unreachable nodes, which may not borrow the token from this node.

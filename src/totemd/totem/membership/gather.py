@@ -13,6 +13,7 @@ from totemd.totem.membership import commit, stored_number
 from totemd.totem.membership.last_will import counts, renew_will
 from totemd.wire.packets import (
     FEATURE_DIRECT_TOKEN,
+    JOIN_COPIES,
     JOIN_ECHO,
     JOIN_FRESH,
     JOIN_LEASE,
@@ -103,7 +104,7 @@ def send_join(core: Core) -> None:
         membership.nodelist,
         b"",
         False,
-        _flags(core) | (JOIN_ECHO if core.answers_echoes else 0),
+        _flags(core) | (JOIN_ECHO if core.answers_echoes else 0) | (JOIN_COPIES if core.sends_copies else 0),
     )
     core.broadcast(encode_join(join), to_self=True)
 

@@ -6,6 +6,7 @@ ring would ignore a message with an outdated number.
 
 from typing import Final
 
+from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.totem.core import Core, State
 from totemd.totem.effects import LastWill
@@ -44,7 +45,15 @@ def _will(core: Core) -> LastWill:
     features = FEATURE_LAST_WILL | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
     data = encode_leave(core, membership.join_ring_seq, features)
     # A repeated will would make a corosync node abandon its new ring.
-    return LastWill(data, repeat=all(membership.features.get(nodeid) for nodeid in others))
+    tolerant = totemd_peers(core)
+    return LastWill(data, repeat=len(tolerant) == len(others), copies=tolerant if core.sends_copies else ())
+
+
+def totemd_peers(core: Core) -> tuple[NodeId, ...]:
+    """Return the other candidates that run totemd, to which a duplicate leave does no harm."""
+    membership = core.membership
+    others = [nodeid for nodeid in membership.proc if nodeid != core.me and nodeid not in membership.failed]
+    return tuple(sorted([nodeid for nodeid in others if membership.features.get(nodeid)]))
 
 
 def counts(core: Core, will: Join) -> bool:

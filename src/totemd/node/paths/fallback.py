@@ -1,0 +1,270 @@
+"""Keeps a udp ring running by unicast where multicast fails (protocol/, chapter "Broken paths").
+
+A node that misses another's multicasts asks it for unicast copies, and repeats the request for as long as it needs
+them. Broadcasts are still multicast too, so the receiver sees when it can stop asking.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from math import inf
+from typing import Final
+
+from totemd.config.model import TransportKind
+from totemd.ids import NodeId
+from totemd.node.context import NodeContext
+from totemd.node.nodelist.report import RingWarning
+from totemd.node.paths.reception import Reception
+from totemd.node.reporting.path_report import multicast_warning
+from totemd.totem.core import Core, State
+from totemd.totem.detector.timing import INTERVAL_MAX_S
+from totemd.totem.membership import gather, last_will, merging
+from totemd.wire import heartbeat
+from totemd.wire.packets import JOIN_COPIES, LEAVE_SENDER, PacketType
+from totemd.wire.routes import COPY, UNICAST_ONLY, CopyRequest, Wanted, decode_request, encode_request, mark_of, marked
+
+RENEW_S: Final = 5.0
+"""The longest interval between requests."""
+RENEW_TIMEOUTS: Final = 5
+"""The same in failure timeouts, if that is shorter, so that rings merge in time."""
+_HOLD_S: Final = {Wanted.NOTHING: 0.0, Wanted.CONTROL: 1.0, Wanted.EVERYTHING: 16.0, Wanted.BROKEN: 16.0}
+"""How long a request is served. Two renewals in a row may be lost."""
+
+# Offsets in the packet header.
+_TYPE: Final = 3
+_FLAGS: Final = 4
+_SENDER: Final = slice(5, 9)
+
+_TIMER: Final = "unicast fallback"
+
+
+def _is_leave(packet: bytes) -> bool:
+    return int.from_bytes(packet[_SENDER], "little") == LEAVE_SENDER
+
+
+class _Peer:
+    def __init__(self) -> None:
+        self.reception = Reception()
+        self.supports: bool | None = None
+        """Whether the node's last join announced that it sends and requests copies; None before its first join."""
+        # This node's requests
+        self.ask_at = inf
+        self.wait_s = 0.0
+        self.inquired_at = -inf
+        # The peer's last request
+        self.wanted = Wanted.NOTHING
+        self.wanted_until = -inf
+
+
+class UnicastFallback:
+    """Requests and sends the unicast copies of broadcasts. Does nothing unless the transport is udp."""
+
+    def __init__(self, context: NodeContext, core: Core, on_question: Callable[[], None]) -> None:
+        """`on_question` is called when this node sends a join, or a heartbeat that asks for answers."""
+        self._on_question = on_question
+        self._context = context
+        self._core = core
+        self._enabled = context.configuration.transport.kind is TransportKind.UDP
+        self._peers: dict[NodeId, _Peer] = {}
+        self._control_to: list[NodeId] = []
+        self._everything_to: list[NodeId] = []
+        """The nodes that get copies of messages too, if they are members."""
+        self._first_question_at = self._last_question_at = self._shown_at = -inf
+        self._retransmits = 0
+        self._has_formed = self._has_sent_leave = False
+        self._deaf: set[NodeId] = set()
+        self._broken: tuple[NodeId, ...] = ()
+        self.on_copying: Callable[[list[NodeId]], None] = lambda nodes: None
+        """Called with the nodes that get copies of everything."""
+        core.sends_copies, core.on_broadcast = self._enabled, self._broadcast
+
+    @property
+    def _step_s(self) -> float:
+        """The time in which a running peer answers a join or a heartbeat."""
+        return self._core.detector.timing.interval_s or INTERVAL_MAX_S
+
+    @property
+    def _renew_s(self) -> float:
+        return min(RENEW_S, RENEW_TIMEOUTS * self._core.detector.timing.timeout_s or RENEW_S)
+
+    def _peer(self, nodeid: NodeId) -> _Peer:
+        if nodeid not in self._peers:
+            self._peers[nodeid] = _Peer()
+        return self._peers[nodeid]
+
+    def is_supported_by(self, nodes: Collection[NodeId]) -> bool:
+        """Return whether all of `nodes` can do without multicast."""
+        return all(nodeid == self._context.nodeid or self._peer(nodeid).supports for nodeid in nodes)
+
+    # Sending copies
+
+    def _broadcast(self, packet: bytes) -> None:
+        """Send the copies of a packet that was just multicast."""
+        core, kind = self._core, packet[_TYPE]
+        if kind == PacketType.MCAST:
+            for nodeid in self._everything_to:
+                if nodeid in core.membership.new_memb:
+                    core.unicast(nodeid, packet)
+            return
+        # Beats measure the loss of messages, so they take the same routes.
+        receivers = self._everything_to if kind == PacketType.BEAT else self._control_to
+        if _is_leave(packet):
+            if self._has_sent_leave and self._enabled:
+                # The first leave went unanswered, and this node will be gone before anyone asks.
+                receivers = sorted({*receivers, *last_will.totemd_peers(core)})
+            self._has_sent_leave = True
+        elif kind == PacketType.JOIN or (kind == PacketType.HEARTBEAT and packet[_FLAGS] & heartbeat.ASKS):
+            self._expect_answers()
+        for nodeid in receivers:
+            core.unicast(nodeid, marked(packet, COPY))
+
+    def _serve(self, peer: _Peer, request: CopyRequest) -> None:
+        core, now = self._core, self._context.now
+        peer.wanted, peer.wanted_until = request.wanted, now + _HOLD_S[request.wanted]
+        if not request.reciprocal and request.wanted and self._misses(peer):
+            # Multicast usually fails in both directions, and a restarted node has forgotten earlier requests.
+            peer.ask_at, peer.wait_s = now, 0.0
+        self._update()
+        if request.wanted and core.membership.state is State.OPERATIONAL and now - self._shown_at >= self._step_s:
+            # The peer needs a broadcast to compare with its copy, and an idle node sends none for seconds.
+            self._shown_at = now
+            core.broadcast(merging.merge_detect(core), to_self=False)
+
+    # Receiving
+
+    def accepts(self, sender: NodeId, packet: bytes) -> bool:
+        """Note a packet of one of the MARKED_TYPES, and return whether the node is to process it."""
+        if not self._enabled:
+            return True
+        kind, mark, peer, now = packet[_TYPE], mark_of(packet), self._peer(sender), self._context.now
+        if kind == PacketType.HOLD_CANCEL:
+            request = decode_request(packet)
+            if request is not None:
+                self._serve(peer, request)
+            return request is None
+        if mark == UNICAST_ONLY or _is_leave(packet):
+            return True
+        if kind == PacketType.JOIN:
+            peer.supports = bool(packet[_FLAGS] & JOIN_COPIES)
+        reception = peer.reception
+        before = reception.wanted
+        if mark == COPY:
+            reception.copy_arrived(now)
+        else:
+            reception.multicast_arrived(now)
+        if reception.wanted is not before:
+            self._ask(sender, reception.wanted if reception.is_lost else Wanted.NOTHING)
+            self._update()
+        if mark != COPY and not reception.is_lost:
+            peer.ask_at = inf if self._context.in_ring(sender) else now + self._renew_s
+        # While multicast arrives, copies would make a lossy link look better to the failure detector than it is.
+        return mark != COPY or now - reception.multicast_at > 1.5 * self._step_s
+
+    # Requesting copies
+
+    def _misses(self, peer: _Peer) -> bool:
+        return peer.reception.is_lost or self._context.now - peer.reception.multicast_at > 2 * self._step_s
+
+    def _expect_answers(self) -> None:
+        """Note a join or heartbeat that the candidates answer with their own, and inquire after the silent ones."""
+        now = self._context.now
+        if now - self._last_question_at > 2 * max(self._step_s, gather.join_interval_s(self._core)):
+            self._first_question_at = now
+        self._last_question_at = now
+        self._on_question()
+        if now - self._first_question_at >= self._step_s * 0.9:
+            self._inquire(gather.candidates(self._core), 2 * self._step_s)
+
+    def check(self, misses_beats: bool) -> None:
+        """Inquire after the members if beats or messages have been lost since the last call."""
+        before, self._retransmits = self._retransmits, self._core.stats.retransmits_requested
+        if misses_beats or self._retransmits != before:
+            self._inquire(self._context.members, RENEW_S)
+
+    def ring_formed(self) -> None:
+        """Look for the absent nodes, which may be in another ring whose multicasts do not arrive."""
+        context = self._context
+        for node in context.configuration.nodes if self._enabled else ():
+            peer = self._peer(node.nodeid)
+            if not context.in_ring(node.nodeid):
+                # A node that starts asks at once, so the others can take their time.
+                peer.ask_at = min(peer.ask_at, context.now + (self._renew_s if self._has_formed else 0.0))
+            elif not peer.reception.is_lost:
+                peer.ask_at = inf
+        self._has_formed = True
+        self._update()
+
+    def _inquire(self, nodes: Collection[NodeId], silent_s: float) -> None:
+        """Start to ask those of `nodes` for copies that have been silent for `silent_s`, with growing intervals."""
+        now, started = self._context.now, False
+        for nodeid in nodes if self._enabled else ():
+            if nodeid == self._context.nodeid:
+                continue
+            peer = self._peer(nodeid)
+            heard_at = peer.reception.heard_at
+            # Requests to a closed port use up the host's ICMP replies, so one silence starts only one inquiry.
+            is_running = peer.ask_at < inf and heard_at < peer.inquired_at
+            if now - heard_at >= silent_s and not is_running:
+                peer.inquired_at, peer.ask_at, peer.wait_s, started = now, now, 0.0, True
+        if started:
+            self._update()
+
+    def _ask(self, nodeid: NodeId, wanted: Wanted) -> None:
+        context, peer = self._context, self._peers[nodeid]
+        peer.wait_s = min(2 * max(peer.wait_s, self._step_s), self._renew_s)
+        peer.ask_at = context.now + peer.wait_s
+        if peer.supports is False and context.in_ring(nodeid):
+            peer.ask_at = inf
+        elif not (self._core.membership.silent or self._core.membership.has_left):
+            request = CopyRequest(wanted, reciprocal=peer.wanted_until > context.now)
+            self._core.unicast(nodeid, encode_request(context.nodeid, request))
+
+    def _update(self) -> None:
+        """Send the requests that are due, choose who gets copies, and set the timer."""
+        context, core, now = self._context, self._core, self._context.now
+        listed = {node.nodeid for node in context.configuration.nodes}.union(core.membership.proc)
+        self._peers = peers = {nodeid: peer for nodeid, peer in sorted(self._peers.items()) if nodeid in listed}
+        for nodeid, peer in peers.items():
+            if peer.ask_at <= now:
+                self._ask(nodeid, peer.reception.wanted)
+        served = {nodeid: peer for nodeid, peer in peers.items() if peer.wanted_until > now}
+        self._report({nodeid for nodeid, peer in served.items() if peer.wanted is Wanted.BROKEN})
+        # Older versions cannot ask, but accept copies. corosync announces no features, and gets none.
+        older = [
+            nodeid
+            for nodeid in (context.members if self._broken else ())
+            if nodeid in peers and peers[nodeid].supports is False and core.membership.features.get(nodeid)
+        ]
+        self._control_to = [*served, *older]
+        self._everything_to = [nodeid for nodeid, peer in served.items() if peer.wanted >= Wanted.EVERYTHING] + older
+        core.copies_messages = bool(self._everything_to)
+        self.on_copying(self._everything_to)
+        due = [*(peer.ask_at for peer in peers.values()), *(peer.wanted_until for peer in served.values())]
+        if (at := min(due, default=inf)) < inf:
+            context.timers.set(_TIMER, at, self._update)
+        else:
+            context.timers.cancel(_TIMER)
+
+    # Reporting
+
+    def _report(self, deaf: set[NodeId]) -> None:
+        """Log when multicast breaks or returns. `deaf` are the nodes that say that they miss this node's."""
+        before, self._deaf = self._broken, deaf
+        self._broken = tuple(sorted(deaf.union(self._unheard())))
+        if self._broken and not before:
+            self._context.log("warning", "TOTEM", next(self.warnings()).text)
+        elif before and not self._broken:
+            self._context.log("notice", "TOTEM", "no running node needs unicast in place of multicast any more")
+
+    def _unheard(self) -> list[NodeId]:
+        """Return the running nodes whose multicasts do not arrive."""
+        since = self._context.now - _HOLD_S[Wanted.BROKEN]
+        receptions = ((nodeid, peer.reception) for nodeid, peer in self._peers.items())
+        return [nodeid for nodeid, each in receptions if each.wanted is Wanted.BROKEN and each.heard_at > since]
+
+    @property
+    def nodes(self) -> tuple[NodeId, ...]:
+        """The nodes to or from which multicast is broken."""
+        return self._broken
+
+    def warnings(self) -> Iterator[RingWarning]:
+        if self._broken:
+            yield multicast_warning(self._context.configuration, self._unheard(), sorted(self._deaf))
