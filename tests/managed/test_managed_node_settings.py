@@ -121,3 +121,19 @@ def test_provisional_addresses_on_disk(tmp_path):
     (tmp_path / "address-2-1").write_text("a\nb\nnodeid: 7\n")
     with pytest.raises(MachineError, match="address-2-1 is damaged"):
         load_provisional(tmp_path)
+
+
+def test_only_an_absent_node_can_lose_its_address():
+    """[MOVE-9]"""
+    assert checked_address(TWO, TWO.node(2), 0, "192.0.2.1", absent={1}) == "192.0.2.1"
+    with pytest.raises(OperatorError, match="already the address of n1"):
+        checked_address(TWO, TWO.node(2), 0, "192.0.2.1", absent={2})
+
+
+@given(st.permutations(range(1, 7)), st.sets(st.integers(1, 4)))
+def test_any_part_of_a_renumbering_gives_every_node_its_own_address(numbers, corrected):
+    wanted = {nodeid: f"192.0.2.{numbers[nodeid]}" for nodeid in corrected}
+    moves = [ProvisionalAddress(nodeid, 0, f"192.0.2.{nodeid}", new) for nodeid, new in wanted.items()]
+    written = written_addresses(with_addresses(cluster(nodes=4), moves))
+    assert len(set(written.values())) == 4
+    assert {nodeid: written[nodeid, 0] for nodeid in wanted} == wanted

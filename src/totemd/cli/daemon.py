@@ -255,10 +255,16 @@ def missing_address(path: str, state_dir_option: Path | str | None) -> tuple[str
         if (committed := _committed(state_dir)) is not None:
             known = read_committed(path, committed.text, state_dir, address_needed=False)
             if known.allows_address_changes and not any(map(may_bind, known.local.bind_addresses.values())):
-                problem = (
-                    f"the daemon needs this node's address {known.local.address}, which no interface on this host has"
+                local = known.local
+                problem = f"the daemon waits at startup for this node's address {local.address}, which this host lacks"
+                other = next((node for node in known.nodes if node != local and may_bind(node.address)), None)
+                if other is None:
+                    return problem, f"restore the address or, {address_advice(local)}"
+                command = f"totemctl cluster node set {local.nodeid} --address {other.address} --without-quorum"
+                return (
+                    f"{problem}; it has {other.address}, the address of node {other.nodeid}",
+                    f"give the hosts their former addresses back, or on every node run `{command}`",
                 )
-                return problem, f"restore the address or, {address_advice(known.local)}"
     return None
 
 

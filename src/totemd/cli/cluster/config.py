@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.votes import quorum_warnings
 from totemd.cli.command import CommandError, connect, print_json
 from totemd.cli.table import Table
 from totemd.client.blocking import BlockingClient
@@ -193,8 +194,10 @@ def new_warnings(client: BlockingClient, text: str, path: str) -> list[str]:
     """
     # Errors in the text are not reported here, because each node's daemon validates it later.
     node = str(client.welcome.nodeid)
-    known = {(warning.key, warning.text) for warning in _warnings(client.config_show().text or "", path, node)}
+    current = client.config_show().text or ""
+    known = {(warning.key, warning.text) for warning in _warnings(current, path, node)}
     found = [str(warning) for warning in _warnings(text, path, node) if (warning.key, warning.text) not in known]
+    found += quorum_warnings(current, text, client.welcome.nodeid)
     for warning in found:
         print(f"totemctl: warning: {warning}", file=sys.stderr)
     return found

@@ -116,12 +116,13 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
     `problem` is the error message from the attempt to connect.
     """
     disable_core_dumps()
+    # This comes first: a host that has another node's address would be taken for that node.
+    if missing := missing_address(arguments.config, arguments.state_dir):
+        return Explanation("file", *missing)
     try:
         configuration = read_configuration(arguments.config, None)
         check_key(configuration)
     except (OperatorError, MachineError) as error:
-        if missing := missing_address(arguments.config, arguments.state_dir):
-            return Explanation("file", *missing)
         text = f"the daemon is not running and cannot start: {error}"
         return Explanation("file", text, "fix the error (check with totemd -t), then: systemctl start totemd")
     state_dir = Path(arguments.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)

@@ -31,6 +31,7 @@ from totemd.managed.editing.node_settings import (
     check_plain_majority,
     checked_address,
     find_changeable,
+    holder_of,
     links_with,
 )
 from totemd.managed.editing.nodelist import set_votes, setting, with_settings
@@ -93,6 +94,7 @@ class NodeEditor:
                 await self._check_replica_can_go(nodeid)
         settings = self._new_settings(nodeid, wanted)
         address = settings.get(f"ring{wanted.link}_addr")
+        holder = None if address is None else holder_of(self._node.configuration, wanted.link, address)
         problems = [] if address is None else await self._test_address(nodeid, wanted.link, address)
         if problems and not wanted.force:
             lines = "\n  ".join(problems)
@@ -104,7 +106,7 @@ class NodeEditor:
             values = " and ".join(f"{key} {value}" for key, value in settings.items())
             await self._commit(
                 # Validate again on each attempt, because a concurrent change may have taken the name or address.
-                lambda base: with_settings(base.text, nodeid, self._new_settings(nodeid, wanted)),
+                partial(self._edit, nodeid, wanted),
                 who,
                 f"node {nodeid} ({self._name_of(nodeid)}) has {values}",
             )
@@ -130,6 +132,7 @@ class NodeEditor:
             "changed": bool(settings) or node.quorum_votes != votes,
             "version": self._changes.current().version,
             "problems": problems,
+            "displaced": None if holder is None or holder.nodeid == nodeid else holder.nodeid,
         }
 
     def _entry(self, nodeid: NodeId) -> NodeEntry:
@@ -161,9 +164,19 @@ class NodeEditor:
             check_name(configuration, node, wanted.name)
             settings["name"] = wanted.name
         if wanted.address is not None:
-            settings[f"ring{wanted.link}_addr"] = checked_address(configuration, node, wanted.link, wanted.address)
+            absent = configuration.votes.keys() - set(self._node.context.members)
+            address = checked_address(configuration, node, wanted.link, wanted.address, absent)
+            settings[f"ring{wanted.link}_addr"] = address
         text = self._changes.current().text
         return {key: value for key, value in settings.items() if setting(text, nodeid, key) != value}
+
+    def _edit(self, nodeid: NodeId, wanted: NodeChange, base: Change) -> str:
+        """Return the text with the node's new name and address. An absent node with that address gets the old one."""
+        text, key, settings = base.text, f"ring{wanted.link}_addr", self._new_settings(nodeid, wanted)
+        if key in settings:
+            move = ProvisionalAddress(nodeid, wanted.link, setting(text, nodeid, key) or "", settings[key])
+            text = with_addresses(text, [move])
+        return with_settings(text, nodeid, settings)
 
     async def _test_address(self, nodeid: NodeId, link: int, address: str) -> list[str]:
         """Test a running node's new address with all members, and return the problems found."""

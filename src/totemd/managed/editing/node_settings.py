@@ -1,8 +1,11 @@
 """Validation of a listed node's new address, name or votes (protocol/, chapter "Changing a node")."""
 
+from collections.abc import Collection
+
 from totemd.config.addresses import same_address
 from totemd.config.model import Configuration, NodeEntry
 from totemd.errors import OperatorError
+from totemd.ids import NodeId
 from totemd.managed.editing.links import check_link_exists, usable_address
 from totemd.managed.editing.nodelist import check_node_name
 from totemd.managed.node_status import is_leaving, joining_votes
@@ -19,16 +22,29 @@ def find_changeable(configuration: Configuration, wanted: str) -> NodeEntry:
     return node
 
 
-def checked_address(configuration: Configuration, node: NodeEntry, link: int, given: str) -> str:
-    """Return the IP address `given` in canonical form. Raise OperatorError if `node` cannot use it on `link`."""
+def checked_address(
+    configuration: Configuration, node: NodeEntry, link: int, given: str, absent: Collection[NodeId] = ()
+) -> str:
+    """Return the IP address `given` in canonical form. Raise OperatorError if `node` cannot use it on `link`.
+
+    It may be the address of one of the nodes in `absent`, which then has to get another.
+    """
     if configuration.seal is None:
         raise OperatorError(
             "this cluster is unencrypted, so its nodes are identified by their addresses; to change an address, "
             "remove the node and let it join again"
         )
     check_link_exists(configuration, link)
+    holder = holder_of(configuration, link, given)
+    if holder is not None and holder.nodeid in absent and links_with(holder, given) == [link]:
+        return usable_address(configuration, given, owner=holder.nodeid)
     # A node may have one address on two links, because each link has its own ports.
     return usable_address(configuration, given, owner=node.nodeid)
+
+
+def holder_of(configuration: Configuration, link: int, address: str) -> NodeEntry | None:
+    """Return the node that has `address` on `link`, if any."""
+    return next((node for node in configuration.nodes if link in links_with(node, address)), None)
 
 
 def links_with(node: NodeEntry, address: str) -> list[int]:

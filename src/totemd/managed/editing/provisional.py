@@ -4,8 +4,9 @@ They break a circular dependency. To commit or download a configuration with new
 each other at those addresses. See protocol/, chapter "Changing a node".
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
+from totemd.config.addresses import same_address
 from totemd.ids import NodeId
 from totemd.limits import LINKS_MAX
 from totemd.managed.editing.editor import EditedText
@@ -47,12 +48,13 @@ def applicable(text: str, addresses: Collection[ProvisionalAddress]) -> list[Pro
 def with_addresses(text: str, addresses: Collection[ProvisionalAddress]) -> str:
     """Return the corosync.conf `text` with the node address changes in `addresses` applied.
 
-    A change is skipped if the node no longer has the old address in `text`.
+    A change is skipped if the node no longer has the old address in `text`. A node whose address is taken by another
+    gets one that has become free, so that one change is enough for two nodes that have each other's address.
     """
     if not addresses:
         return text
     file = EditedText(text)
-    for each in applicable(text, addresses):
+    for each in _with_displaced(written_addresses(text), applicable(text, addresses)):
         file.set(file.node(each.nodeid), f"ring{each.link}_addr", each.new)
     return file.checked()
 
@@ -61,13 +63,24 @@ def address_changes(outdated: str, current: str) -> list[ProvisionalAddress]:
     """Return the node address changes that lead from the corosync.conf text `outdated` to `current`."""
     before, after = written_addresses(outdated), written_addresses(current)
     changes = [ProvisionalAddress(*key, old, after[key]) for key, old in before.items() if after.get(key, old) != old]
-    # A node may have taken over the address of a removed node. A nodelist must not have duplicates, so the removed
-    # node gets one of the addresses that have become free.
-    taken = {(each.link, each.new) for each in changes}
-    freed = [each for each in changes if (each.link, each.old) not in taken]
-    for (nodeid, link), old in before.items():
-        if (nodeid, link) not in after and (link, old) in taken:
-            donor = next(each for each in freed if each.link == link)
+    # A node may have taken over the address of a removed node.
+    return _with_displaced(before, changes)
+
+
+def _with_displaced(
+    written: Mapping[tuple[NodeId, int], str], changes: list[ProvisionalAddress]
+) -> list[ProvisionalAddress]:
+    """Return `changes`, and one more for each node whose address they take. A nodelist must not have duplicates."""
+
+    def is_taken(link: int, address: str) -> bool:
+        return any(each.link == link and same_address(each.new, address) for each in changes)
+
+    moved = {(each.nodeid, each.link) for each in changes}
+    freed = [each for each in changes if not is_taken(each.link, each.old)]
+    displaced = []
+    for (nodeid, link), old in written.items():
+        donor = next((each for each in freed if each.link == link), None)
+        if donor is not None and (nodeid, link) not in moved and is_taken(link, old):
             freed.remove(donor)
-            changes.append(ProvisionalAddress(nodeid, link, old, donor.old))
-    return changes
+            displaced.append(ProvisionalAddress(nodeid, link, old, donor.old))
+    return changes + displaced

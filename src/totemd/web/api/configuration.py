@@ -5,6 +5,7 @@ from typing import Annotated, Final
 import trio
 from msgspec import Meta
 
+from totemd.admin.votes import quorum_warnings
 from totemd.cli.secret_words import without_secrets
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
 from totemd.client.errors import Refused
@@ -30,6 +31,7 @@ class Validation:
     base_version: int
     diff: str
     after_restart: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 async def get_configuration(call: Call) -> ConfigurationVersion:
@@ -71,7 +73,11 @@ async def validate_configuration(call: Call, body: Proposal) -> Validation:
     labels = f"version {active.version}", "proposed"
     diff = await trio.to_thread.run_sync(difference, active.text or "", body.text, *labels, abandon_on_cancel=True)
     problem = "" if outcome.accepted else outcome.explained()
-    return Validation(outcome.accepted, problem, active.version, diff, outcome.after_restart)
+    texts = (await daemon.config_show()).text or "", body.text
+    warnings = []
+    if outcome.accepted:
+        warnings = await trio.to_thread.run_sync(quorum_warnings, *texts, daemon.welcome.nodeid, abandon_on_cancel=True)
+    return Validation(outcome.accepted, problem, active.version, diff, outcome.after_restart, tuple(warnings))
 
 
 async def put_configuration(call: Call, body: Proposal, if_match: ETag) -> ChangeOutcome:

@@ -1,21 +1,33 @@
 """`totemctl cluster node set`: change a node's address, name or votes."""
 
+import sys
 from argparse import Namespace
 from typing import Any
 
 from totemd.cli.cluster.members import ask, check_feature
-from totemd.cli.command import CommandError, NoQuorumError, counted, print_result, progress
+from totemd.cli.command import (
+    CommandError,
+    NoQuorumError,
+    ask_yes_no,
+    connect,
+    counted,
+    names_of,
+    print_result,
+    progress,
+)
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import report_pending_change
 from totemd.client import requests
 from totemd.client.errors import CannotConnect
 from totemd.errors import printable
+from totemd.managed.vote_warnings import about_votes
 
 
 def set_node(arguments: Namespace) -> int:
     """Run `totemctl cluster node set`."""
     _check_usage(arguments)
     try:
+        warnings = _confirm_votes(arguments)
         found = _ask_cluster(arguments)
     except (CannotConnect, NoQuorumError) as error:
         daemon_runs = isinstance(error, NoQuorumError)
@@ -30,7 +42,9 @@ def set_node(arguments: Namespace) -> int:
             f"{error}\nRun this command on a node that has quorum. If changed addresses have cost the cluster its "
             "quorum, add --without-quorum and run it on every node."
         ) from None
-    print_result(arguments, "\n".join(map(printable, _report(arguments, found))), **found, provisional=False)
+    print_result(
+        arguments, "\n".join(map(printable, _report(arguments, found))), **found, provisional=False, warnings=warnings
+    )
     return 0
 
 
@@ -43,6 +57,23 @@ def _check_usage(arguments: Namespace) -> None:
             raise WrongUsage("--link and --force apply only to --address")
     if arguments.without_quorum and name_or_votes:
         raise WrongUsage("--without-quorum applies only to --address: changing a name or votes needs quorum")
+
+
+def _confirm_votes(arguments: Namespace) -> list[str]:
+    """Print and return the warnings about the new votes. On a terminal, raise CommandError unless the user agrees."""
+    if arguments.votes is None:
+        return []
+    with connect(arguments) as client:
+        nodes = client.nodes()
+    old = {node.nodeid: node.votes for node in nodes}
+    new = old | {node.nodeid: arguments.votes for node in nodes if arguments.node in (node.name, str(node.nodeid))}
+    warnings = about_votes(old, new, names_of(nodes))
+    for warning in warnings:
+        print(f"totemctl: warning: {printable(warning)}", file=sys.stderr)
+    asks = warnings and sys.stdin.isatty() and not (arguments.yes or arguments.json)
+    if asks and not ask_yes_no("Change the votes anyway? [y/N] "):
+        raise CommandError("the votes were not changed")
+    return warnings
 
 
 def _ask_cluster(arguments: Namespace) -> dict[str, Any]:
@@ -72,6 +103,9 @@ def _report(arguments: Namespace, found: dict[str, Any]) -> list[str]:
     if not found["changed"]:
         return [f"{node} already has {values}. Nothing was changed."]
     lines = [f"{node} has {values} in configuration version {found['version']}."]
+    # Older daemons do not send this.
+    if found.get("displaced"):
+        lines.append(f"Node {found['displaced']} had that address, and gets the one that has become free.")
     if found["problems"]:
         lines += ["The network test found these problems:", *(f"  {problem}" for problem in found["problems"])]
     elif arguments.address is not None and not found["member"]:

@@ -29,6 +29,10 @@ To change a running node's address, add the new address to its host, run this co
 The members test the new address before they use it. A stopped node learns its new address from them when it starts.
 
 If addresses have already changed and the cluster has lost quorum, run the command with --without-quorum on every node.
+If two nodes have each other's address, one command is enough: the absent node that had the address gets the old one.
+
+The replica of the shared files on a node without votes does not count towards the write majority. If the new votes
+would give some nodes quorum without writable files, the command warns first, and on a terminal asks for confirmation.
 
 Votes are changed in small steps, so that two partitions can never both have quorum. If the command is interrupted, run
 it again to finish the change.
@@ -51,6 +55,7 @@ examples:
     )
     change.add_argument("--name", metavar="NAME", help="the new name")
     change.add_argument("--votes", metavar="N", type=number(0, "number of votes", VOTES_MAX), help="the new votes")
+    change.add_argument("--yes", action="store_true", help="do not ask after a warning about the new votes")
     change.add_argument("--force", action="store_true", help="set the address even if it fails the network test")
     change.add_argument(
         "--without-quorum",
