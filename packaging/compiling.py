@@ -30,7 +30,7 @@ HOT: Final = (
     "ids.py",
     "limits.py",
     "packed.py",
-    "wire/{cpg,echo,groups,hearing,heartbeat,packets,service}.py",
+    "wire/{cpg,echo,epochs,groups,hearing,heartbeat,packets,service}.py",
     "totem/*.py",
     "totem/{detector,lending,membership,ordering}/*.py",
     "groups/*.py",

@@ -158,6 +158,7 @@ class Files(Closing):
     set_limits = answered(files.set_limits)
     forget = answered(files.forget)
     go_on = answered(files.go_on)
+    continue_above = answered(files.continue_above)
     verify = answered(files.verify)
     log = answered(files.log)
     say = answered(files.say)

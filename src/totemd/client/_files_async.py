@@ -118,6 +118,7 @@ class AsyncFiles(BaseClient):
     set_limits = awaited(files.set_limits)
     forget = awaited(files.forget)
     go_on = awaited(files.go_on)
+    continue_above = awaited(files.continue_above)
     verify = awaited(files.verify)
     log = awaited(files.log)
     say = awaited(files.say)

@@ -658,6 +658,15 @@ def go_on(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
     return Request("files_go_on", {"timeout_s": timeout_s}, _version)
 
 
+def continue_above(version: int = 0, time_ns: int = 0, *, timeout_s: float = TIMEOUT_S) -> Request[int]:
+    """Lift all later versions and fencing tokens above those that a lost cluster can have issued.
+
+    `version` and `time_ns` describe the backup that is being restored, if any. Returns the file system's new version.
+    Raises Refused if the files are not writable.
+    """
+    return Request("files_continue", {"version": version, "time_ns": time_ns, "timeout_s": timeout_s}, _version)
+
+
 def verify(*, timeout_s: float = VERIFY_S) -> Request[tuple[VerifiedCopy, ...]]:
     """Make every online replica verify its data, and return the results.
 

@@ -6,7 +6,7 @@ Both the real witness server and the simulator use it.
 from typing import Final
 
 from totemd.record import replace
-from totemd.wire.takeover import takeover_floor
+from totemd.wire.epochs import takeover_floor
 from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 
 POLL_INTERVAL_S: Final = 1.0
@@ -20,12 +20,15 @@ If that node has the witness's vote, the vote cannot be taken from it by force d
 """
 
 
-def decide(record: WitnessRecord | None, sender: bytes, request: Request, *, holder_is_active: bool = False) -> Reply:
+def decide(
+    record: WitnessRecord | None, sender: bytes, request: Request, *, holder_is_active: bool = False, time_ns: int = 0
+) -> Reply:
     """Compute the witness server's reply to a node's request, such as a request for the witness's vote.
 
     - `record`: the cluster's stored voting state.
     - `sender`: the requesting node's authenticated public key.
     - `holder_is_active`: whether the node holding the vote has contacted the witness recently.
+    - `time_ns`: the time of day, from which a takeover derives the next fencing tokens.
 
     If the reply contains a changed record, the caller must save the record durably before replying.
     """
@@ -35,7 +38,7 @@ def decide(record: WitnessRecord | None, sender: bytes, request: Request, *, hol
         version = max(record.config_version, request.config_version)
         return Reply(request.serial, Result.OK, replace(record, number=record.number + 1, config_version=version))
     result = _check(record, sender, request, holder_is_active)
-    return Reply(request.serial, result, _apply(record, sender, request) if result is Result.OK else record)
+    return Reply(request.serial, result, _apply(record, sender, request, time_ns) if result is Result.OK else record)
 
 
 def _check(record: WitnessRecord, sender: bytes, request: Request, holder_is_active: bool) -> Result:
@@ -51,7 +54,7 @@ def _check(record: WitnessRecord, sender: bytes, request: Request, holder_is_act
     return Result.OK
 
 
-def _apply(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRecord:
+def _apply(record: WitnessRecord, sender: bytes, request: Request, time_ns: int) -> WitnessRecord:
     if request.action is Action.POLL:
         return _raise_versions(record, sender, request)
     record = replace(record, number=record.number + 1)
@@ -60,7 +63,7 @@ def _apply(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRec
         record = _raise_versions(record, sender, request)
         return replace(record, holder=b"", config_version=request.config_version, files_alone=False)
     if request.action is Action.TAKEOVER:
-        record = replace(record, config_version=request.config_version, floor=takeover_floor(record.floor))
+        record = replace(record, config_version=request.config_version, floor=takeover_floor(record.floor, time_ns))
     return replace(record, holder=sender, files_alone=record.files_alone or request.files_alone)
 
 

@@ -166,7 +166,7 @@ class Storage:
         with cluster.lock:
             before = cluster.record
             active = time.monotonic() - cluster.holder_seen < HOLDER_ACTIVE_S
-            reply = decide(before, sender, request, holder_is_active=active)
+            reply = decide(before, sender, request, holder_is_active=active, time_ns=time.time_ns())
             after = reply.record
             if before is None or after is None:
                 return reply

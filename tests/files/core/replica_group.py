@@ -53,7 +53,7 @@ class Member:
             promised=disk.promised,
             emit=self.emit,
             randbytes=random.randbytes,
-            wall_ns=lambda: round(group.now * 1e9),
+            wall_ns=lambda: round((group.wall_s + group.now) * 1e9),
             now=group.now,
         )
         self.replica.set_listed(group.listed, group.now)
@@ -115,6 +115,8 @@ class Group:
 
     def __init__(self, count=3):
         self.now = 0.0
+        self.wall_s = 0
+        """The time of day at which `now` is 0."""
         self.listed = range(1, count + 1)
         self.members = {}
         self.order = []

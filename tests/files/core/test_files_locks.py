@@ -13,6 +13,7 @@ from totemd.files.core.leases import GRACE, GRACE_S, Leases
 from totemd.files.core.locks import WAITERS_MAX
 from totemd.files.core.operations import Acquire, Expire, Release, Renew, Withdraw
 from totemd.files.core.state import VotingReplica
+from totemd.wire.epochs import BLOCK
 from worlds.file_steps import new_state
 
 LIFE = b"12345678"
@@ -96,7 +97,7 @@ def test_waiters_are_bounded_and_removed_with_their_store():
     state = new_state()
     codes = [apply(state, Acquire("l", session, 500, waits=True)).code for session in range(WAITERS_MAX + 2)]
     assert codes == [""] * (WAITERS_MAX + 1) + ["busy"]
-    state.begin_epoch(2, {b"another1"})
+    state.begin_epoch(2 * BLOCK, {b"another1"})
     assert state.locks.get("l").waiters == ()
     assert state.locks.get("l").holder.life == LIFE
 

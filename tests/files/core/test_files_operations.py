@@ -40,9 +40,10 @@ from totemd.files.core.messages import (
 )
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import Change, Release
-from totemd.files.core.state import OUTCOMES_MAX, State, first_version
+from totemd.files.core.state import OUTCOMES_MAX, State
 from totemd.files.core.steps import Put
 from totemd.files.core.tree import BUCKETS, bucket_of
+from totemd.wire.epochs import BLOCK
 from worlds.file_steps import check_counts, copies, facts, new_state, operations
 
 numbers = st.integers(0, 2**63 - 1)
@@ -180,20 +181,20 @@ def test_remembered_outcomes_are_bounded():
 
 def test_common_prefix_of_diverged_replicas_is_found():
     state = new_state()
-    state.begin_epoch(3, ())
+    state.begin_epoch(3 * BLOCK, ())
     state.apply(b"life", 1, 0, Change((Put("a", b"1"),)))
-    state.begin_epoch(5, ())
-    state.begin_epoch(6, ())
-    last = first_version(3) + 1
+    state.begin_epoch(5 * BLOCK, ())
+    state.begin_epoch(6 * BLOCK, ())
+    last = 3 * BLOCK + 1
     for version, common in [
-        (first_version(1), 0),
+        (BLOCK, 0),
         (last - 1, last - 1),
         (last, last),
         (last + 1, last),
-        (first_version(4) + 9, last),
-        (first_version(5) + 1, last),
-        (first_version(2) + 1, 0),
-        (first_version(6), first_version(6)),
+        (4 * BLOCK + 9, last),
+        (5 * BLOCK + 1, last),
+        (2 * BLOCK + 1, 0),
+        (6 * BLOCK, 6 * BLOCK),
     ]:
         assert state.common_with(version) == common
 
@@ -208,7 +209,7 @@ for number in range(1, 40):
     state.apply(b"life", number, number, Change((MakeDirectory(f"d{number}"), Put(f"d{number}/f", b"x" * number))))
     state.apply(b"life", 100 + number, 0, Acquire("lm"[number % 2], number, 500, waits=True))
     state.apply(b"life", 200 + number, 0, Admit(number.to_bytes(16, "big"), number, "n", state.copies_since))
-state.begin_epoch(7, {b"life", b"other"})
+state.begin_epoch(7 << 36, {b"life", b"other"})
 print(hashlib.sha256(repr(sorted(facts(state)["items"].items())).encode()).hexdigest(), state.digest().hex())
 """
 

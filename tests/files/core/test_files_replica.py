@@ -7,7 +7,7 @@ from totemd.files.core.errors import FileError
 from totemd.files.core.messages import Begin, CaughtUp, Progress, Submitted, TransferChunk
 from totemd.files.core.operations import Acquire, Release, RemoveReplica
 from totemd.files.core.replica import ROUND_TIMEOUT_S
-from totemd.files.core.state import EPOCH_BITS
+from totemd.wire.epochs import epoch_of
 
 
 @pytest.fixture
@@ -221,8 +221,8 @@ def test_an_old_change_is_acked_once_a_majority_has_the_round_start():
         group[nodeid].heard.clear()
     group.cut({1, 2, 3, 4}, {5})
     group.part({1, 2, 3, 4}, {5})
-    epoch = group[5].replica.state.version >> EPOCH_BITS
-    while group[1].replica.state.version >> EPOCH_BITS <= epoch:
+    epoch = epoch_of(group[5].replica.state.version)
+    while epoch_of(group[1].replica.state.version) <= epoch:
         assert group.step()
     # The data on the disks of nodes 1 and 2 does not count until they have persisted the new round.
     group[1].disk_stands = group[2].disk_stands = True

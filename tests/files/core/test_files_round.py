@@ -8,18 +8,19 @@ from hypothesis import strategies as st
 
 from totemd.files.core.messages import PROTOCOL, Hello
 from totemd.files.core.round import REASONS, Peer, decide
-from totemd.files.core.state import REPLICAS_MAX, first_version
+from totemd.files.core.state import REPLICAS_MAX
+from totemd.wire.epochs import BLOCK
 
 COPIES = tuple(bytes([number]) * 16 for number in range(1, 6))
 
-FIRST = first_version(1)
+FIRST = BLOCK
 
 
 def hello(number, version=FIRST, *, store=b"S", promised=1, copies=COPIES[:3], digest=b"d", **more):
     fields = {"quorate": True, "listed": 3, "founds": False, "goes_on": False, "protocol": PROTOCOL, **more}
     return Hello(
         b"round...", life=bytes(8), copy=COPIES[number - 1], name=f"n{number}", store=store, copies=copies,
-        version=version, digest=digest, promised=promised, **fields,
+        version=version, digest=digest, promised=promised * BLOCK, **fields,
     )  # fmt: skip
 
 
@@ -50,9 +51,9 @@ def test_reasons_why_a_round_is_blocked(hellos, reason):
 
 
 def test_the_newest_state_wins_and_starts_a_new_epoch():
-    old, new = first_version(2) + 900, first_version(3) + 1
+    old, new = 2 * BLOCK + 900, 3 * BLOCK + 1
     found = outcome(hello(1, old, promised=5), hello(2, new, promised=3), hello(4, new, promised=3))
-    assert (found.synced, found.source, found.epoch) == ({(2, 1), (4, 1)}, (2, 1), 6)
+    assert (found.synced, found.source, found.epoch) == ({(2, 1), (4, 1)}, (2, 1), 6 * BLOCK)
     assert found.members == {(1, 1), (2, 1), (4, 1)}
 
 
@@ -66,7 +67,7 @@ def test_replicas_of_another_store_are_excluded():
     assert found.store == b"S"
     assert found.members == {(2, 1), (3, 1)}
     # On a tie in replica count, the store with more writes wins.
-    assert outcome(hello(1, first_version(9), store=b"A", copies=COPIES[:1]), hello(2)).store == b"A"
+    assert outcome(hello(1, 9 * BLOCK, store=b"A", copies=COPIES[:1]), hello(2)).store == b"A"
 
 
 def test_initialization_needs_all_nodes_or_an_operator_override():
@@ -90,7 +91,7 @@ def test_intersecting_majorities_make_epochs_unique(data):
         keeps = data.draw(st.sets(st.sampled_from(sorted(here))))
         peers = {(one, 1): Peer(replace(hello(one), copies=())) for one in here}
         for one in keeps:
-            promised[one] = found.epoch
+            promised[one] = found.epoch // BLOCK
             peers[one, 1].promised = True
         if found.is_promised(peers):
             epochs.append(found.epoch)

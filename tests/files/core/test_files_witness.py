@@ -18,9 +18,8 @@ from totemd.files.core import round as round_module
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import FEATURE_WITNESS, FEATURES, Hello, WitnessView, decode_message, encode_message
 from totemd.files.core.operations import RemoveReplica
-from totemd.files.core.state import first_version
 from totemd.files.core.witness import WitnessVote
-from totemd.wire.takeover import is_takeover, takeover_floor
+from totemd.wire.epochs import NARROW, takeover_floor
 from totemd.wire.witness import StoreState, StoreView
 
 either_node = pytest.mark.parametrize(("one", "other"), [(1, 2), (2, 1)])
@@ -105,14 +104,14 @@ def test_a_replica_that_missed_writes_needs_a_takeover(one, other):
     pair.reachable = True
     pair.start(other)
     pair.check_blocked(other, "stale")
-    pair.holder, pair.floor = other, takeover_floor(pair.floor)
+    pair.holder, pair.floor = other, takeover_floor(pair.floor, 0)
     pair.settle(1)
     first = pair.write(other, "/kept")
     assert first > lost
     pair.start(one)
     pair.check_ready("/kept")
     assert pair[one].aside == ["/lost"]
-    assert pair.write(one, "/next") - first < first_version(10)
+    assert pair.write(one, "/next") - first < 10 * NARROW
 
 
 @either_node
@@ -269,7 +268,7 @@ given_back = test_the_vote_is_not_used_once_the_daemon_may_release_it
         (
             round_module,
             "decide",
-            "floor >> EPOCH_BITS",
+            "next_epoch(floor, narrow=narrow)",
             "0",
             partial(test_a_replica_that_missed_writes_needs_a_takeover, 1, 2),
         ),
@@ -361,10 +360,3 @@ def test_a_malformed_witness_in_a_hello_is_rejected(field):
     fields[8][-1]["witness"] = field
     with pytest.raises(BadPacket):
         decode_message(msgpack.packb(fields))
-
-
-@given(epoch=st.integers(0, 10**8), count=st.integers(0, 10**10))
-def test_a_takeover_skips_whole_epochs(epoch, count):
-    version = first_version(epoch) + count
-    assert takeover_floor(version) + 1 == first_version(epoch + 100_001)
-    assert (is_takeover(version), is_takeover(takeover_floor(version))) == (False, True)

@@ -16,6 +16,7 @@ from totemd.files.core.steps import Put, Remove
 from totemd.files.store import database as module
 from totemd.files.store.database import OLD_S, Database
 from totemd.files.store.unwritten import Unwritten
+from totemd.wire.epochs import BLOCK
 from worlds.file_steps import facts, operations
 
 COPY = b"0123456789abcdef"
@@ -35,7 +36,7 @@ def begin(database):
     """Create a state and store its first epoch."""
     state = State()
     database.write(together([Store(state.found({}))], state.digest()), 0)
-    database.write(together([Promise(1, b"S"), Store(state.begin_epoch(1, ()))], state.digest()), 0)
+    database.write(together([Promise(1, b"S"), Store(state.begin_epoch(BLOCK, ()))], state.digest()), 0)
     return state
 
 
@@ -95,11 +96,11 @@ def test_a_failed_write_keeps_the_previous_state(tmp_path):
     with pytest.raises(OSError, match="files"):
         database.write(together([Store(good), Store(impossible)], state.digest()), 0)
     # The database is still writable.
-    database.write(together([Promise(4, b"S")]), 0)
+    database.write(together([Promise(4 * BLOCK + BLOCK // 2, b"S")]), 0)
     database.close()
     loaded = reload(tmp_path / "files.sqlite")
     assert loaded.state.digest() == before
-    assert loaded.promised == 4
+    assert loaded.promised == 4 * BLOCK + BLOCK // 2
 
 
 def test_a_full_disk_is_a_recoverable_error(tmp_path):

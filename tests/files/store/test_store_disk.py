@@ -27,6 +27,7 @@ from totemd.files.store.disk import Disk
 from totemd.files.store.disk_worker import AGAIN_AFTER, BLOCKED_SUBMITS_MAX, DiskWorker
 from totemd.files.store.kernel_writes import KernelWrites
 from totemd.files.store.readiness import Readiness
+from totemd.wire.epochs import BLOCK
 from worlds.file_steps import facts, operations
 
 COPY = b"0123456789abcdef"
@@ -55,7 +56,7 @@ class Writer:
     async def begin(self):
         self.disk.put(Store(self.state.found({})))
         self.disk.put(Promise(1, b"S"))
-        self.disk.put(Store(self.state.begin_epoch(1, ())))
+        self.disk.put(Store(self.state.begin_epoch(BLOCK, ())))
         self.disk.begin()
         await self.wait()
 

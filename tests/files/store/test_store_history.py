@@ -16,6 +16,7 @@ from totemd.files.store import unwritten
 from totemd.files.store.database import OLD_S, Database
 from totemd.files.store.history import CLOCK, PRUNED, Gap
 from totemd.files.store.unwritten import Unwritten
+from totemd.wire.epochs import BLOCK
 
 DAY_NS = 86400 * 10**9
 
@@ -40,7 +41,7 @@ def applied(state, *timed_steps):
 @pytest.fixture
 def state():
     state = State()
-    state.begin_epoch(1, ())
+    state.begin_epoch(BLOCK, ())
     return state
 
 

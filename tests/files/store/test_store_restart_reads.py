@@ -16,6 +16,7 @@ from totemd.files.store import disk as disk_module
 from totemd.files.store.database import Database
 from totemd.files.store.disk import Disk
 from totemd.files.store.stamps import FILE_NAME, SLOTS, StampReader, StampWriter
+from totemd.wire.epochs import BLOCK
 from worlds.file_steps import draw_operation, shown
 
 
@@ -43,7 +44,7 @@ def shown_at_start(directory):
 
 
 async def begin(writer):
-    save(writer.disk, writer.state.begin_epoch(1, ()))
+    save(writer.disk, writer.state.begin_epoch(BLOCK, ()))
     await writer.wait()
     commit(writer.disk, writer.state.version)
 
@@ -110,7 +111,7 @@ def test_writes_that_a_transfer_undoes_are_in_no_view_and_no_history(tmp_path, i
             other.load(
                 state.version, state.items(), {n: list(one.values()) for n, one in enumerate(state.tree.buckets)}
             )
-            other.begin_epoch(2, ())
+            other.begin_epoch(2 * BLOCK, ())
             for content in (b"undone", b"also undone"):
                 apply(disk, Change((Put("/a", content),)))
             await writer.wait()

@@ -21,6 +21,7 @@ from totemd.files.core.rights import ROOT_CALLER, Caller
 from totemd.files.core.state import State
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.core.tree import BUCKETS, Rights, bucket_of, digest_of
+from totemd.wire.epochs import BLOCK
 
 names = st.sampled_from("abc")
 paths = st.lists(names, max_size=3).map("/".join)
@@ -96,7 +97,7 @@ def shown(view) -> dict[str, object]:
 def new_state() -> State:
     """Return an empty state in its first epoch."""
     state = State()
-    state.begin_epoch(1, ())
+    state.begin_epoch(BLOCK, ())
     return state
 
 

@@ -9,10 +9,10 @@ from totemd.errors import BadPacket
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.operation_bytes import unpack
 from totemd.files.core.operations import NUMBER_MAX, REPLICA_ID_BYTES
-from totemd.files.core.state import EPOCH_MAX
 from totemd.files.core.tree import BUCKETS, bucket_of
 from totemd.packed import packed_up_to_bytes
 from totemd.record import record
+from totemd.wire.epochs import BLOCK, EPOCH_MAX
 
 PROTOCOL: Final = 2
 """The replication protocol version. If two nodes differ, writes stop and the older node is reported as needing an
@@ -28,6 +28,8 @@ FEATURE_COMMITS: Final = 8
 """Feature bit: the sender understands `CommitPoint`, and answers a `Poll`."""
 FEATURE_LEASED_FILES: Final = 16
 """Feature bit: the sender applies leased files and the steps that check a condition."""
+FEATURE_NARROW_EPOCHS: Final = 32
+"""Feature bit: the sender takes part in narrow epochs."""
 FEATURE_FOLLOWS_VOTES: Final = 64
 """Feature bit: the sender drops the replicas of nodes without a vote, and announces when its own node has none."""
 FEATURES: Final = (
@@ -36,6 +38,7 @@ FEATURES: Final = (
     | FEATURE_WITNESS
     | FEATURE_COMMITS
     | FEATURE_LEASED_FILES
+    | FEATURE_NARROW_EPOCHS
     | FEATURE_FOLLOWS_VOTES
 )
 
@@ -104,9 +107,7 @@ class Hello:
     version: int
     digest: bytes
     promised: int
-    """The highest epoch number that the sender has accepted. As with Paxos ballots, it has promised to reject lower
-    ones.
-    """
+    """The highest epoch that the sender has promised. As with Paxos ballots, it rejects lower ones."""
     listed: int
     """The number of nodes that the sender's corosync.conf lists."""
     founds: bool
@@ -372,6 +373,10 @@ def encode_message(message: Message) -> bytes:
             extension["requires"] = requires
         if named.pop("abstains"):
             extension["abstains"] = True
+        # Older stores count epochs in whole blocks.
+        named["promised"], within_block = divmod(message.promised, BLOCK)
+        if within_block:
+            extension["promised"] = within_block
         witness = named.pop("witness")
         if witness.ident:
             extension["witness"] = [witness.ident, witness.covers, witness.floor, witness.has_vote]
@@ -425,7 +430,7 @@ def decode_message(data: bytes) -> Message:
             and len(incarnation) == INCARNATION_BYTES
             and len(name) <= NODE_NAME_MAX
             and _are_numbers(protocol, version, listed)
-            and 0 <= promised < EPOCH_MAX
+            and 0 <= promised <= EPOCH_MAX // BLOCK
         ):
             known = tuple(one for one in replica_ids if isinstance(one, bytes) and len(one) == REPLICA_ID_BYTES)
             return Hello(
@@ -439,7 +444,7 @@ def decode_message(data: bytes) -> Message:
                 known,
                 version,
                 digest,
-                promised,
+                promised * BLOCK + _hello_promised(replica_ids),
                 listed,
                 initializes,
                 accepts_loss,
@@ -531,6 +536,14 @@ def _hello_witness(replica_ids: list[object]) -> WitnessView:
             return WitnessView(ident, covers, floor, has_vote)
         case _:
             raise BadPacket("files message", text="a replica's state report (Hello) has a malformed field 'witness'")
+
+
+def _hello_promised(replica_ids: list[object]) -> int:
+    last = replica_ids[-1] if replica_ids else None
+    within_block = last.get("promised", 0) if isinstance(last, dict) else 0
+    if type(within_block) is not int or not 0 <= within_block < BLOCK:
+        raise BadPacket("files message", text="a replica's state report (Hello) has a malformed field 'promised'")
+    return within_block
 
 
 def _hello_requires(replica_ids: list[object]) -> int:

@@ -31,6 +31,7 @@ from totemd.files.core.effects import (
 from totemd.files.core.entry import PRIVATE
 from totemd.files.core.errors import FileError
 from totemd.files.core.fragments import Reassembler, only_part, split
+from totemd.files.core.leased_files import FILES_PER_LEASE_MAX
 from totemd.files.core.leases import Leases
 from totemd.files.core.marks import Marks, damaged_among
 from totemd.files.core.messages import (
@@ -65,17 +66,18 @@ from totemd.files.core.messages import (
 )
 from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
-from totemd.files.core.operations import Change, Operation, RemoveReplica
+from totemd.files.core.operations import STEPS_MAX, Change, Operation, RemoveReplica
 from totemd.files.core.pending import PendingOperations
 from totemd.files.core.reads.committed import CommittedView, Scope
 from totemd.files.core.reads.waiting import Reads
 from totemd.files.core.replica_set import counted_nodes, describe, next_change
-from totemd.files.core.round import OVERRIDABLE, REASONS, WITNESSED_REPLICAS, Decision, Peer, decide
-from totemd.files.core.state import OUTCOMES_MAX, Outcome, State, Stored, first_version
+from totemd.files.core.round import OVERRIDABLE, REASONS, WITNESSED_REPLICAS, Decision, Peer, decide, explain
+from totemd.files.core.state import OUTCOMES_MAX, Outcome, State, Stored
 from totemd.files.core.state_transfer import Buckets, DeliveredOperation, Receiver, Source
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, SetRights, Step
 from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
 from totemd.record import record
+from totemd.wire.epochs import EXACT_MAX, beyond_lost, clock_problem, epoch_end, is_narrow, range_warning
 from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreView
 
@@ -108,6 +110,9 @@ STALL_S: Final = 0.25
 STALL_GRACE_S: Final = 0.1
 """After this process has stalled, its timeouts are suspended for this many seconds so that it can read its backlog."""
 
+OPERATION_VERSIONS_MAX: Final = max(STEPS_MAX, 1 + FILES_PER_LEASE_MAX)
+"""The most versions that one operation can take."""
+
 
 @record
 class Identity:
@@ -129,7 +134,8 @@ class Replica:
     """
 
     # The constructor's `store` is the file system's id and `promised` the highest replication epoch accepted so far,
-    # both as read from disk. `now` is monotonic time. `wall_ns` returns wall-clock time, used only for display.
+    # both as read from disk. `now` is monotonic time. `wall_ns` returns wall-clock time, for display and for
+    # the versions after a recovery.
 
     def __init__(
         self,
@@ -252,6 +258,11 @@ class Replica:
     def members(self) -> tuple[Member, ...]:
         """The totemd-files processes that are currently in the process group `totemd.files`."""
         return self._members
+
+    @property
+    def reason_text(self) -> str:
+        """Why writes are blocked, and what to do about it; empty while writes are possible."""
+        return explain(self.reason, all_present=self.present.issuperset(self.state.copies))
 
     @property
     def behind(self) -> bool:
@@ -408,7 +419,7 @@ class Replica:
             self._request_round()
         elif self.reason == "comparing" and self.witness.blocked_since + VOTE_WAIT_S <= now:
             self.reason = "no_witness_vote"
-            self._fail(REASONS[self.reason])
+            self._fail(self.reason_text)
         elif view.has_vote:
             self._commit()
 
@@ -465,7 +476,7 @@ class Replica:
         if timeout_s is None:
             return 0 if is_blocked else self.reads.add_plain(scope, now)
         if is_blocked:
-            raise FileError("no_quorum", REASONS[self.reason])
+            raise FileError("no_quorum", self.reason_text)
         return self.reads.add_consistent(scope, now, timeout_s)
 
     def submit(self, operation: Operation, now: float, timeout_s: float, *, is_good: bool = False) -> int:
@@ -477,7 +488,7 @@ class Replica:
         """
         self.now = now
         if self.reason not in ("", "comparing"):
-            raise FileError("no_quorum", REASONS[self.reason])
+            raise FileError("no_quorum", self.reason_text)
         if self._is_replicating and self._lacks_feature(operation):
             raise FileError("not_supported", REASONS["upgrade"])
         if isinstance(operation, RemoveReplica):
@@ -505,15 +516,43 @@ class Replica:
         """
         self.now = now
         if self.reason not in OVERRIDABLE:
-            current_state = REASONS.get(self.reason, "no recovery is needed, as a majority of the replicas is present")
+            current_state = self.reason_text or "no recovery is needed, as a majority of the replicas is present"
             raise FileError(
                 "invalid",
                 "replicas can be declared lost only if writes are blocked by missing or damaged replicas; "
                 f"current state: {current_state}",
             )
-        self._end_round("comparing")
         self._accepts_loss = True
+        self._skip_lost_versions(0, 0)
+
+    def continue_above(self, version: int, time_ns: int, now: float) -> None:
+        """Begin an epoch above all versions that a lost state of this file system can have reached.
+
+        `version` and `time_ns` describe a backup, whose file system counts as lost too; 0 without one.
+        Raise FileError if writes are blocked.
+        """
+        self.now = now
+        if self.reason not in ("", "comparing"):
+            raise FileError("no_quorum", self.reason_text)
+        self._skip_lost_versions(version, time_ns)
+
+    def _skip_lost_versions(self, version: int, time_ns: int) -> None:
+        """Raise this replica's promise, so that the next round of any release begins above it (FIL-33)."""
+        self._end_round("comparing")
+        wall_ns = self._wall_ns()
+        last_write_ns = time_ns or max([entry.mtime_ns for entry in self.state.tree.entries()], default=0)
+        own = max(self._promised, self.witness.view.floor, *[mark for _, mark in self.marks.items()])
+        self._promised = max([beyond_lost(known, wall_ns, last_write_ns) for known in (own, version)])
+        self._warn(clock_problem(wall_ns, last_write_ns))
+        text = f"fencing tokens continue above {self._promised}, which is {100 * self._promised // EXACT_MAX} % of 2^53"
+        self._emit(LogMessage("notice", text))
         self._request_round()
+
+    def _warn(self, text: str) -> None:
+        """Write `text`, unless it is empty, to the local log and the cluster's."""
+        if text:
+            self._emit(LogMessage("warning", text))
+            self.notes.say("warning", text)
 
     def stored(self, version: int, now: float) -> None:
         """Record that this replica's disk now has all file changes up to the file system version `version`."""
@@ -756,8 +795,10 @@ class Replica:
             self.witness.blocked(self.now)
             return
         if isinstance(decision, str):
+            # A recovery on this node then starts from the highest epoch that any survivor knows.
+            self._promised = max(self._promised, *[peer.hello.promised for peer in self._peers.values()])
             self._end_round(decision)
-            self._fail(REASONS[decision])
+            self._fail(self.reason_text)
             return
         if self._me not in decision.members:
             self._end_round("other_store")
@@ -820,7 +861,7 @@ class Replica:
             peer.synced = member in decision.synced
             if peer.synced:
                 self.damaged -= {peer.hello.copy}
-            peer.applied = first_version(decision.epoch) if peer.synced else 0
+            peer.applied = decision.epoch if peer.synced else 0
         if decision.founded is not None:
             self._emit(LogMessage("notice", f"initialized the shared files with {len(decision.founded)} replicas"))
         if decision.left is not None:
@@ -828,6 +869,11 @@ class Replica:
                 f"an operator declared the absent file replicas lost: continuing with the {len(decision.left)} present"
             )
             self._emit(LogMessage("warning", text))
+        if decision.gives_up_writes:
+            # The lost replicas may have renewed a lock after its countdown began here.
+            self.leases.fell_behind()
+        if self._me == decision.source and self.state.version:
+            self._warn(range_warning(self.state.version, decision.epoch, self._wall_ns()))
         if self._me in decision.synced:
             self._partial_transfer = {}
             incarnations = {peer.hello.life for peer in self._peers.values()}
@@ -848,7 +894,7 @@ class Replica:
 
     def _begin_reads(self) -> None:
         assert self._decision is not None
-        self.reads.begin(self._round, self._me, self._peers, first_version(self._decision.epoch), self.now)
+        self.reads.begin(self._round, self._me, self._peers, self._decision.epoch, self.now)
 
     # Operations
 
@@ -911,8 +957,14 @@ class Replica:
                 self._end_round("comparing")
                 self._request_round()
             return
-        self._emit(Announce(tuple([one.cause for one in found])))
+        if self._has_room_for(len(found)):
+            self._emit(Announce(tuple([one.cause for one in found])))
         for one in found:
+            if not self._has_room_for(1):
+                # Every replica stops at the same operation. Its sender submits it again in the next epoch.
+                if sender == self._me:
+                    self._request_round()
+                break
             outcome = self._apply(one)
             if sender == self._me:
                 self._pending.done(one.cause.number, outcome)
@@ -931,6 +983,12 @@ class Replica:
                 self._unicast_ack_deadline = self.now + UNICAST_ACK_S
         self._acknowledge()
         self.reads.advance(self.now)
+
+    def _has_room_for(self, operations: int) -> bool:
+        """Return whether the epoch has enough versions left, apart from its last, for so many operations (FIL-32)."""
+        assert self._decision is not None
+        epoch = self._decision.epoch
+        return not is_narrow(epoch) or self.state.version + operations * OPERATION_VERSIONS_MAX < epoch_end(epoch) - 1
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
         """Return whether this replica belongs to the majority that must acknowledge the writes of `sender` promptly.
@@ -999,7 +1057,8 @@ class Replica:
             self._receiver, self._partial_transfer = None, {}
             self._begin_leases()
             for kept in finished.kept:
-                self._apply(kept)
+                if self._has_room_for(1):
+                    self._apply(kept)
             self._send(CaughtUp(self._round))
 
     def _on_caught_up(self, sender: Member, peer: Peer) -> None:
@@ -1090,7 +1149,7 @@ class Replica:
     def _raise_commit_point(self, version: int, *, is_announced: bool) -> None:
         assert self._decision is not None
         version = min(version, self.state.version)
-        if version > self.committed and version >= first_version(self._decision.epoch):
+        if version > self.committed and version >= self._decision.epoch:
             self.committed = version
             self.reads.commit(version, self.now, is_announced=is_announced)
 

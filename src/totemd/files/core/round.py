@@ -10,33 +10,40 @@ from itertools import islice
 from typing import Final
 
 from totemd.files.core.marks import damaged_among
-from totemd.files.core.messages import FEATURE_MARKS, FEATURE_WITNESS, PROTOCOL, Hello, Member
-from totemd.files.core.state import EPOCH_BITS, REPLICAS_MAX, VotingReplica
+from totemd.files.core.messages import FEATURE_MARKS, FEATURE_NARROW_EPOCHS, FEATURE_WITNESS, PROTOCOL, Hello, Member
+from totemd.files.core.state import REPLICAS_MAX, VotingReplica
 from totemd.record import record
-from totemd.wire.takeover import is_takeover
+from totemd.wire.epochs import EPOCH_MAX, LEGACY_JUMP, is_takeover, next_epoch
 
 REASONS: Final = {
     "apart": "totemd-files is not connected to totemd on this node",
     "comparing": "the replicas are determining which has the newest state",
     "no_quorum": "the cluster has no quorum",
     "no_majority": "too few replicas are present: a majority is required. "
-    "If the disks of the others are lost, see: totemctl files forget --help",
+    "Start totemd-files on the other nodes. If they are lost for good, run `totemctl cluster recover`",
     "damaged": "a replica has lost writes (a damaged journal, or a disk that was rolled back). Those writes may now "
     "exist only on absent replicas. Start the missing nodes. "
-    "To accept the loss, see: totemctl files forget --help",
+    "To accept the loss, run `totemctl cluster recover`",
     "no_witness_vote": "the other replica is absent, and this node does not have the witness's vote: the witness is "
     "unreachable, or the other replica may have newer writes. Start totemd-files on the other node. "
-    "If that node's disk is lost, see: totemctl files forget --help",
+    "If that node is lost for good, run `totemctl cluster recover`",
     "stale": "the witness reports that this replica is missing recent writes: the replica was offline, or a disk was "
     "rolled back. To recover the writes, start totemd-files on the other node. "
-    "If that node is permanently down, see `totemctl cluster witness takeover --help`. "
-    "If it is up but has lost the writes too, see `totemctl files forget --help`. Both commands give up the writes",
+    "If that node is lost for good, run `totemctl cluster recover`, which gives up the writes",
     "no_store": "the shared files are not initialized yet: start all nodes, or run `totemd-files serve --init` on one",
     "other_store": "this node's replica belongs to another cluster or was initialized separately: "
     "move the replica's database elsewhere, so that this node can copy the files from the cluster",
     "upgrade": "totemd-files on some nodes is too old for the others: upgrade totemd there, and restart totemd-files",
+    "exhausted": "the shared files have used up their version numbers: copy the files to a new cluster with "
+    "`totemctl files get -r` and `put -r`, and reset whatever checks fencing tokens",
 }
 """Maps each code for why writes to the shared files are blocked to the explanation shown to users."""
+
+_LOST_EVERYWHERE: Final = (
+    "all replicas are present, but acknowledged writes may be missing from all of them: their disks were rolled back, "
+    "or their journals are damaged. To continue from the newest replica and accept the loss, "
+    "run `totemctl cluster recover`"
+)
 
 OVERRIDABLE: Final = "no_majority", "damaged", "no_witness_vote", "stale"
 """The reasons for blocked writes that an operator can override by accepting the loss of writes."""
@@ -44,11 +51,10 @@ OVERRIDABLE: Final = "no_majority", "damaged", "no_witness_vote", "stale"
 WITNESSED_REPLICAS: Final = 2
 """The number of replicas in a cluster with a witness."""
 
-LOST_EPOCHS: Final = 100_000
-"""The amount added to the replication epoch (like a Raft term) when an operator declares absent replicas lost.
 
-The jump makes the new epoch higher than any that the lost replicas may have reached.
-"""
+def explain(reason: str, *, all_present: bool) -> str:
+    """Return the text for a reason code; "" for none. `all_present` says that no replica is missing."""
+    return _LOST_EVERYWHERE if all_present and reason in ("damaged", "stale") else REASONS.get(reason, "")
 
 
 class Peer:
@@ -84,6 +90,7 @@ class Decision:
     members: frozenset[Member]
     """The totemd-files processes that take part in replication, as (node id, pid)."""
     epoch: int
+    """The first version of the new epoch."""
     source: Member
     """The replica that sends its files to any replica that is out of date."""
     synced: frozenset[Member]
@@ -96,6 +103,8 @@ class Decision:
 
     None if the operator has not done so.
     """
+    gives_up_writes: bool = False
+    """Whether the operator has accepted that the newest state here may lack acknowledged writes."""
 
     def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
         """Return whether a majority of the replicas has accepted this plan for resuming file replication.
@@ -121,7 +130,8 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
         return "upgrade"
     if not all(hello.quorate for hello in hellos.values()):
         return "no_quorum"
-    epoch = max(hello.promised for hello in hellos.values()) + 1
+    narrow = all(hello.features & FEATURE_NARROW_EPOCHS for hello in hellos.values())
+    epoch = next_epoch(max(hello.promised for hello in hellos.values()), narrow=narrow)
     # A file system at version 0 does not count: its creation never completed.
     versions: dict[bytes, list[int]] = {}
     for hello in hellos.values():
@@ -143,14 +153,14 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
         rest = {member: peer for member, peer in peers.items() if member not in outdated}
         decision = "upgrade" if min(synced) in outdated else decide(rest, round_)
         return "upgrade" if decision == "no_majority" else decision
-    survivors = None
+    survivors, floor = None, 0
     obstacle = _blocking_reason(hellos, {hello.copy for hello in known.values()}, replicas)
     if not all(hello.features & FEATURE_WITNESS for hello in hellos.values()):
         if any(hello.witness.covers for hello in known.values()):
             return "upgrade"
     elif any(hello.witness.ident for hello in hellos.values()):
         floor = max(hello.witness.floor for hello in known.values())
-        epoch = max(epoch, (floor >> EPOCH_BITS) + 1)
+        epoch = max(epoch, next_epoch(floor, narrow=narrow))
         obstacle, replicas = _with_witness(known, replicas, floor, obstacle)
     if obstacle:
         if not any(hello.goes_on for hello in known.values()):
@@ -159,9 +169,14 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
             # An older store sees no obstacle, and would begin another epoch than this one.
             return "upgrade"
         survivors = _replicas_of(hellos, sorted(synced))
-        replicas, epoch = frozenset(survivors), epoch + LOST_EPOCHS
+        replicas = frozenset(survivors)
+        # The store that asks has raised its promise beyond the lost replicas. Older stores skip a fixed amount instead.
+        epoch += 0 if narrow else LEGACY_JUMP
+    if epoch > EPOCH_MAX:
+        return "exhausted"
     members = frozenset(member for member, hello in hellos.items() if hello.store == store or not hello.version)
-    return Decision(store, members, epoch, min(synced), synced, replicas, left=survivors)
+    gives_up_writes = survivors is not None or newest < floor
+    return Decision(store, members, epoch, min(synced), synced, replicas, None, survivors, gives_up_writes)
 
 
 def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replicas: frozenset[bytes]) -> str:

@@ -43,13 +43,7 @@ from totemd.files.core.steps import (
 )
 from totemd.files.core.tree import Limits, Tree
 from totemd.record import record
-
-# The epoch increases after every membership change. Versions are therefore unique even across partitions, and a larger
-# one is always later.
-EPOCH_BITS: Final = 36
-"""Number of low bits in `State.version` that count operations. The rest hold the epoch, which is like a Raft term."""
-
-EPOCH_MAX: Final = (1 << 63 - EPOCH_BITS) - 1
+from totemd.wire.epochs import BLOCK, epoch_end, epoch_of, is_narrow
 
 OUTCOMES_MAX: Final = 4096
 """The number of recent file and lock operations whose results are remembered, to answer retries and queries."""
@@ -67,16 +61,10 @@ REPLICAS_MAX: Final = 64
 EPOCHS_MAX: Final = 1000
 """A replica remembers the final `State.version` of at most this many epochs (periods between membership changes)."""
 
+NARROW_EPOCHS_MAX: Final = 900
+"""The same while epochs are narrow. That leaves room for wide ones, which older stores would drop first."""
+
 LIMITS_MAX: Final = Limits(1024 * 1024, 4 * 1024 * 1024 * 1024, 4_000_000)
-
-
-def first_version(epoch: int) -> int:
-    """Return the version number (`State.version`) that the file system has at the start of `epoch`.
-
-    An epoch is a numbered period between changes of membership or quorum, like a Raft term. A version holds the epoch
-    in its high bits, and counts changes in its low bits.
-    """
-    return epoch << EPOCH_BITS
 
 
 @record
@@ -346,23 +334,25 @@ class State:
     def begin_epoch(
         self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, VotingReplica] | None = None
     ) -> Stored:
-        """Start a new epoch (like a Raft term) after a change of membership or quorum.
+        """Start the epoch (like a Raft term) whose first version is `epoch`, after a change of membership or quorum.
 
         - `lives`: the ids of the totemd-files processes still connected. Lock requests queued by disconnected processes
           are dropped.
         - `copies`: the new set of replicas, if an operator has declared the absent ones lost.
         """
-        # The epoch forms the high bits of the version, which so rises above any version that an absent replica can
-        # have.
-        assert first_version(epoch) > self.version
+        assert epoch == epoch_of(epoch) > self.version
         if copies is not None:
             self.copies = dict(copies)
-        ended = self.version >> EPOCH_BITS
-        if self.version > first_version(ended):
-            self._epochs[ended] = self.version
+        # Older stores take part in wide epochs, and have to arrive at the same table. They know only block numbers.
+        by_block = not (is_narrow(epoch) and is_narrow(self.version))
+        ended = self.version - self.version % BLOCK if by_block else epoch_of(self.version)
+        if self.version > ended:
+            self._epochs[ended // BLOCK if by_block else ended] = self.version
         while len(self._epochs) > EPOCHS_MAX:
             del self._epochs[min(self._epochs)]
-        self.version = self.copies_since = first_version(epoch)
+        if is_narrow(epoch) and len(self._epochs) > NARROW_EPOCHS_MAX:
+            self._epochs = dict(sorted(self._epochs.items(), key=lambda pair: pair[1])[-NARROW_EPOCHS_MAX:])
+        self.version = self.copies_since = epoch
         self.locks.forget(lives)
         return self._collect_changes(b"", 0, None, common=True)
 
@@ -371,9 +361,8 @@ class State:
 
         `version` is the other replica's current version. The two replicas' histories may have diverged.
         """
-        epoch = version >> EPOCH_BITS
-        ends = (end for past, end in self._epochs.items() if past <= epoch)
-        return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
+        limit = epoch_end(version)
+        return min(version, max((end for end in (self.version, *self._epochs.values()) if end < limit), default=0))
 
     def found(self, copies: Mapping[bytes, VotingReplica]) -> Stored:
         """Initialize a new replicated file system.
@@ -563,3 +552,12 @@ def _limits_from(data: bytes) -> Limits:
                 "files item",
                 text="the stored limits on file size, total size and number of entries are not all positive integers",
             )
+
+
+EPOCH_BITS: Final = 20
+"""The size of a narrow epoch, for the simulator."""
+
+
+def first_version(epoch: int) -> int:
+    """Return the first version of the narrow epoch with this number, for the simulator."""
+    return epoch << EPOCH_BITS

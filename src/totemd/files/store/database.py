@@ -27,6 +27,7 @@ from totemd.files.store.history import History, Page
 from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
 from totemd.files.store.unwritten import OLD_COST_BYTES, Unwritten
 from totemd.record import record
+from totemd.wire.epochs import BLOCK
 
 FORMAT: Final = 3
 FORMAT_BEFORE: Final = 2
@@ -228,7 +229,7 @@ class Database:
             if self.has_digests and digest is not None and digest != state.digest():
                 raise BadPacket("digest", text="the database is corrupt: its data does not match its checksum")
             self._history = History(self._connection, time.time_ns())
-            promised = int(self._fact("promised") or b"0")
+            promised = max(int(self._fact("promised") or b"0") * BLOCK, int(self._fact("promised_epoch") or b"0"))
             ctimes, overlay = self._history.change_times(), read_overlay(self._connection, state.version)
             return Loaded(state, database_id, self._fact("store") or b"", promised, ctimes, overlay)
         except (BadPacket, *_CORRUPTION_ERRORS) as error:
@@ -260,7 +261,9 @@ class Database:
         fails."""
         with self._transaction():
             if new.promise is not None:
-                self._set_fact("promised", str(new.promise.epoch).encode())
+                # Older releases read and write only the block's number.
+                self._set_fact("promised", str(new.promise.epoch // BLOCK).encode())
+                self._set_fact("promised_epoch", str(new.promise.epoch).encode())
                 self._set_fact("store", new.promise.store)
             if new.version is not None:
                 self._write_changes(new)

@@ -17,7 +17,7 @@ from totemd.errors import BadPacket
 from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.operation_bytes import decode_operation
 from totemd.files.core.reads.committed import CommittedView
-from totemd.files.core.state import EPOCH_BITS, Stored
+from totemd.files.core.state import Stored
 from totemd.files.core.survey import Report
 from totemd.files.store.database import Database, Loaded
 from totemd.files.store.disk_worker import DiskWorker
@@ -25,6 +25,7 @@ from totemd.files.store.journal import Batch, Journal
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.restart import CommitPointFile
 from totemd.files.store.unwritten import Unwritten
+from totemd.wire.epochs import epoch_of
 
 T = TypeVar("T")
 
@@ -264,8 +265,8 @@ class Disk:
     def save_commit_point(self) -> None:
         """Let the next start show what the view shows now, as far as this disk has it."""
         # A version of a later epoch says nothing about the changes on disk, and must not replace one that does.
-        if self.view.version >> EPOCH_BITS <= self._version >> EPOCH_BITS:
-            if self.view.version >> EPOCH_BITS > self._commit_point.version >> EPOCH_BITS:
+        if epoch_of(self.view.version) <= self._version:
+            if epoch_of(self.view.version) > self._commit_point.version:
                 # A new epoch may begin with a state transfer, which must not stay hidden after a power cut.
                 self._sync_wanted.set()
             self._commit_point.raise_to(self.view.version)

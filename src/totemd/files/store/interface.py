@@ -49,11 +49,13 @@ from totemd.ipc.native.arguments import (
     Arguments,
     BadRequest,
     check_arguments,
+    integer,
     shown,
     suggestion,
 )
 from totemd.record import replace
 from totemd.services.history.event import EventKind
+from totemd.wire.epochs import REQUESTED_MAX
 
 SUBSCRIPTIONS_MAX: Final = 20
 """Maximum number of subscriptions to file change events that one client may have."""
@@ -216,7 +218,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
             "nodeid": store.nodeid,
             "writable": reason == "" and not is_behind,
             "reason": reason,
-            "text": REASONS.get(reason, ""),
+            "text": REASONS[reason] if replica is None else replica.reason_text,
             "behind": is_behind,
             "damaged": store.disk.lost_up_to > 0 if replica is None else replica.is_damaged,
             "version": store.view.version,
@@ -465,6 +467,12 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
             self._store.replica.go_on(trio.current_time())
         return await self.barrier(given, ident)
 
+    async def continue_above(self, given: Arguments, ident: int) -> Answer:
+        """Lift the versions and fencing tokens above those of a lost file system, or of a lost state of this one."""
+        if self._store.replica is not None:
+            self._store.replica.continue_above(given["version"], given["time_ns"], trio.current_time())
+        return await self.barrier(given, ident)
+
     async def verify(self, given: Arguments, ident: int) -> Answer:
         """Make each online replica check its copy of the files for corruption, and return their checksums and
         errors.
@@ -572,6 +580,13 @@ REQUESTS: Final = {
         ),
         Request("files_forget", (Argument("nodeid", NUMBER), TIMEOUT), Interface.forget, waits=True, for_root=True),
         Request("files_go_on", (TIMEOUT,), Interface.go_on, waits=True, for_root=True),
+        Request(
+            "files_continue",
+            (optional("version", integer(0, REQUESTED_MAX), 0), optional("time_ns", NUMBER, 0), TIMEOUT),
+            Interface.continue_above,
+            waits=True,
+            for_root=True,
+        ),
         *LOCK_REQUESTS,
         CANDIDATE_PRESENT,
     )

@@ -11,9 +11,10 @@ from typing import Final
 from totemd.files.core.entry import ROOT, Entry, split
 from totemd.files.core.leased_files import LEASED, token_from
 from totemd.files.core.locks import STORED, Lock, lock_from
-from totemd.files.core.state import EPOCH_BITS, State, Stored
+from totemd.files.core.state import State, Stored
 from totemd.files.core.tree import Tree, TreeQueries
 from totemd.record import record
+from totemd.wire.epochs import epoch_of
 
 # While nothing commits, as with full disks, the changes are merged beyond these limits, and lose their events.
 QUEUED_BYTES_MAX: Final = 128 * 1024 * 1024
@@ -267,7 +268,7 @@ class CommittedView:
     def restore(self, committed: int) -> None:
         """After a restart, show the changes up to a commit point that was saved apart from the state."""
         # A later epoch may have begun with a state transfer that did not reach the disk.
-        if committed >> EPOCH_BITS <= self._state.version >> EPOCH_BITS:
+        if epoch_of(committed) <= self._state.version:
             self.commit(committed, lambda changes: None)
 
 
