@@ -23,7 +23,7 @@ from totemd.client.records import (
 )
 from totemd.ha.core.ownership import LeaseState
 from totemd.ids import NodeId
-from totemd.wire.replicas import ReplicaSet
+from totemd.wire.replicas import ReplicaSet, pack_nodes
 from totemd.wire.witness import StoreReport, StoreView
 
 T = TypeVar("T")
@@ -245,7 +245,10 @@ def witness_report(report: StoreReport) -> Request[StoreView]:
 
 def replicas_report(report: ReplicaSet) -> Request[None]:
     """Tell totemd which replicas of the shared files count towards the write majority, and which stores work."""
-    return Request("replicas_report", asdict(report), records.nothing)
+    arguments = {
+        name: pack_nodes(value) if isinstance(value, tuple) else value for name, value in asdict(report).items()
+    }
+    return Request("replicas_report", arguments, records.nothing)
 
 
 def presence_watch(timeout_s: float) -> Request[None]:

@@ -10,8 +10,7 @@ from totemd.ipc.native.client import Client
 from totemd.ipc.native.ports import PresencePort
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
-from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.wire.replicas import ReplicaSet
+from totemd.wire.replicas import ReplicaSet, unpack_nodes
 from totemd.wire.witness import IDENT_SIZE, NUMBER_MAX, StoreReport, StoreState, StoreView
 
 _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
@@ -83,13 +82,7 @@ def _report_replicas(services: Services, client: Client, ident: int, given: Argu
     return {}
 
 
-def _node_ids(value: object) -> tuple[int, ...]:
-    if not isinstance(value, list | tuple) or len(value) > PROCESSOR_COUNT_MAX:
-        raise ValueError
-    return tuple(map(integer(0, 0xFFFFFFFF).convert, value))
-
-
-_NODE_IDS: Final = Kind("a list of node ids", _node_ids)
+_NODE_IDS: Final = Kind("node ids of 4 bytes each", unpack_nodes)
 
 _REPLICAS: Final = (
     *(Argument(name, _NODE_IDS) for name in ("counted", "ready", "abstaining", "outdated")),
