@@ -11,10 +11,10 @@ from unittest.mock import patch
 
 import trio
 
-from totemd.client._plans import clock
 from totemd.ha.runner.address_removal import marked, remove_floating
 from totemd.ha.runner.addresses import Network
 from totemd.host.addresses import AddressMonitor
+from totemd.host.clock import clock
 
 CLONE_NEWNET = 0x40000000
 SETUP = """\

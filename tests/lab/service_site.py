@@ -17,7 +17,6 @@ from managed_nodes import ManagedCluster, wait
 from store_process import stores
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
-from totemd.client._plans import clock
 from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, ManagedUnit
 from totemd.ha.core.ownership import Contender
 from totemd.ha.core.ports import Condition
@@ -25,6 +24,7 @@ from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.trust import root_only
+from totemd.host.clock import clock
 
 WARNINGS = {
     "lingers": Caveat("kill-mode:nginx.service", "the unit leaves processes behind"),

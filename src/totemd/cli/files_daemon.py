@@ -8,7 +8,7 @@ import sys
 import time
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from totemd import __version__
 from totemd.cli.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
@@ -177,6 +177,7 @@ def main() -> int:
 def _serve(arguments: argparse.Namespace) -> int:
     import trio
 
+    from totemd.daemon.clock import Clock
     from totemd.files.store.disk import REPLACED_BYTES, Disk
     from totemd.files.store.server import Server
     from totemd.files.store.store import FileStore
@@ -211,7 +212,7 @@ def _serve(arguments: argparse.Namespace) -> int:
                 notify_service_manager("STOPPING=1")
                 nursery.cancel_scope.cancel()
 
-    trio.run(run)
+    trio.run(run, clock=cast("trio.abc.Clock", Clock()))
     disk.close()
     return 0
 

@@ -2,7 +2,7 @@
 
 The process polls totemd for this node's quorum, and watches the shared file that names the winner.
 
-All times are those of `clock`, which keeps running while the host is suspended.
+All times are those of `clock`, which is not slewed, and keeps running while the host is suspended.
 """
 
 import os
@@ -17,11 +17,11 @@ from anyio.abc import TaskGroup
 from totemd.client import requests
 from totemd.client._async import BaseClient, connected, open_client
 from totemd.client._files_async import AsyncFiles
-from totemd.client._plans import clock
 from totemd.client.errors import ConnectionLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileEntry
 from totemd.client.protocol import socket_path
 from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
+from totemd.host.clock import clock
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20
 """The largest shared file that `Follower` reads. To limit memory use, it reports larger files as empty."""

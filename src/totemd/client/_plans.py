@@ -4,7 +4,6 @@ They do no IO, so both the async and the blocking client can use them. Each is a
 requests to send. The client resumes the generator with each reply.
 """
 
-import time
 from collections.abc import Generator
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -82,17 +81,3 @@ def locks(*, consistent: bool = False) -> Plan[tuple[HeldLock, ...]]:
         found += part.locks
         more = part.more
     return tuple(found)
-
-
-# Some Python builds lack the constant. The number is part of the kernel ABI, so it cannot change.
-_CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7)
-"""Linux's clock id for CLOCK_BOOTTIME."""
-
-
-def clock() -> float:
-    """Return the monotonic time in seconds, for deciding when a cluster lock expires.
-
-    This clock keeps running while the host is suspended.
-    """
-    # While this host is suspended, the other nodes keep counting down its leases.
-    return time.clock_gettime(_CLOCK_BOOTTIME)

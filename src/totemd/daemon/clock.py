@@ -1,23 +1,29 @@
-"""The daemon's monotonic clock. It works like trio's default clock, but is compiled, because every packet reads it."""
+"""The unslewed clock of `totemd.host.clock` for the event loops of the daemon and the store.
+
+Every packet reads it, so it is compiled and makes one call. It therefore stands still during a host suspend.
+"""
 
 from random import SystemRandom
-from time import monotonic
+from time import clock_gettime
 from typing import Final
 
-_monotonic: Final = monotonic
+from totemd.host.portability import CLOCK_MONOTONIC_RAW
+
+_read: Final = clock_gettime
+_RAW: Final[int] = CLOCK_MONOTONIC_RAW
 
 # Periodic work is aligned to this clock. With a random origin, hosts that booted together do not do it all at once.
 _ORIGIN_S: Final[float] = SystemRandom().uniform(10_000, 200_000)
 
 
 class Clock:
-    """The monotonic clock of the daemon's event loop. It implements `trio.abc.Clock`."""
+    """The monotonic clock of an event loop. It implements `trio.abc.Clock`."""
 
     def start_clock(self) -> None:
         """Do nothing: the clock is always running."""
 
     def current_time(self) -> float:
-        return _ORIGIN_S + _monotonic()
+        return _ORIGIN_S + _read(_RAW)
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         return deadline - self.current_time()

@@ -14,6 +14,7 @@ from totemd.daemon.clients.native import Clients
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
 from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
+from totemd.host.clock import sleep_s
 from totemd.node import Node
 from totemd.totem.lending.resting import in_force
 
@@ -102,7 +103,7 @@ class Driver:
             deadline = node.next_deadline()
             until = min(min(deadline, yield_at), min(batching.read_at, qb.listen_at))
             sleeps = now < until and now >= self._spin_until and not (self.trio_wanted or qb.busy or clients.busy)
-            ready = poll(until - now if sleeps else 0.0, EVENTS_USUAL)
+            ready = poll(sleep_s(until - now) if sleeps else 0.0, EVENTS_USUAL)
             if len(ready) == EVENTS_USUAL:
                 ready = poll(0.0, EVENTS_MAX)
             now = clock()

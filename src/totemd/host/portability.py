@@ -21,6 +21,7 @@ O_PATH: Final[int] = getattr(os, "O_PATH", os.O_RDONLY)
 
 # These numbers are part of the kernel's interface.
 CLOCK_BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", 7)
+CLOCK_MONOTONIC_RAW: Final[int] = getattr(time, "CLOCK_MONOTONIC_RAW", 4)
 MADV_HUGEPAGE: Final[int] = getattr(mmap, "MADV_HUGEPAGE", 14)
 RUSAGE_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", 1)
 RWF_DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 2)

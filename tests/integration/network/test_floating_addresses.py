@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from totemd.client._plans import clock
 from totemd.ha.core.model import Assessment
 from totemd.ha.runner import address_removal, addresses
 from totemd.ha.runner.address_removal import marked, marker_path, remove_floating
 from totemd.ha.runner.addresses import Network
 from totemd.host.addresses import AddressMonitor, machine_addresses
+from totemd.host.clock import clock
 from totemd_lab.places import SLOWNESS, Bridge, Namespace, Process, run
 
 pytestmark = [pytest.mark.root, pytest.mark.trio]

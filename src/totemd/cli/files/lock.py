@@ -26,6 +26,7 @@ from totemd.cli.files.lock_parser import add_lock_options
 from totemd.cli.files.supervisor import KILL_SHARE, PASSED_ON, TERM_SHARE, TERMINALS, Failure, Job
 from totemd.client import Lease, LockLost
 from totemd.client.errors import Refused
+from totemd.host.clock import sleep_s
 
 TAKEN: Final = 75
 """The exit status of `totemctl lock` if another client holds the lock (EX_TEMPFAIL from sysexits.h)."""
@@ -183,7 +184,7 @@ class _SupervisorHandle:
         While waiting, tell the supervisor about each renewal of the cluster lock (`lease`). If the lock is about to
         expire, return None at once; the caller must then kill the command.
         """
-        until = lease.until
+        until = lease._expires_at
         self._send(
             Job(
                 command=self._command,
@@ -201,12 +202,12 @@ class _SupervisorHandle:
             left_s = lease.left_s - KILL_SHARE / 2 * lease.lease_s
             if left_s <= 0:
                 return None
-            if lease.until != until:
-                self._send(until := lease.until)
+            if lease._expires_at != until:
+                self._send(until := lease._expires_at)
             if os.getppid() != self._parent and not is_stopping:
                 is_stopping = True
                 self._send(None)
-            received = signal.sigtimedwait(supervisor.WAITED, min(left_s, LOOK_SHARE * lease.lease_s, 1.0))
+            received = signal.sigtimedwait(supervisor.WAITED, min(sleep_s(left_s), LOOK_SHARE * lease.lease_s, 1.0))
             if received is not None and received.si_signo in PASSED_ON and os.getppid() == self._parent:
                 os.kill(self._pid, received.si_signo)
         return status

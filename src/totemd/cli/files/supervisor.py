@@ -4,7 +4,7 @@ The supervisor has its own Unix process group, so it keeps running if totemctl i
 command's descendants too, and exits with the command's status.
 
 totemctl sends JSON lines to the supervisor through a pipe. The first line describes the command. Each later line is
-either the lock's new expiry time (CLOCK_BOOTTIME), or null to stop the command. If the pipe closes, the supervisor
+either the lock's new expiry time (on `clock`), or null to stop the command. If the pipe closes, the supervisor
 kills the command at once. Failures are reported to totemctl through a second pipe.
 """
 
@@ -19,6 +19,7 @@ from math import inf
 from typing import Final, TypedDict
 
 from totemd.cli.files import cgroups, descendants
+from totemd.host.clock import clock, sleep_s
 
 TERM_SHARE: Final = 0.25
 """How long before its cluster lock expires `totemctl lock` sends SIGTERM to the command that it runs.
@@ -131,7 +132,7 @@ class Supervisor:
         *lines, self._unread = (self._unread + data).split(b"\n")
         for message in map(json.loads, lines):
             if message is None:
-                self._stop_by = min(self._stop_by, _now() + GRACE_S)
+                self._stop_by = min(self._stop_by, clock() + GRACE_S)
             elif self._job is None:
                 self._job, self._until = message, message["until"]
             else:
@@ -144,7 +145,7 @@ class Supervisor:
         """
         # A renewal of the lock may be waiting in the pipe.
         self._read()
-        return self._until - share * job["lease_s"] - _now()
+        return self._until - share * job["lease_s"] - clock()
 
     def _run(self, job: Job, cgroup: cgroups.Cgroup | None) -> int:
         """Start the user's command, wait for it to exit, and return its exit status.
@@ -160,7 +161,7 @@ class Supervisor:
             if self._stop_by != inf:
                 return 1
             command = command or self._start(job, cgroup)
-            received = signal.sigtimedwait(WAITED, min(left_s, SLEEP_MAX_S))
+            received = signal.sigtimedwait(WAITED, min(sleep_s(left_s), SLEEP_MAX_S))
             if received is not None and received.si_signo in PASSED_ON:
                 with suppress(PermissionError):
                     os.kill(command, received.si_signo)
@@ -205,20 +206,18 @@ class Supervisor:
         if self._stop_by == -inf:
             return
         if self._remaining_s(job, TERM_SHARE) > 0:
-            self._stop_by = min(self._stop_by, _now() + GRACE_S)
+            self._stop_by = min(self._stop_by, clock() + GRACE_S)
         else:
             self._stop_by = min(self._stop_by, self._until)
         descendants.signal_all(signal.SIGTERM)
         # A stopped process handles SIGTERM only after it is continued.
         descendants.signal_all(signal.SIGCONT)
         while (
-            self._remaining_s(job, KILL_SHARE) > 0 and _now() < self._stop_by and set(descendants.find()) - {self._init}
+            self._remaining_s(job, KILL_SHARE) > 0
+            and clock() < self._stop_by
+            and set(descendants.find()) - {self._init}
         ):
             time.sleep(POLL_S)
-
-
-def _now() -> float:
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", 7))
 
 
 def main() -> int:

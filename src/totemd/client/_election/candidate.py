@@ -14,7 +14,7 @@ from totemd.client._background import in_background, run_to_end
 from totemd.client._contending import Follower, poll_lease
 from totemd.client._election.state import CLIENT_NAME, ElectionState
 from totemd.client._files_async import open_files_async
-from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S, clock
+from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S
 from totemd.client.errors import LeadershipLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.sockets import this_process
 from totemd.ha.core.documents import encode
@@ -29,6 +29,7 @@ from totemd.ha.core.ownership import (
     Ownership,
     Terms,
 )
+from totemd.host.clock import clock, sleep_s
 from totemd.ids import NodeId
 from totemd.record import replace
 
@@ -154,7 +155,7 @@ class Candidate:
             tasks.start_soon(poll, self._polled, self._failed)
             # One timer could fire too late, because the event loop's clock may stop during a host suspend.
             while self._leadership.is_held():
-                with anyio.move_on_after(min(terms.poll_s, max(0.0, self._leadership._until - clock()))):
+                with anyio.move_on_after(min(terms.poll_s, max(0.0, sleep_s(self._leadership._until - clock())))):
                     await self._ended.wait()
             # Disconnecting lets the other candidates begin to take over.
             tasks.cancel_scope.cancel()

@@ -13,9 +13,10 @@ from typing import Any, Final, TypeAlias, TypeVar
 from totemd.client import files
 from totemd.client._blocking_connection import BlockingConnection
 from totemd.client._locks.keeper import Connect, Job, Keeper, Send, Step, Stopped
-from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S, RETRY_DELAY_S, clock
+from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S, RETRY_DELAY_S
 from totemd.client.errors import CannotConnect, ConnectionLost, LockLost, Refused, Rejected, TotemdClientError
 from totemd.client.sockets import this_process
+from totemd.host.clock import clock, earliest_boot_time
 
 T = TypeVar("T")
 
@@ -40,17 +41,18 @@ RENEW_SHARE: Final = 0.25
 class Lease:
     """A cluster lock that this client holds for a limited time.
 
-    `until` is the earliest time at which the lock can expire. `token` is the fencing token, a number that grows with
-    each new holder of the lock.
+    `until` is the earliest time, on CLOCK_BOOTTIME, at which the lock can expire. NTP may slow that clock down, so it
+    is up to 10 % of the lease earlier than `left_s` says. `token` is the fencing token, a number that grows with each
+    new holder of the lock.
     """
-
-    # `until` is one lease period after the last successful renewal request was sent.
 
     def __init__(self, name: str, token: int, lease_s: float, sent_at: float) -> None:
         self.name = name
         self.token = token
         self.lease_s = lease_s
-        self.until = sent_at + lease_s
+        self._expires_at = sent_at + lease_s
+        """One lease period after the last successful renewal request was sent, on `clock`."""
+        self.until = earliest_boot_time(self._expires_at)
         self.lost = ""
         """The reason why the lock is, or may be, lost. Empty while it is held."""
         self._process = this_process()
@@ -58,13 +60,13 @@ class Lease:
     @property
     def left_s(self) -> float:
         """Seconds for which the lock is guaranteed to be held without another renewal."""
-        return max(0.0, self.until - clock()) if self.is_held() else 0.0
+        return max(0.0, self._expires_at - clock()) if self.is_held() else 0.0
 
     def is_held(self) -> bool:
         """Return whether the lock is guaranteed to be held now."""
         if not self.lost and self._process is not this_process():
             self.lost = "it belongs to the process from which this one was forked, or its object was copied"
-        if not self.lost and self.until <= clock():
+        if not self.lost and self._expires_at <= clock():
             self.lost = f"the lock could not be renewed for {self.lease_s:g} s"
         return not self.lost
 
@@ -72,6 +74,10 @@ class Lease:
         """Raise LockLost unless the lock is guaranteed to be held now."""
         if not self.is_held():
             raise LockLost(f"lock {self.name!r} is lost: {self.lost}")
+
+    def _extend(self, sent_at: float) -> None:
+        self._expires_at = max(self._expires_at, sent_at + self.lease_s)
+        self.until = earliest_boot_time(self._expires_at)
 
 
 class Acquisition:
@@ -252,7 +258,7 @@ def _renew(lease: Lease, timeout_s: float) -> Steps[None]:
         sent_at = clock()
         try:
             yield _renewal(lease.name, lease.token, min(max(pause_s, deadline - sent_at), lease.lease_s * RENEW_SHARE))
-            lease.until = max(lease.until, sent_at + lease.lease_s)
+            lease._extend(sent_at)
             return lease.check()
         except LockLost:
             raise

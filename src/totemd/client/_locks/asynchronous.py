@@ -15,8 +15,9 @@ from anyio.lowlevel import checkpoint_if_cancelled, current_token
 from totemd.client._background import in_background
 from totemd.client._locks.acquisition import Acquisition, Lease, renewal_due_s
 from totemd.client._locks.keeper import Job, Keeper
-from totemd.client._plans import RELEASE_TIMEOUT_S, clock
+from totemd.client._plans import RELEASE_TIMEOUT_S
 from totemd.client.errors import TotemdClientError
+from totemd.host.clock import clock, sleep_s
 
 # A single timer for the expiry could fire too late, because the event loop's clock may stop during a host suspend.
 CHECK_INTERVAL_S: Final = 1.0
@@ -91,7 +92,7 @@ async def _keep(lease: AsyncLease, keeper: Callable[[], Keeper]) -> None:
 
 async def _lost(lease: AsyncLease) -> None:
     while left_s := lease.left_s:
-        await anyio.sleep(min(CHECK_INTERVAL_S, left_s))
+        await anyio.sleep(min(CHECK_INTERVAL_S, sleep_s(left_s)))
 
 
 async def _wait_shielded(job: Job, timeout_s: float, until: Callable[[], bool] = lambda: False) -> None:

@@ -17,10 +17,10 @@ from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
 from totemd.client._blocking_connection import BlockingConnection, Open
-from totemd.client._plans import clock
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.requests import Request
 from totemd.client.sockets import reset_after_fork, this_process
+from totemd.host.clock import clock
 from totemd.record import record
 
 IDLE_S: Final = 2.0

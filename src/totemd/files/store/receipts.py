@@ -13,9 +13,9 @@ import time
 from pathlib import Path
 from typing import Final
 
-from totemd.client._plans import clock
 from totemd.errors import MachineError
 from totemd.files.core.messages import INCARNATION_BYTES
+from totemd.host.clock import boot_time
 from totemd.record import record
 
 FILE_NAME: Final = "files.receipts"
@@ -68,7 +68,7 @@ class Receipts:
         self.open_connections: set[int] = set()
         path = directory / FILE_NAME
         # The file is never synced, so a crash of the host may have left any mixture of old and new pages.
-        self._boot_ms = 1000 * (time.time() - clock())
+        self._boot_ms = 1000 * (time.time() - boot_time())
         try:
             with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600), "r+b") as file:
                 if os.fstat(file.fileno()).st_size != _BYTES:

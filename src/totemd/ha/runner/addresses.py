@@ -8,7 +8,6 @@ from typing import Final
 
 import trio
 
-from totemd.client._plans import clock
 from totemd.ha.core.model import Assessment, Caveat
 from totemd.ha.runner.address_removal import read_marker, remove_floating
 from totemd.ha.runner.floating import FloatingAddress
@@ -16,6 +15,7 @@ from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, ga
 from totemd.ha.runner.neighbours import Arp, Discovery
 from totemd.host import netlink
 from totemd.host.addresses import AddressMonitor
+from totemd.host.clock import clock
 
 ANNOUNCE_AFTER_S: Final = (0.0, 0.2, 0.6, 2.0, 5.0)
 PROBE_WAITS_S: Final = (0.3, 0.3, 0.4)

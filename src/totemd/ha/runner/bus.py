@@ -10,7 +10,7 @@ from jeepney import DBusAddress, Header, HeaderFields, Message, MessageType, new
 from jeepney.auth import BEGIN, make_auth_external
 from jeepney.low_level import calc_msg_size
 
-from totemd.client._plans import clock
+from totemd.host.clock import clock
 
 SOCKET: Final = "/run/systemd/private"
 MANAGER: Final = DBusAddress(

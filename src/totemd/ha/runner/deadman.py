@@ -17,7 +17,7 @@ from totemd.admin.service_units import RUNNER_UNIT
 from totemd.ha.host_files import ServiceFiles, active_services
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.footprint import Killer, load
-from totemd.host.portability import CLOCK_BOOTTIME
+from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager
 
 HANG_S: Final = 30.0
@@ -25,14 +25,12 @@ HANG_S: Final = 30.0
 RENEW_S: Final = 0.7
 DISTANT_S: Final = 4.0
 SLEEP_MAX_S: Final = 1.0
+WATCHDOG_LATE_S: Final = 0.2
+"""How late a slew may make systemd's watchdog. Without this tolerance it would come before the runner's own kill."""
 KILL_ROUNDS: Final = 30
 KILL_ROUND_S: Final = 0.1
 
 _TIME: Final = struct.Struct("d")
-
-
-def _clock() -> float:
-    return time.clock_gettime(CLOCK_BOOTTIME)
 
 
 def kill_services() -> None:
@@ -70,7 +68,7 @@ class Deadman:
 
     def set(self, deadline: float) -> None:
         """Have this process and all its services killed at `deadline`, unless this method is called again."""
-        now = _clock()
+        now = clock()
         # Each message wakes two processes, so a distant deadline is not moved at every poll.
         can_wait = deadline == self._deadline or deadline > self._deadline > now + DISTANT_S
         if can_wait and now < self._sent_at + RENEW_S:
@@ -86,7 +84,8 @@ class Deadman:
             os.close(self._writer)
             self._fork()
             os.write(self._writer, _TIME.pack(at))
-        notify_service_manager(f"WATCHDOG_USEC={max(int((at - now) * 1e6), 1)}", "WATCHDOG=1", wait_s=0)
+        timeout_s = sleep_s(at - now, WATCHDOG_LATE_S)
+        notify_service_manager(f"WATCHDOG_USEC={max(int(timeout_s * 1e6), 1)}", "WATCHDOG=1", wait_s=0)
 
 
 def _stand_by(reader: int, runner: int) -> NoReturn:
@@ -113,8 +112,8 @@ def _wait_for_deadline() -> None:
     deadline = inf
     while True:
         # The wait is short because its timer, unlike the clock, stops while the host is suspended.
-        left_s = deadline - _clock()
-        if select.select([0], [], [], min(max(left_s, 0), SLEEP_MAX_S))[0]:
+        left_s = deadline - clock()
+        if select.select([0], [], [], min(max(sleep_s(left_s), 0), SLEEP_MAX_S))[0]:
             if not (data := os.read(0, 1024 * _TIME.size)):
                 return
             (deadline,) = _TIME.unpack(data[-_TIME.size :])

@@ -14,11 +14,11 @@ from itertools import count
 from math import inf
 from typing import Final
 
-from totemd.client._plans import clock
 from totemd.ha.host_files import update
 from totemd.ha.runner.address_removal import Marker, marked, marker_path, read_marker, subnet, withdraw
 from totemd.ha.runner.interfaces import Interfaces, Link, Unusable
 from totemd.host import netlink
+from totemd.host.clock import SLOWEST_RATE, clock
 from totemd.host.netlink import U32
 
 FOREVER: Final = 0xFFFFFFFF
@@ -37,7 +37,7 @@ _FR_ACT_TO_TBL: Final = 1
 
 
 class Lifetime:
-    """Decides when to renew an address, and for how long."""
+    """Decides when to renew an address, and for how long. The kernel counts lifetimes on a slewed clock."""
 
     def __init__(self) -> None:
         self.seconds = 0
@@ -50,15 +50,15 @@ class Lifetime:
             self.seconds, self.ends = FOREVER, inf
         else:
             # One second is the kernel's minimum.
-            self.seconds = int(max(1, deadline - now - EXPIRY_DELAY_S))
-            self.ends = now + self.seconds
-        interval_s = (self.ends - now) / (2 if self.seconds > 1 else 3)
+            self.seconds = int(max(1, (deadline - now - EXPIRY_DELAY_S) * SLOWEST_RATE))
+            self.ends = now + self.seconds / SLOWEST_RATE
+        interval_s = (self.ends - now) * SLOWEST_RATE / (2 if self.seconds > 1 else 3)
         self.early, self.due = now + interval_s / 2, now + interval_s
 
     def fits(self, deadline: float, now: float) -> bool:
         if deadline == inf:
             return self.ends == inf
-        return self.ends <= max(now + 1, deadline - EXPIRY_DELAY_S)
+        return self.ends <= max(now + 1 / SLOWEST_RATE, deadline - EXPIRY_DELAY_S)
 
 
 class FloatingAddress:

@@ -5,11 +5,11 @@ from typing import Final
 
 import trio
 
-from totemd.client._plans import clock
 from totemd.ha.core.model import Definition
 from totemd.ha.runner.checks import check
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import UnitState
+from totemd.host.clock import clock
 
 WORKED_S: Final = 5.0
 """An optional unit that fails sooner than this has failed to start."""

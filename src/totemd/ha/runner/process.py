@@ -16,7 +16,6 @@ import trio
 
 from totemd.client import open_client
 from totemd.client._contending import Follower, poll_lease
-from totemd.client._plans import clock
 from totemd.client.errors import TotemdClientError
 from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
@@ -36,6 +35,7 @@ from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.workload import Facilities, SystemdWorkload
 from totemd.ha.trust import root_only
+from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
 from totemd.record import replace
 
@@ -161,7 +161,7 @@ class RunnerProcess:
                 self._show_status()
             if self._may_exit(clock()):
                 break
-            with trio.move_on_after(max(0, next_at - clock())):
+            with trio.move_on_after(max(0, sleep_s(next_at - clock()))):
                 await self._due.wait()
         if all(one.stopped for one in self._runner.services.values() if one.ownership.watchdog_s):
             self._watchdog.disarm()

@@ -9,9 +9,9 @@ from typing import Any, Final
 import trio
 from jeepney import DBusAddress
 
-from totemd.client._plans import clock
 from totemd.ha.runner.bus import MANAGER, Body, Bus, body_of
 from totemd.ha.runner.units import PROBE, Unit, template_of
+from totemd.host.clock import clock
 
 LOG_LINES: Final = 10
 LOG_TIMEOUT_S: Final = 1.0

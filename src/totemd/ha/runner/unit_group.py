@@ -7,13 +7,13 @@ from typing import Final
 
 import trio
 
-from totemd.client._plans import clock
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.units import Unit
+from totemd.host.clock import clock
 
 KILL_WAIT_S: Final = 3.0
 """How long killed processes may take to end. After that, the stop has failed."""

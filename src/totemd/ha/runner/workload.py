@@ -9,7 +9,6 @@ from typing import Final
 
 import trio
 
-from totemd.client._plans import clock
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.model import Caveat, Definition, ManagedUnit, Resources
 from totemd.ha.core.ports import Condition
@@ -25,6 +24,7 @@ from totemd.ha.runner.review import caveats
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
+from totemd.host.clock import clock
 from totemd.host.processes import process_name
 from totemd.record import record, replace
 
