@@ -28,6 +28,8 @@ RESERVED: Final = "reserved"
 TIME_MIN_S: Final = 0.5
 TIME_MAX_S: Final = 3600.0
 DRIFT: Final = 1.02
+SOFTDOG_RATE: Final = 0.9
+"""NTP can slow a watchdog that is a kernel timer to this rate."""
 KILL_MARGIN_S: Final = 0.5
 """The time allowed for killed processes to exit before another node takes over."""
 POLL_MAX_S: Final = 0.2
@@ -53,7 +55,7 @@ class Terms:
         if self.mode != AUTOMATIC:
             return inf
         # The kernel feeds a watchdog once more when its process dies, which can double the timeout.
-        return DRIFT * (self.grace_s + max(self.stop_s, 2 * self.watchdog_s)) + KILL_MARGIN_S
+        return DRIFT * (self.grace_s + max(self.stop_s, 2 * self.watchdog_s / SOFTDOG_RATE)) + KILL_MARGIN_S
 
     @property
     def poll_s(self) -> float:
