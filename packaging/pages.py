@@ -37,6 +37,8 @@ SECTIONS: Final = {
     "totem.interface": "Addresses and ports of one link. Written as `interface { ... }` inside `totem`; rarely needed.",
     "nodelist.node": "One section per node, inside `nodelist`.",
     "removed.node": "One section per node that was removed from a managed cluster, inside `removed`.",
+    "reserved_ids": "totemd only: lines `ID: NAME`, each of which keeps a node id for the host that joins under that "
+    "name. `totemctl cluster restore` and `totemctl files import` write them, because services refer to nodes by id.",
     "quorum": "The quorum provider and its options. See votequorum(5).",
     "quorum.device": "The quorum device, inside `quorum`. corosync-qdevice reads the other keys of this section "
     "itself. The device's vote does not cover the shared files and locks; that of a witness does.",
@@ -291,7 +293,8 @@ def configuration_page() -> str:
             if one.section == section
         ]
         lines += [f"## {section}", "", about, ""]
-        lines += [*table(("key", "value", "default", "takes effect", "description"), rows), ""]
+        if rows:
+            lines += [*table(("key", "value", "default", "takes effect", "description"), rows), ""]
     ignored: dict[str, list[str]] = {}
     for one in SCHEMA.directives:
         if one.status is Status.IGNORED:

@@ -387,7 +387,7 @@ _REST = (
 
 SCHEMA = Schema(
     _TOTEM + _INTERFACE + _NODELIST + _REMOVED + _QUORUM + _LOGGING + _SYSTEM + _REST,
-    free_sections=("quorum.device.net", "quorum.device.heuristics"),
+    free_sections=("quorum.device.net", "quorum.device.heuristics", "reserved_ids"),
 )
 """The table of all corosync.conf directives that totemd knows, with their types, ranges and defaults."""
 

@@ -79,6 +79,16 @@ def decode_table(data: bytes) -> list[StoredToken]:
     return tokens
 
 
+def state_file_name(nodeid: NodeId) -> str:
+    """Return the name of the file in the state directory that holds a node's list of API tokens."""
+    return f"api_tokens_{nodeid}"
+
+
+def state_file_content(cluster: bytes, table: bytes) -> bytes:
+    """Return the content of that file for an encoded list. The checksum binds it to the cluster."""
+    return sha256(cluster + table) + table
+
+
 class ApiTokens:
     """The service that creates, revokes and verifies API tokens, and replicates their hashes to all nodes.
 
@@ -89,7 +99,7 @@ class ApiTokens:
         self._host = host
         self._cluster = cluster
         self._unix_time = unix_time
-        self._file = f"api_tokens_{host.nodeid}"
+        self._file = state_file_name(host.nodeid)
         self._tokens: dict[bytes, StoredToken] = {}
         self._sessions: dict[bytes, StoredToken] = {}
         self._unsent = False
@@ -272,8 +282,7 @@ class ApiTokens:
     # The state file
 
     def _save(self, stored: Callable[[str | None], None]) -> None:
-        body = encode_table(self._tokens.values())
-        self._host.persist(self._file, sha256(self._cluster + body) + body, stored)
+        self._host.persist(self._file, state_file_content(self._cluster, encode_table(self._tokens.values())), stored)
 
     def _log_failure(self, error: str | None) -> None:
         if error is not None:
@@ -282,7 +291,7 @@ class ApiTokens:
     def _load(self) -> None:
         try:
             if (data := self._host.load(self._file)) is not None:
-                if data[:32] != sha256(self._cluster + data[32:]):
+                if data != state_file_content(self._cluster, data[32:]):
                     raise BadPacket(
                         "token table damaged", "the API token file is damaged or belongs to another cluster"
                     )

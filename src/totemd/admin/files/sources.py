@@ -48,6 +48,8 @@ class Item:
     """A function that returns the file's content or the link's target."""
     unsupported: str = ""
     """A message saying why this file's mode, time or owner cannot be preserved in the upload, or "" if they can."""
+    comment: str = ""
+    """The comment in a tar archive's extended header."""
 
 
 @contextmanager
@@ -59,7 +61,7 @@ def open_source(place: Path) -> Iterator[list[Item]]:
     if place.is_dir():
         yield list(read_directory(place))
         return
-    with _open_seekable(place) as file:
+    with open_seekable(place) as file:
         if file.read(16) == b"SQLite format 3\0":
             yield _with_parents(list(_read_pmxcfs(place)))
             return
@@ -69,7 +71,7 @@ def open_source(place: Path) -> Iterator[list[Item]]:
 
 
 @contextmanager
-def _open_seekable(path: Path) -> Iterator[BinaryIO]:
+def open_seekable(path: Path) -> Iterator[BinaryIO]:
     """Open `path` for reading and yield a seekable file, even if `path` is a pipe."""
     with path.open("rb") as file:
         if file.seekable():
@@ -204,7 +206,8 @@ def _read_archive(archive: tarfile.TarFile) -> Iterator[Item]:
             (number, "root") for number, name in ((member.uid, member.uname), (member.gid, member.gname)) if not name
         ]
         unsupported = _unsupported(member.mode & 0o7777, member.mtime, *unnamed)
-        yield Item(names, kind, *rights, _mtime_ns(member), size, _reader(archive, member), unsupported)
+        comment = member.pax_headers.get("comment", "")
+        yield Item(names, kind, *rights, _mtime_ns(member), size, _reader(archive, member), unsupported, comment)
 
 
 def _names_in(path: str) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ nothing. If the size limits leave no room for a temporary copy, the tree is writ
 Repeating an interrupted upload removes the old temporary directory and starts over.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from totemd.admin.errors import CommandError
@@ -70,19 +70,28 @@ def _check_leases(wanted: Mapping[str, Item], present: Mapping[str, FileEntry]) 
         )
 
 
-def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
+def upload_tree(
+    uploader: Uploader,
+    items: Sequence[Item],
+    path: str,
+    *,
+    replaces: bool | None = None,
+    prepare: Callable[[], None] = lambda: None,
+) -> bool:
     """Upload `items` into the existing shared directory `path`. Return whether the upload was atomic.
 
     `replaces` decides what happens if the upload would overwrite something:
     - True: overwrite it.
     - False: raise a CommandError that suggests --replace.
     - None: raise a CommandError without that suggestion.
+
+    `prepare` is called after all checks, before the first write.
     """
     status = uploader.files.status()
     check_items(items, path, status)
     upload = _TreeUpload(uploader, {path_of(path, item.names): item for item in items}, path)
     upload.check_names(replaces)
-    return upload.run(status)
+    return upload.run(status, prepare)
 
 
 class _TreeUpload:
@@ -158,7 +167,7 @@ class _TreeUpload:
         content = self._files.get(entry.path).data if item.kind == FILE else (entry.to or "").encode()
         return item.kind == DIRECTORY or item.read() == content
 
-    def run(self, status: Mapping[str, object]) -> bool:
+    def run(self, status: Mapping[str, object], prepare: Callable[[], None]) -> bool:
         """Upload the directory tree, atomically if possible. Return whether the upload was atomic.
 
         `status` is the status reply of totemd-files, which is used to check the size limits.
@@ -167,6 +176,7 @@ class _TreeUpload:
         new = (item for path, item in self._wanted.items() if path not in self._containers or path not in self._present)
         growth = Usage.of(new) - replaced - Usage.of(self._trees(self._leftovers).values())
         growth.check(status)
+        prepare()
         staging_paths = {
             one: below(one, staging.new_name(self._prefix)) for one in sorted(set(map(parent, self._top_level)))
         }

@@ -43,7 +43,7 @@ examples:
     create.add_argument(
         "--votes", metavar="V", type=number(1, "number of votes"), default=1, help="this node's votes (default: 1)"
     )
-    _add_address(create)
+    add_address(create)
     create.add_argument(
         "--mcast-addr", metavar="A", help="the ring's multicast address (default: derived from the cluster's name)"
     )
@@ -64,7 +64,7 @@ examples:
         action="store_true",
         help="succeed without changing anything if this host is already a node of a cluster named NAME",
     )
-    _add_files(create)
+    add_files(create)
 
 
 def _add_invite(commands: Commands) -> None:
@@ -202,7 +202,7 @@ examples:
         type=number(0, "number of votes"),
         help="this node's votes (default: the most that the ticket allows)",
     )
-    _add_address(join)
+    add_address(join)
     start = join.add_mutually_exclusive_group()
     start.add_argument(
         "--start", metavar="COMMAND", help="shell command that starts the daemon (default: systemctl, if available)"
@@ -231,7 +231,7 @@ examples:
     )
     # The cluster adds the hosts that share a ticket one at a time.
     join.set_defaults(timeout_per_use_s=15.0)
-    _add_files(join)
+    add_files(join)
 
 
 def _add_adopt(commands: Commands) -> None:
@@ -291,7 +291,7 @@ examples:
         default=60.0,
         help="seconds to wait for quorum after the daemon restarts (default: 60)",
     )
-    _add_files(adopt)
+    add_files(adopt)
 
 
 def _add_leave(commands: Commands) -> None:
@@ -334,7 +334,8 @@ example:
     remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
 
 
-def _add_address(parser: argparse.ArgumentParser) -> None:
+def add_address(parser: argparse.ArgumentParser) -> None:
+    """Add the options for a new node's ring addresses."""
     parser.add_argument("--address", metavar="A", help="this node's ring address (default: detected)")
     parser.add_argument(
         "--link",
@@ -346,7 +347,8 @@ def _add_address(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _add_files(parser: argparse.ArgumentParser) -> None:
+def add_files(parser: argparse.ArgumentParser) -> None:
+    """Add the options for the paths of a new node's files."""
     add_file_options(parser)
     parser.add_argument(
         "--keyfile", metavar="FILE", help="path of the key file on this node (default: /etc/corosync/authkey)"

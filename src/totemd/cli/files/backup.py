@@ -14,21 +14,37 @@ import tarfile
 import zlib
 from argparse import Namespace
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from contextlib import contextmanager, suppress
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import IO, Any, Final
 
+from totemd.admin.disasters.backup import why_not_current
+from totemd.admin.disasters.backup_file import is_backup, open_backup
 from totemd.admin.files.paths import kind_of
-from totemd.admin.files.sources import open_source
+from totemd.admin.files.sources import Item, open_source
 from totemd.admin.files.staging import is_staged
 from totemd.admin.files.tree_upload import merge, path_of, upload_tree, without_runtime_state
 from totemd.admin.files.uploading import Uploader
+from totemd.admin.service_nodes import (
+    Hosts,
+    Renumbering,
+    hosts_of,
+    named_ids,
+    names_from_comment,
+    names_to_comment,
+    renumber_for,
+    reserve,
+)
 from totemd.cli.command import CommandError, counted, print_result
 from totemd.cli.files.command import connected
 from totemd.cli.files.progress import Progress, report_refused
 from totemd.cli.files.trees import replacing, report_unreadable, unreadable_directories
-from totemd.client import FileEntry, Files
-from totemd.client.errors import Refused, Undecided
+from totemd.client import FileEntry, Files, blocking
+from totemd.client.errors import CannotConnect, Refused
+from totemd.client.files import SOCKET_VARIABLE
+from totemd.client.protocol import TOTEMD
+from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, PRIVATE
 from totemd.ha.core.model import ROOT as SERVICES
 from totemd.ha.core.model import is_transient
@@ -53,20 +69,21 @@ def backup(arguments: Namespace) -> int:
     """Run `totemctl files backup`."""
     unreadable: list[str] = []
     with connected(arguments) as files:
-        outdated = _why_not_current(files)
+        outdated = why_not_current(files)
         status = files.status()
         _check_replica(files, status, outdated, arguments.file)
         entries = Progress(arguments).count("saved", _all_entries(files, unreadable), status["entries"])
+        names = _hosts(arguments, status).names
         if arguments.file == "-":
             if sys.stdout.isatty():
                 raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
-            count, skipped = _write_archive(entries, os.dup(sys.stdout.fileno()), "")
+            count, skipped = _write_archive(entries, os.dup(sys.stdout.fileno()), "", names)
         else:
             target = Path(arguments.file)
             # Only the owner may read the archive, because it contains the secrets.
             with replacing(target, 0o600) as descriptor:
-                count, skipped = _write_archive(entries, descriptor, target.suffix)
-            _fsync_directory(target)
+                count, skipped = _write_archive(entries, descriptor, target.suffix, names)
+            fsync_directory(target)
     is_damaged = bool(status.get("damaged"))
     warning = _DAMAGED if is_damaged else outdated
     if warning:
@@ -89,19 +106,14 @@ def backup(arguments: Namespace) -> int:
     return 0
 
 
-def _why_not_current(files: Files) -> str:
-    """Wait until this node's replica of the shared files is up to date.
-
-    Return "" on success, or else a message that says why the replica may be outdated.
-    """
-    # The status alone may predate a network partition.
-    try:
-        files.barrier()
-    except Undecided:
-        return "the other replicas did not answer in time"
-    except Refused as error:
-        return error.message or error.code
-    return ""
+def _hosts(arguments: Namespace, status: Mapping[str, Any]) -> Hosts:
+    """Return the cluster's hosts as the daemon knows them, or else as the store's `status` does."""
+    # A store at another socket need not belong to the default daemon.
+    if not (arguments.socket or os.environ.get(SOCKET_VARIABLE)) or os.environ.get(TOTEMD.variable):
+        with suppress(CannotConnect), blocking.connect(name="totemctl") as daemon:
+            if daemon.welcome.nodeid == status["nodeid"]:
+                return hosts_of(daemon)
+    return Hosts({copy["nodeid"]: copy["name"] for copy in status["copies"] if copy["name"]})
 
 
 def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file: str) -> None:
@@ -152,7 +164,7 @@ def _is_archive_with_entries(path: Path) -> bool:
         return False
 
 
-def _fsync_directory(archive: Path) -> None:
+def fsync_directory(archive: Path) -> None:
     """Call fsync on the directory of the backup archive, so that the new file survives a crash. May raise OSError."""
     try:
         sync_directory(archive.parent)
@@ -162,21 +174,23 @@ def _fsync_directory(archive: Path) -> None:
             raise
 
 
-def _write_archive(entries: Iterable[FileEntry], descriptor: int, suffix: str) -> tuple[int, int]:
+def _write_archive(
+    entries: Iterable[FileEntry], descriptor: int, suffix: str, names: Mapping[int, str]
+) -> tuple[int, int]:
     """Write the archive. Return the number of entries written and the number of unreadable files skipped."""
     with os.fdopen(descriptor, "wb") as out:
         if suffix in COMPRESSIONS:
             with COMPRESSIONS[suffix](out, "wb") as packed:
-                counts = _write_members(entries, packed)
+                counts = _write_members(entries, packed, names)
         else:
-            counts = _write_members(entries, out)
+            counts = _write_members(entries, out, names)
         out.flush()
         if stat.S_ISREG(os.fstat(out.fileno()).st_mode):
             os.fsync(out.fileno())
     return counts
 
 
-def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, int]:
+def _write_members(entries: Iterable[FileEntry], out: IO[bytes], names: Mapping[int, str]) -> tuple[int, int]:
     count = skipped = 0
     with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
         for entry in entries:
@@ -185,7 +199,11 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, i
             if entry.kind == "file" and entry.data is None:
                 skipped += 1
                 continue
-            archive.addfile(_member(entry), io.BytesIO(entry.data or b""))
+            member = _member(entry)
+            if entry.path == SERVICES:
+                # The services name nodes by id. Other programs ignore this standard header.
+                member.pax_headers = {**member.pax_headers, "comment": names_to_comment(names)}
+            archive.addfile(member, io.BytesIO(entry.data or b""))
             count += entry.path != "/"
     return count, skipped
 
@@ -240,11 +258,46 @@ def _number(look_up: Callable[[], int]) -> int:
         return NOBODY
 
 
+@contextmanager
+def _open(source: Path) -> Iterator[tuple[list[Item], Mapping[int, str] | None]]:
+    """Yield the entries of a source, and the names of the nodes where it was saved, or None if it has none."""
+    if is_backup(source):
+        with open_backup(source) as saved:
+            yield saved.items, {node.nodeid: node.name for node in saved.manifest.nodes}
+    else:
+        with open_source(source) as items:
+            comment = next((item.comment for item in items if item.names == (SERVICES[1:],)), "")
+            yield items, names_from_comment(comment)
+
+
+def _renumber(items: list[Item], names: Mapping[int, str] | None, hosts: Hosts) -> Renumbering:
+    """Make the services among `items` name the same hosts in this cluster, and warn where that is impossible."""
+    nodeids, found, warning = named_ids(items), Renumbering(items, {}, ()), ""
+    if nodeids and names is None:
+        warning = (
+            f"the services refer to the node ids {', '.join(map(str, sorted(nodeids)))}, and the source does not say "
+            "which hosts had them; if it is from another cluster, check `totemctl service status`"
+        )
+    elif nodeids and names is not None:
+        found = renumber_for(hosts, items, names)
+        if found.unknown:
+            warning = f"the services no longer name these hosts, which are not nodes here: {', '.join(found.unknown)}"
+    if warning:
+        print(f"totemctl: warning: {printable(warning)}", file=sys.stderr)
+    return found
+
+
+def _reserve(names: Mapping[int, str]) -> None:
+    if names:
+        with blocking.connect(name="totemctl") as daemon:
+            reserve(daemon, names)
+
+
 def import_(arguments: Namespace) -> int:
     """Run `totemctl files import`."""
     source = Path("/dev/stdin" if arguments.source == "-" else arguments.source)
     progress = Progress(arguments)
-    with open_source(source) as items, connected(arguments) as files:
+    with _open(source) as (items, names), connected(arguments) as files:
         private = [item for item in items if item.names[:1] == (PRIVATE,)]
         is_encrypted = files.status()["sealed"]
         has_secrets = any(item.kind != DIRECTORY or len(item.names) > 1 for item in private)
@@ -255,7 +308,8 @@ def import_(arguments: Namespace) -> int:
             )
         if arguments.without_private or not is_encrypted:
             items = [item for item in items if item.names[:1] != (PRIVATE,)]
-        items = without_runtime_state(items, "/")
+        renumbering = _renumber(without_runtime_state(items, "/"), names, _hosts(arguments, files.status()))
+        items = renumbering.items
         count = sum(1 for item in items if item.names)
         progress.note(f"importing {count} entries")
         uploader = Uploader(files, progress)
@@ -264,7 +318,8 @@ def import_(arguments: Namespace) -> int:
             # Replacing this directory as a whole would delete the owner records of running services.
             services = [item for item in items if path_of("/", item.names[:1]) == SERVICES]
             items = [item for item in items if path_of("/", item.names[:1]) != SERVICES]
-        is_atomic = upload_tree(uploader, items, "/", replaces=arguments.replace) and not services
+        prepare = partial(_reserve, renumbering.to_reserve)
+        is_atomic = upload_tree(uploader, items, "/", replaces=arguments.replace, prepare=prepare) and not services
         if services:
             progress.note(f"merging the imported service definitions into {SERVICES}; other services are kept")
             merge(uploader, services, "/")

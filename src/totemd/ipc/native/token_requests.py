@@ -10,7 +10,7 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
 from totemd.services.api_roles import role_denial
-from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, sha256
+from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, encode_table, sha256
 from totemd.services.history.event import EventKind
 
 QUERIES: Final = {"config_validate": "operator", "cluster_tickets": "admin"}
@@ -125,6 +125,10 @@ def _list(services: Services, client: Client, ident: int, given: Arguments) -> o
     return {"tokens": [_describe(tokens, each) for each in sorted(tokens.all(), key=lambda each: each.created)]}
 
 
+def _export(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"table": encode_table(each for each in _tokens(services).all() if not each.session)}
+
+
 def _name(value: object) -> str:
     if type(value) is not str or not NAME.fullmatch(value):
         raise ValueError
@@ -155,4 +159,5 @@ TOKEN_REQUESTS = (
     ),
     Request("token_revoke", (_NAME,), _revoke, administrative=True),
     Request("token_list", (), _list, administrative=True),
+    Request("token_export", (), _export, administrative=True),
 )

@@ -6,6 +6,7 @@ from totemd.config.addresses import is_loopback, same_address
 from totemd.config.model import Configuration, NodeEntry, RemovedNode
 from totemd.ids import NodeId
 from totemd.managed.editing.nodelist import Links
+from totemd.managed.reserved_ids import SECTION, reserved_ids
 from totemd.record import record
 
 
@@ -24,14 +25,15 @@ class Candidate:
     """The dead node whose name, id and addresses this host may take."""
 
 
-def free_nodeid(configuration: Configuration) -> NodeId:
-    """Return the lowest node id available for a joining node.
+def free_nodeid(configuration: Configuration, name: str = "") -> NodeId:
+    """Return the node id that is reserved for the joining host `name`, or else the lowest available one.
 
     Ids of removed nodes are skipped, and so is any number that an existing node uses as its name.
     """
-    taken = {node.nodeid for node in configuration.nodes} | {
-        removed_node.nodeid for removed_node in configuration.removed
-    }
+    if own := _reserved_for(configuration, name):
+        return own
+    taken = {node.nodeid for node in configuration.nodes} | {node.nodeid for node in configuration.removed}
+    taken.update(reserved_ids(configuration))
     names = {node.name for node in configuration.nodes}
     nodeid = 1
     while nodeid in taken or str(nodeid) in names:
@@ -42,6 +44,7 @@ def free_nodeid(configuration: Configuration) -> NodeId:
 def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
     """Return all reasons why `candidate` cannot be added, each with a remedy. Empty if it can be added."""
     found = [*_name_conflicts(configuration, candidate), *_address_conflicts(configuration, candidate)]
+    found += _reservation_conflicts(configuration, candidate)
     uuid = candidate.uuid.hex()
     for removed_node in configuration.removed:
         if removed_node.uuid == uuid:
@@ -66,6 +69,24 @@ def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
         if node.nodeid == candidate.nodeid != candidate.replaces:
             found.append(f"node id {node.nodeid} is already used by {label}; choose another, or omit it")
     return found
+
+
+def _reserved_for(configuration: Configuration, name: str) -> NodeId:
+    return min((one for one, host in reserved_ids(configuration).items() if host.lower() == name.lower()), default=0)
+
+
+def _reservation_conflicts(configuration: Configuration, candidate: Candidate) -> list[str]:
+    if candidate.nodeid is None or candidate.replaces is not None:
+        return []
+    own, reserved = _reserved_for(configuration, candidate.name), reserved_ids(configuration)
+    nodeid = own or candidate.nodeid
+    if candidate.nodeid == own or nodeid not in reserved:
+        return []
+    text = (
+        f"node id {nodeid} is reserved for the host {reserved[nodeid]}; omit --node-id, or delete that line from the "
+        f"section {SECTION} with totemctl cluster config edit"
+    )
+    return [text]
 
 
 def _name_conflicts(configuration: Configuration, candidate: Candidate) -> list[str]:

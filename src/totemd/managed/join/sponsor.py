@@ -205,7 +205,7 @@ class Sponsor:
         if [number for number, _ in configuration.local.links] != [0, *(number for number, _ in self._links)]:
             raise OperatorError("a link was added or removed during the join; join again with the same ticket")
         dead = self._node_to_replace()
-        self._nodeid = dead.nodeid if dead else hello.nodeid or free_nodeid(configuration)
+        self._nodeid = dead.nodeid if dead else hello.nodeid or free_nodeid(configuration, hello.name)
         node = ListedNode(
             self._nodeid, hello.name, hello.address, hello.uuid, hello.public_key, 0, hello.votes, self._links
         )

@@ -1,0 +1,151 @@
+"""Takes a backup of a running cluster: configuration, shared files, services and API tokens."""
+
+import time
+from collections.abc import Iterator
+from itertools import chain
+from pathlib import Path
+from typing import IO, Final
+
+from totemd.admin.disasters.backup_file import Manifest, SavedNode, write_backup
+from totemd.admin.errors import CommandError
+from totemd.admin.files.staging import is_staged
+from totemd.admin.progress import Progress
+from totemd.admin.service_nodes import reserved_in
+from totemd.client import FileEntry, Files
+from totemd.client.blocking import BlockingClient
+from totemd.client.errors import Refused, Undecided
+from totemd.client.records import as_map
+from totemd.client.requests import Request
+from totemd.config.encoding import decode
+from totemd.config.parser import FILE_SIZE_MAX, parse, value_of
+from totemd.files.core.entry import PRIVATE
+from totemd.files.core.tree import Limits
+from totemd.ha.core.model import DEFINITIONS, is_runtime_state
+from totemd.host.state import read_file
+from totemd.record import record, replace
+from totemd.services.api_tokens import decode_table
+
+ATTEMPTS_MAX: Final = 5
+"""How often the snapshot is taken again because the configuration or the API tokens changed meanwhile."""
+
+
+@record
+class Saved:
+    """What a backup holds."""
+
+    manifest: Manifest
+    entries: int
+    size_bytes: int
+    services: int
+    private_files: int
+    api_tokens: int
+    has_key: bool
+    """Whether the configuration text has the ring's key in it (`totem.key`)."""
+
+
+def why_not_current(files: Files) -> str:
+    """Wait until this node's replica has every acknowledged write. Return "" on success, or else the reason."""
+    # The status alone may predate a network partition.
+    try:
+        files.barrier()
+    except Undecided:
+        return "the other replicas did not answer in time"
+    except Refused as error:
+        return error.message or error.code
+    return ""
+
+
+class Snapshot:
+    """A consistent copy of the cluster, which the store keeps until it has been written.
+
+    Without quorum it is this node's last committed state, and `manifest.caveat` says so.
+    """
+
+    def __init__(self, daemon: BlockingClient, files: Files) -> None:
+        """Take the snapshot. Raise CommandError if this node has nothing worth saving, or Refused."""
+        caveat = why_not_current(files)
+        for _ in range(ATTEMPTS_MAX):
+            before = _from_daemon(daemon)
+            entries = files.copy()
+            self._entries = chain([next(entries)], entries)
+            if _from_daemon(daemon) == before:
+                break
+        else:
+            raise CommandError("no backup was written, because the configuration keeps changing: try again")
+        status = files.status()
+        if status["nodeid"] != daemon.welcome.nodeid or status["reason"] == "other_store" or not status["applied"]:
+            raise CommandError(
+                "no backup was written, because this node has no replica of the cluster's files: try another node"
+            )
+        if status["damaged"]:
+            caveat = "this node's replica is damaged"
+        self._count = int(status["entries"])
+        # A limit can be lowered below what is in use, but the backup must fit its own limits.
+        limits = Limits(**status["limits"])
+        limits = replace(
+            limits, total_bytes=max(limits.total_bytes, status["bytes"]), entries=max(limits.entries, self._count)
+        )
+        self.manifest = replace(
+            before, time_ns=time.time_ns(), caveat=caveat, files_version=status["applied"], limits=limits
+        )
+
+    def write(self, out: IO[bytes], progress: Progress) -> Saved:
+        """Write the backup to `out`. Call this only once."""
+        count = size = services = private = 0
+
+        def saved() -> Iterator[FileEntry]:
+            nonlocal count, size, services, private
+            for entry in progress.count("saved", self._entries, self._count):
+                if not (entry.lease or is_staged(entry.path) or is_runtime_state(entry.path)):
+                    count, size = count + (entry.path != "/"), size + entry.size
+                    services += entry.path.startswith(f"{DEFINITIONS}/")
+                    private += entry.kind == "file" and entry.path.startswith(f"/{PRIVATE}/")
+                    yield entry
+
+        manifest = self.manifest
+        write_backup(out, manifest, saved())
+        tokens = sum(not token.revoked for token in decode_table(bytes.fromhex(manifest.api_tokens)))
+        has_key = value_of(parse(manifest.configuration, "corosync.conf"), "totem", "key") is not None
+        return Saved(manifest, count, size, services, private, tokens, has_key)
+
+
+def _from_daemon(daemon: BlockingClient) -> Manifest:
+    """Return a manifest with the parts that the daemon keeps."""
+    try:
+        table = daemon.call(Request("token_export", {}, as_map))["table"]
+    except Refused as error:
+        if error.code == "access":
+            raise CommandError("only root may back up the cluster, because a backup holds its secrets") from None
+        raise CommandError(
+            f"the running daemon cannot export its API tokens ({error}): upgrade and restart it"
+        ) from None
+    status = daemon.status()
+    active = status.configuration
+    assert active is not None, "the daemon is new enough to export tokens"
+    if active.cluster_id:
+        text = daemon.config_show().text or ""
+    else:
+        text = decode(read_file(Path(active.file), FILE_SIZE_MAX) or b"", active.file)
+    if not parse(text, active.file).sections:
+        raise CommandError(f"no backup was written, because {active.file} is missing or empty")
+    removed = {node.nodeid for node in active.removed}
+    nodes = {
+        node.nodeid: SavedNode(node.nodeid, node.name, tuple(link.address for link in node.links) or (node.address,))
+        for node in daemon.nodes()
+        if node.nodeid not in removed
+    }
+    expected = {one: SavedNode(one, name) for one, name in reserved_in(daemon).items() if one not in removed}
+    return Manifest(
+        cluster_name=status.cluster_name,
+        made_on=status.name,
+        time_ns=0,
+        caveat="",
+        configuration=text,
+        config_version=active.version,
+        nodes=tuple(node for _, node in sorted((expected | nodes).items())),
+        port=active.port,
+        witness=status.witness.id if status.witness else "",
+        api_tokens=table.hex(),
+        files_version=0,
+        limits=Limits(),
+    )

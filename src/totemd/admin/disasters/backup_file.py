@@ -1,0 +1,187 @@
+"""The format of a cluster backup (docs/disasters.md).
+
+    the line "totemd cluster backup 1"
+    u32 length, and the manifest as JSON
+    for each entry of the shared files: `_ENTRY`, then path, owner, group and content
+    the SHA-256 of everything before it
+
+Unlike in a tar archive, every byte is covered by the checksum, and small files cost little time.
+"""
+
+import hashlib
+import os
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from struct import Struct
+from typing import IO, Final
+
+from totemd.admin.errors import CommandError
+from totemd.admin.files.sources import Item, open_seekable
+from totemd.admin.files.uploading import KINDS
+from totemd.client import FileEntry
+from totemd.errors import BadPacket, OperatorError, printable
+from totemd.files.core.entry import MODE_MAX
+from totemd.files.core.operations import NUMBER_MAX
+from totemd.files.core.state import LIMITS_MAX
+from totemd.files.core.tree import Limits
+from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ids import NodeId
+from totemd.record import record
+from totemd.services.api_tokens import decode_table
+
+FORMAT: Final = 1
+MAGIC: Final = b"totemd cluster backup "
+MANIFEST_BYTES_MAX: Final = 16 * 1024 * 1024
+
+_FIRST_LINE: Final = re.compile(re.escape(MAGIC) + rb"([1-9][0-9]{0,8})\n")
+_LENGTH: Final = Struct("<I")
+# Kind, mode, modification time, and the lengths of path, owner, group and content.
+_ENTRY: Final = Struct("<BHQHHHI")
+_CHECKSUM_BYTES: Final = 32
+_CHUNK_BYTES: Final = 1024 * 1024
+
+
+@record
+class SavedNode:
+    """A node of the saved cluster. `addresses` is empty for a host that only had an id reserved."""
+
+    nodeid: NodeId
+    name: str
+    addresses: tuple[str, ...] = ()
+
+
+@record
+class Manifest:
+    """Everything in a backup except the shared files."""
+
+    cluster_name: str
+    made_on: str
+    time_ns: int
+    caveat: str
+    """Why the backup may lack acknowledged writes; empty if it has them all."""
+    configuration: str
+    config_version: int
+    nodes: tuple[SavedNode, ...]
+    port: int
+    witness: str
+    """The id of the witness's record; empty without a witness."""
+    api_tokens: str
+    """The encoded list of API tokens, in hexadecimal."""
+    files_version: int
+    """No file version or fencing token in the backup is higher."""
+    limits: Limits
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if a value is out of range."""
+        if not self.nodes or not all(0 < node.nodeid < 2**32 for node in self.nodes) or not 0 < self.port < 2**16:
+            raise InvalidDocument("invalid nodes or port")
+        for name in ("file_bytes", "total_bytes", "entries"):
+            if not 0 < getattr(self.limits, name) <= getattr(LIMITS_MAX, name):
+                raise InvalidDocument(f"invalid limit {name}")
+        try:
+            decode_table(bytes.fromhex(self.api_tokens))
+        except (ValueError, BadPacket):
+            raise InvalidDocument("invalid API tokens") from None
+
+
+@record
+class Backup:
+    """A verified backup. The contents of `items` can be read while it is open."""
+
+    manifest: Manifest
+    items: list[Item]
+    checksum: bytes
+
+
+def write_backup(out: IO[bytes], manifest: Manifest, entries: Iterable[FileEntry]) -> None:
+    """Write a backup of `entries`, which must have their contents."""
+    checksum = hashlib.sha256()
+
+    def write(data: bytes) -> None:
+        checksum.update(data)
+        out.write(data)
+
+    document = encode(manifest).rstrip()
+    write(b"%s%d\n%s%s" % (MAGIC, FORMAT, _LENGTH.pack(len(document)), document))
+    for entry in entries:
+        content = entry.data or (entry.to or "").encode()
+        parts = entry.path.encode(), entry.owner.encode(), entry.group.encode(), content
+        write(b"".join((_ENTRY.pack(KINDS[entry.kind], entry.mode, entry.mtime_ns, *map(len, parts)), *parts)))
+    out.write(checksum.digest())
+
+
+def is_backup(path: Path) -> bool:
+    """Return whether `path` is a regular file that begins like a cluster backup. May raise OSError."""
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return file.read(len(MAGIC)) == MAGIC
+
+
+@contextmanager
+def open_backup(path: Path) -> Iterator[Backup]:
+    """Verify a whole backup, and yield it. Raise CommandError if it is foreign, truncated, damaged or too new."""
+    with open_seekable(path) as file:
+        first = _FIRST_LINE.fullmatch(file.readline(len(MAGIC) + 10))
+        if first is None:
+            raise CommandError(
+                f"{path} is not a backup of `totemctl cluster backup`. If it is compressed or encrypted, unpack it "
+                "first. For an archive of `totemctl files backup`, create a cluster and run `totemctl files import`"
+            )
+        if int(first[1]) != FORMAT:
+            raise CommandError(
+                f"{path} has backup format {int(first[1])}, but this totemd reads only format {FORMAT}: upgrade totemd"
+            )
+        end = file.seek(0, os.SEEK_END) - _CHECKSUM_BYTES
+        checksum = _checksum(file, end)
+        if file.read() != checksum:
+            raise CommandError(f"{path} is truncated or damaged, as its checksum is wrong: use another backup")
+        file.seek(first.end())
+        try:
+            manifest = _read_manifest(file, end)
+            items = list(_read_items(file, end, manifest.limits.entries))
+        except (OperatorError, UnicodeError) as error:
+            raise CommandError(f"{path} is malformed: {printable(str(error))}; use another backup") from None
+        yield Backup(manifest, items, checksum)
+
+
+def _checksum(file: IO[bytes], end: int) -> bytes:
+    checksum = hashlib.sha256()
+    file.seek(0)
+    for offset in range(0, end, _CHUNK_BYTES):
+        checksum.update(file.read(min(_CHUNK_BYTES, end - offset)))
+    return checksum.digest()
+
+
+def _read(file: IO[bytes], size: int, end: int) -> bytes:
+    if file.tell() + size > end or len(data := file.read(size)) != size:
+        raise OperatorError("a length exceeds the file")
+    return data
+
+
+def _read_manifest(file: IO[bytes], end: int) -> Manifest:
+    (size,) = _LENGTH.unpack(_read(file, _LENGTH.size, end))
+    if size > MANIFEST_BYTES_MAX:
+        raise OperatorError(f"the manifest has more than {MANIFEST_BYTES_MAX} bytes")
+    return decode(Manifest, _read(file, size, end))
+
+
+def _read_items(file: IO[bytes], end: int, count_max: int) -> Iterator[Item]:
+    offset, descriptor = file.tell(), file.fileno()
+    for _ in range(count_max + 1):
+        if offset == end:
+            return
+        kind, mode, mtime_ns, path_size, owner_size, group_size, size = _ENTRY.unpack(_read(file, _ENTRY.size, end))
+        texts = _read(file, path_size + owner_size + group_size, end)
+        path, owner, group = texts[:path_size], texts[path_size:][:owner_size], texts[path_size + owner_size :]
+        start = offset + _ENTRY.size + len(texts)
+        offset = file.seek(start + size)
+        if kind not in KINDS.values() or mode > MODE_MAX or mtime_ns > NUMBER_MAX or path[:1] != b"/" or offset > end:
+            raise OperatorError(f"the entry {path.decode()} is invalid")
+        names = tuple(path.decode().split("/")[1:]) if path != b"/" else ()
+        read = partial(os.pread, descriptor, size, start)
+        yield Item(names, kind, mode, owner.decode(), group.decode(), mtime_ns, size, read)
+    raise OperatorError(f"it has more than {count_max} entries")

@@ -1,0 +1,209 @@
+"""Makes a new cluster of one node from a backup.
+
+The cluster gets a new id, a new key and a new node identity, so no node of the old one can ever be a member. A marker
+file holds the backup's checksum until the restore is complete, and lets the same command go on after an interruption.
+"""
+
+import os
+import time
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Final
+
+from totemd.admin import replica_setup
+from totemd.admin.addresses import own_addresses
+from totemd.admin.disasters.backup_file import Backup, Manifest, SavedNode
+from totemd.admin.disasters.old_hosts import probe
+from totemd.admin.errors import CommandError
+from totemd.admin.files.checks import Usage, check_items
+from totemd.admin.files.sources import Item
+from totemd.admin.files.tree_upload import path_of, without_runtime_state
+from totemd.admin.files.uploading import TIMEOUT_S, Uploader
+from totemd.admin.node_files import NodeFiles, default_node_name, describes_no_cluster
+from totemd.admin.progress import Progress
+from totemd.admin.service_nodes import renumbered
+from totemd.admin.service_units import FILES_UNIT, daemon_unit, systemctl
+from totemd.client import Files
+from totemd.client.blocking import BlockingClient, connect
+from totemd.client.errors import CannotConnect, ConnectionLost
+from totemd.config.addresses import numeric
+from totemd.daemon.managed.node_files import SECRET, load_identity, remove, write_file
+from totemd.errors import OperatorError, printable
+from totemd.files.core.entry import DIRECTORY
+from totemd.files.core.tree import Limits
+from totemd.ha.core.model import ROOT as SERVICES
+from totemd.host.addresses import machine_addresses
+from totemd.host.state import read_file
+from totemd.ids import NodeId
+from totemd.limits import STATE_FILE_BYTES_MAX
+from totemd.managed.editing.editor import EditedText
+from totemd.managed.editing.nodelist import ListedNode
+from totemd.managed.editing.restored import restored_text
+from totemd.managed.identity import Identity, new_identity
+from totemd.managed.reserved_ids import is_node_name
+from totemd.record import record
+from totemd.services.api_tokens import state_file_content, state_file_name
+
+MARKER: Final = "restoring"
+POLL_S: Final = 0.1
+
+
+@record
+class Plan:
+    """The cluster that a restore makes on this host."""
+
+    node: ListedNode
+    identity: Identity
+    cluster_id: bytes
+    configuration: str
+    expected: tuple[SavedNode, ...]
+    """The other hosts, whose ids are reserved until they join."""
+
+
+class Restore:
+    """One restore of `backup` on this host: `plan`, `write_node`, start the daemons, and `fill`."""
+
+    def __init__(self, backup: Backup, node_files: NodeFiles, progress: Progress) -> None:
+        """Check the backup's files, and that this host is free. Raise CommandError if not; nothing is changed."""
+        self._backup, self._node_files, self._progress = backup, node_files, progress
+        self._marker = node_files.state_dir / MARKER
+        self._mark = b"%s\n%s\n%s\n" % (backup.checksum.hex().encode(), bytes(node_files.config), bytes(node_files.key))
+        if read_file(self._marker, STATE_FILE_BYTES_MAX) != self._mark:
+            node_files.check_unused("restore")
+        self.has_node = node_files.config.exists() and not describes_no_cluster(node_files.config)
+        """Whether an interrupted restore of this backup has already made this host a node."""
+        manifest = backup.manifest
+        ids = {node.nodeid: node.nodeid for node in manifest.nodes}
+        self.items = renumbered(without_runtime_state(backup.items, "/"), ids)
+        _check_tree(self.items, self._limits())
+
+    def _limits(self) -> Limits:
+        """Return limits that the files fit in. A limit may have been lowered below a file that existed."""
+        saved, usage = self._backup.manifest.limits, Usage.of(self.items)
+        largest = min(max((item.size for item in self.items), default=0), Limits().file_bytes)
+        return Limits(max(saved.file_bytes, largest), max(saved.total_bytes, usage.size), saved.entries)
+
+    def plan(self, name: str | None = None, addresses: Sequence[str] = (), ignored: Collection[str] = ()) -> Plan:
+        """Choose this node's name, id and addresses. Raise CommandError if an old node answers.
+
+        `ignored` are the addresses of old nodes that now belong to other hosts.
+        """
+        manifest, name = self._backup.manifest, name or default_node_name()
+        former = next((node for node in manifest.nodes if node.name.lower() == name.lower()), None)
+        if not addresses and former is not None and set(former.addresses) <= set(machine_addresses()):
+            addresses = former.addresses
+        first, *further = own_addresses(addresses)
+        identity, cluster_id = new_identity(os.urandom), os.urandom(16)
+        nodeid = former.nodeid if former else _unused_id(manifest)
+        node = ListedNode(nodeid, name, first, identity.uuid, identity.public_key, links=tuple(enumerate(further, 1)))
+        expected = tuple(one for one in manifest.nodes if one is not former)
+        # No host can join under an invalid name, but its id must not go to another one either.
+        reserved = {one.nodeid: one.name if is_node_name(one.name) else f"unnamed-{one.nodeid}" for one in expected}
+        try:
+            text = restored_text(
+                manifest.configuration,
+                node,
+                reserved,
+                cluster_id=cluster_id,
+                version=manifest.config_version + 1,
+                keyfile=self._node_files.keyfile_setting,
+            )
+            self._node_files.check_paths(self._node_files.check_text(text, str(nodeid)), state_dir_given=True)
+        except OperatorError as error:
+            raise CommandError(f"nothing was changed, because the configuration is unusable here: {error}") from None
+        self._check_old_nodes(ignored)
+        return Plan(node, identity, cluster_id, text, expected)
+
+    def _check_old_nodes(self, ignored: Collection[str]) -> None:
+        manifest = self._backup.manifest
+        names = {node.addresses[0]: node.name for node in manifest.nodes if node.addresses}
+        addresses = [address for address in names if numeric(address) and address not in ignored]
+        self._progress.note("checking that the old nodes do not answer")
+        if found := sorted(probe(addresses, manifest.port).listening):
+            hosts = printable(", ".join(f"{names[address]} ({address})" for address in found))
+            raise CommandError(
+                f"nothing was changed, because nodes of the old cluster still answer: {hosts}. Two clusters would run "
+                "the same services. Power those nodes off, or use `totemctl cluster recover` on one of them instead "
+                f"of a restore. If such an address now belongs to another host, add --not-a-node {found[0]}"
+            )
+
+    def write_node(self, plan: Plan, *, with_tokens: bool = True) -> None:
+        """Write the files that make this host the new cluster's node. Raise CommandError or MachineError."""
+        files = self._node_files
+        write_file(self._marker, self._mark, SECRET)
+        if problem := replica_setup.begin(files.config):
+            raise CommandError(problem)
+        table = bytes.fromhex(self._backup.manifest.api_tokens) if with_tokens else b""
+        tokens = files.state_dir / state_file_name(plan.node.nodeid)
+        write_file(tokens, state_file_content(plan.cluster_id, table), SECRET)
+        files.write_new_cluster(plan.configuration, plan.identity)
+
+    def start(self) -> bool:
+        """Start the daemon and the store if systemd manages them, and return whether it does."""
+        if replica_setup.start_hint(self._node_files.config):
+            return False
+        self._progress.note("starting totemd and totemd-files")
+        done = systemctl("enable", "--now", daemon_unit(), FILES_UNIT)
+        if done.returncode:
+            raise CommandError(f"cannot start the daemons: {done.stderr.strip()}; fix that, and repeat this command")
+        return True
+
+    def fill(self, socket: str | None, files: Files, *, timeout_s: float, tokens_above: int = 0) -> NodeId:
+        """Write the shared files into the running new cluster, complete the restore, and return the node's id."""
+        manifest, limits = self._backup.manifest, self._limits()
+        nodeid = self._wait_until_writable(socket, files, timeout_s)
+        # First, so that no service or lock ever gets a token that the old cluster has used.
+        files.continue_above(max(manifest.files_version, tokens_above), manifest.time_ns)
+        files.set_limits(file_bytes=limits.file_bytes, total_bytes=limits.total_bytes, entries=limits.entries)
+        uploader = Uploader(files, self._progress)
+        present = {entry.path: entry for entry in (files.stat("/"), *files.list("/", whole=True))}
+        wanted = {path_of("/", item.names): item for item in self.items}
+        services = {path: item for path, item in wanted.items() if f"{path}/".startswith(f"{SERVICES}/")}
+        # The services start as soon as they are defined, and may need the other files.
+        uploader.write({path: item for path, item in wanted.items() if path not in services}, present)
+        # The policy precedes the definitions, or a service could start on a drained node or in maintenance.
+        uploader.write(dict(sorted(services.items(), key=lambda pair: len(pair[1].names))), present)
+        uploader.commit([uploader.metadata("/", wanted["/"], is_new=False)])
+        if limits != manifest.limits:
+            files.set_limits(file_bytes=manifest.limits.file_bytes, total_bytes=manifest.limits.total_bytes)
+        files.barrier(timeout_s=TIMEOUT_S)
+        remove(self._marker)
+        return nodeid
+
+    def _wait_until_writable(self, socket: str | None, files: Files, timeout_s: float) -> NodeId:
+        deadline = time.monotonic() + timeout_s
+        while True:
+            try:
+                with connect(socket, name="totemctl") as daemon:
+                    self._check_is_new_node(daemon)
+                status = files.status()
+                if status["writable"]:
+                    return daemon.welcome.nodeid
+                problem = status["text"]
+            except (CannotConnect, ConnectionLost) as error:
+                problem = str(error)
+            if time.monotonic() >= deadline:
+                raise CommandError(f"the restore is not complete: {problem}. Fix that, and repeat this command")
+            time.sleep(POLL_S)
+
+    def _check_is_new_node(self, daemon: BlockingClient) -> None:
+        """Raise CommandError if the daemon belongs to another cluster, whose files must not be overwritten."""
+        identity = load_identity(self._node_files.state_dir)
+        if identity is None or identity.uuid.hex() not in {entry.value for entry in daemon.cmap_list("nodelist.node.")}:
+            raise CommandError("the running daemon is not the restored node: stop it, and repeat this command")
+
+
+def _unused_id(manifest: Manifest) -> NodeId:
+    taken = {node.nodeid for node in manifest.nodes}
+    with suppress(OperatorError):
+        taken.update(block.nodeid or 0 for block in EditedText(manifest.configuration).all("removed.node"))
+    names = {node.name for node in manifest.nodes}
+    return next(nodeid for nodeid in count(1) if nodeid not in taken and str(nodeid) not in names)
+
+
+def _check_tree(items: Sequence[Item], limits: Limits) -> None:
+    check_items(items, "/", {"limits": {"file_bytes": limits.file_bytes}})
+    directories = {item.names for item in items if item.kind == DIRECTORY}
+    if () not in directories or any(item.names[:-1] not in directories for item in items):
+        raise CommandError("nothing was changed, because the backup lacks a directory: use another backup")

@@ -1,0 +1,236 @@
+"""`totemctl cluster backup`, `restore` and `recover`."""
+
+import os
+import shlex
+import stat
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from totemd.admin import replica_setup
+from totemd.admin.disasters.backup import Saved, Snapshot
+from totemd.admin.disasters.backup_file import Manifest, open_backup
+from totemd.admin.disasters.recover import FORCED_S, Preview, Recovery
+from totemd.admin.disasters.restore import Restore
+from totemd.cli.cluster.files import NodeFiles, given_addresses
+from totemd.cli.command import CommandError, connect, counted, print_result, progress
+from totemd.cli.files.backup import COMPRESSIONS, fsync_directory
+from totemd.cli.files.command import connected
+from totemd.cli.files.progress import Progress
+from totemd.cli.files.trees import replacing
+from totemd.cli.interrupted import report_interrupt
+from totemd.errors import printable
+from totemd.host.core_files import disable_core_dumps
+from totemd.wire.epochs import clock_problem
+
+NOT_STARTED: Final = 3
+"""The exit status of `restore` if the user has to start the daemons, and of `recover` if a service does not run."""
+
+_STORE: Final = Namespace(socket=None)
+"""The store's location: in `totemctl cluster`, --socket names the daemon's."""
+
+
+def backup(arguments: Namespace) -> int:
+    """Run `totemctl cluster backup`."""
+    disable_core_dumps()
+    target = None if arguments.file == "-" else Path(arguments.file)
+    if target is None and sys.stdout.isatty():
+        raise CommandError("refusing to write a backup to a terminal: name a file, or use a pipe")
+    if target is not None and target.suffix in COMPRESSIONS:
+        raise CommandError(
+            f"a backup is not compressed: name the file without {target.suffix}, or pipe - to a compressor"
+        )
+    with connect(arguments) as daemon, connected(_STORE) as files:
+        snapshot = Snapshot(daemon, files)
+        caveat = printable(snapshot.manifest.caveat)
+        if target is None:
+            saved = _write(snapshot, os.dup(sys.stdout.fileno()), arguments)
+        elif caveat and target.is_file() and target.stat().st_size:
+            raise CommandError(
+                f"refusing to replace {target} with a backup that may lack recent writes ({caveat}): name a new file"
+            )
+        else:
+            with replacing(target, 0o600) as descriptor:
+                saved = _write(snapshot, descriptor, arguments)
+            fsync_directory(target)
+    if caveat:
+        print(f"totemctl: warning: the backup is marked as possibly lacking recent writes: {caveat}", file=sys.stderr)
+    secrets = [
+        f"{counted(saved.private_files, 'file')} under /private and all other shared files, unencrypted",
+        f"the hashes of {counted(saved.api_tokens, 'API token')}",
+        *(["the ring's key (totem.key)"] if saved.has_key else []),
+    ]
+    text = (
+        f"Saved the cluster {printable(saved.manifest.cluster_name)} to {target or 'standard output'}: configuration "
+        f"version {saved.manifest.config_version}, {counted(saved.entries, 'entry', 'entries')} with "
+        f"{saved.size_bytes} bytes, {counted(saved.services, 'service')}.\nKeep the backup secret. It holds "
+        f"{'; '.join(secrets)}. It holds no node's private key{'' if saved.has_key else ', and not the cluster key'}."
+    )
+    if target is None:
+        print(text, file=sys.stderr)
+        return 0
+    counts = {"entries": saved.entries, "bytes": saved.size_bytes, "services": saved.services}
+    print_result(arguments, text, file=str(target), **_facts(saved.manifest), **counts, secrets=secrets)
+    return 0
+
+
+def _write(snapshot: Snapshot, descriptor: int, arguments: Namespace) -> Saved:
+    with os.fdopen(descriptor, "wb") as out:
+        saved = snapshot.write(out, Progress(arguments))
+        out.flush()
+        if stat.S_ISREG(os.fstat(descriptor).st_mode):
+            os.fsync(descriptor)
+    return saved
+
+
+def _facts(manifest: Manifest) -> dict[str, object]:
+    return {
+        "cluster_name": manifest.cluster_name,
+        "made_on": manifest.made_on,
+        "time_ns": manifest.time_ns,
+        "config_version": manifest.config_version,
+        "nodes": [{"nodeid": node.nodeid, "name": node.name} for node in manifest.nodes],
+        "current": not manifest.caveat,
+    }
+
+
+def restore(arguments: Namespace) -> int:
+    """Run `totemctl cluster restore`."""
+    disable_core_dumps()
+    node_files, steps = NodeFiles.of(arguments), Progress(arguments)
+    steps.note("verifying the backup")
+    with open_backup(Path("/dev/stdin" if arguments.file == "-" else arguments.file)) as saved:
+        manifest, facts = saved.manifest, _facts(saved.manifest)
+        about = _about(manifest, len(saved.items) - 1)
+        if arguments.check:
+            print_result(arguments, f"The backup is intact. {about}", **facts, changed=False)
+            return 0
+        _check_clock(arguments, manifest.time_ns)
+        operation = Restore(saved, node_files, steps)
+        with report_interrupt(arguments, lambda: "run the same command again to complete the restore"):
+            if not operation.has_node:
+                plan = operation.plan(arguments.node_name, given_addresses(arguments), arguments.not_a_node)
+                operation.write_node(plan, with_tokens=not arguments.without_tokens)
+            if not operation.start() and not operation.has_node:
+                text = (
+                    f"{about}\nThe restore is not complete. Start both daemons, then run this command again:\n"
+                    f"  {node_files.start_hint()}\n  {replica_setup.START}"
+                )
+                print_result(arguments, text, **facts, done=False, changed=True)
+                return NOT_STARTED
+            with connected(_STORE, at_once=False) as files:
+                nodeid = operation.fill(
+                    arguments.socket, files, timeout_s=arguments.timeout, tokens_above=arguments.tokens_above
+                )
+    text = "\n".join([about, *_after_restore(manifest, nodeid, with_tokens=not arguments.without_tokens)])
+    print_result(arguments, text, **facts, nodeid=nodeid, done=True, changed=True)
+    return 0
+
+
+def _check_clock(arguments: Namespace, last_write_ns: int) -> None:
+    if (problem := clock_problem(time.time_ns(), last_write_ns)) and not arguments.tokens_above:
+        raise CommandError(
+            f"nothing was changed, because fencing tokens could go backwards: {problem}. Set the clock, or give the "
+            "highest token that any resource has seen with --tokens-above"
+        )
+
+
+def _about(manifest: Manifest, entries: int) -> str:
+    when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(manifest.time_ns // 10**9))
+    text = (
+        f"The backup of the cluster {manifest.cluster_name} was made on {manifest.made_on} at {when}, and has "
+        f"{counted(entries, 'entry', 'entries')}."
+    )
+    return printable(f"{text} It may lack recent writes: {manifest.caveat}." if manifest.caveat else text)
+
+
+def _after_restore(manifest: Manifest, nodeid: int, *, with_tokens: bool) -> Iterator[str]:
+    yield f"Restored it as a new cluster with a new key. This host is node {nodeid}."
+    yield "Keep the old nodes off until they are reinstalled: they would run the same services and floating addresses."
+    if with_tokens and manifest.api_tokens:
+        yield "The API tokens work again, including any that were revoked after the backup."
+    if others := printable(", ".join(node.name for node in manifest.nodes if node.nodeid != nodeid)):
+        yield f"Hosts with these names get their former node ids and places in the services' settings: {others}."
+        yield "To add a host, run `totemctl cluster invite`; then on the new host run `totemctl cluster join`."
+    if manifest.witness:
+        yield _about_witness(manifest.witness)
+
+
+def _about_witness(ident: str) -> str:
+    return (
+        "The cluster no longer has a witness. With two nodes, add one with: totemctl cluster invite --witness. "
+        f"If the old witness still exists, first delete its record there: totemctl witness forget {printable(ident)}"
+    )
+
+
+def recover(arguments: Namespace) -> int:
+    """Run `totemctl cluster recover`."""
+    with connect(arguments) as daemon, connected(_STORE, at_once=False) as files:
+        recovery = Recovery(daemon, files, partial(progress, arguments), arguments.not_a_node)
+        preview = recovery.preview(arguments.timeout)
+        _check_clock(arguments, 0)
+        text = "\n".join(_describe(preview))
+        if not arguments.yes:
+            text += f"\nNothing was changed. To proceed: totemctl cluster recover{_options(arguments)} --yes"
+            print_result(arguments, text, preview=preview, done=False, changed=False)
+            return 0
+        if not arguments.json:
+            print(text, flush=True)
+        again = f"run the same command again. If quorum was forced, that ends within {FORCED_S} s"
+        with report_interrupt(arguments, lambda: again):
+            idle = recovery.run(
+                preview, arguments.timeout, powered_off=arguments.powered_off, tokens_above=arguments.tokens_above
+            )
+    text = "\n".join(_after_recovery(preview))
+    text += "".join(f"\nThe service {name} does not run: {why}" for name, why in idle.items())
+    print_result(arguments, text, preview=preview, services_not_running=idle, done=True, changed=True)
+    return NOT_STARTED if idle else 0
+
+
+def _options(arguments: Namespace) -> str:
+    words = [word for address in arguments.not_a_node for word in ("--not-a-node", address)]
+    words += ["--powered-off"] if arguments.powered_off else []
+    words += ["--tokens-above", str(arguments.tokens_above)] if arguments.tokens_above else []
+    words += ["--socket", arguments.socket] if arguments.socket else []
+    return "".join(f" {shlex.quote(word)}" for word in words)
+
+
+def _describe(preview: Preview) -> Iterator[str]:
+    yield f"The cluster continues with {', '.join(preview.survivors)}."
+    losses = list(_losses(preview))
+    yield "It gives up:" if losses else "It gives up nothing, and only raises the fencing tokens."
+    yield from (f"  {loss}" for loss in losses)
+    if preview.moved_services:
+        yield f"These services move from the lost nodes: {', '.join(preview.moved_services)}."
+    if preview.lost:
+        yield "RISK: a lost node that is only cut off may go on as a second cluster. Make sure that it is powered off."
+
+
+def _losses(preview: Preview) -> Iterator[str]:
+    for node in preview.lost:
+        up = "; its host is up, and nothing is lost if totemd can be started there" if node.host_is_up else ""
+        yield f"the node {node.name} ({node.nodeid}) at {node.address}, for good{up}"
+    if preview.witness:
+        yield "the witness"
+    if preview.has_no_files:
+        yield "all shared files and services, because no surviving node has a replica; consider restoring a backup"
+    elif preview.loses_writes:
+        yield "any writes to the shared files that the surviving disks do not have"
+    if preview.lost:
+        yield "any changes to the configuration and the API tokens that only the lost nodes know"
+    if preview.stranded_services:
+        yield f"these services, until a node is allowed to run them: {', '.join(preview.stranded_services)}"
+
+
+def _after_recovery(preview: Preview) -> Iterator[str]:
+    yield f"The cluster works again, with {counted(len(preview.survivors), 'node')}."
+    if preview.lost:
+        yield "To add a host, run `totemctl cluster invite`; then on the new host run `totemctl cluster join`."
+    if preview.secrets:
+        yield f"The lost disks may hold the {counted(preview.secrets, 'secret')} under /private: wipe or change them."
+    if preview.witness:
+        yield _about_witness(preview.witness)
