@@ -50,7 +50,7 @@ def test_each_supported_key_is_documented() -> None:
     assert set(pages.MEANINGS) == obeyed
     assert {directive.section for directive in SCHEMA.directives if pages.place(directive) in obeyed} == set(
         pages.SECTIONS
-    )
+    ) - set(SCHEMA.free_sections)
 
 
 def test_the_index_links_every_page() -> None:

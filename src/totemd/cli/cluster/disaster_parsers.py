@@ -4,6 +4,7 @@ import argparse
 
 from totemd.cli.cluster.join_parsers import add_address, add_files
 from totemd.cli.command_line import Commands, number, seconds
+from totemd.cli.services.parsers import add_files_socket
 
 
 def add(commands: Commands) -> None:
@@ -33,6 +34,7 @@ examples:
   totemctl cluster backup - | gzip | ssh vault 'cat > sea.backup.gz'""",
     )
     backup.add_argument("file", metavar="FILE", help="the file to write, or - for standard output")
+    add_files_socket(backup)
 
 
 def _add_restore(commands: Commands) -> None:
@@ -112,3 +114,4 @@ def _add_common(parser: argparse.ArgumentParser, timeout: str) -> None:
         help="make all new fencing tokens higher than N; needed only if the clocks were or are wrong",
     )
     parser.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help=f"{timeout} (default: 60)")
+    add_files_socket(parser)

@@ -7,6 +7,7 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -23,6 +24,7 @@ from totemd.cli.files.command import connected
 from totemd.cli.files.progress import Progress
 from totemd.cli.files.trees import replacing
 from totemd.cli.interrupted import report_interrupt
+from totemd.client import Files
 from totemd.errors import printable
 from totemd.host.core_files import disable_core_dumps
 from totemd.wire.epochs import clock_problem
@@ -30,8 +32,12 @@ from totemd.wire.epochs import clock_problem
 NOT_STARTED: Final = 3
 """The exit status of `restore` if the user has to start the daemons, and of `recover` if a service does not run."""
 
-_STORE: Final = Namespace(socket=None)
-"""The store's location: in `totemctl cluster`, --socket names the daemon's."""
+CLOCK_SKEW_S: Final = 3600
+"""How far a backup's time may lie ahead of this host's clock."""
+
+
+def _store(arguments: Namespace) -> AbstractContextManager[Files]:
+    return connected(Namespace(socket=arguments.files_socket), at_once=False)
 
 
 def backup(arguments: Namespace) -> int:
@@ -44,7 +50,7 @@ def backup(arguments: Namespace) -> int:
         raise CommandError(
             f"a backup is not compressed: name the file without {target.suffix}, or pipe - to a compressor"
         )
-    with connect(arguments) as daemon, connected(_STORE) as files:
+    with connect(arguments) as daemon, _store(arguments) as files:
         snapshot = Snapshot(daemon, files)
         caveat = printable(snapshot.manifest.caveat)
         if target is None:
@@ -122,7 +128,7 @@ def restore(arguments: Namespace) -> int:
                 )
                 print_result(arguments, text, **facts, done=False, changed=True)
                 return NOT_STARTED
-            with connected(_STORE, at_once=False) as files:
+            with _store(arguments) as files:
                 nodeid = operation.fill(
                     arguments.socket, files, timeout_s=arguments.timeout, tokens_above=arguments.tokens_above
                 )
@@ -131,11 +137,14 @@ def restore(arguments: Namespace) -> int:
     return 0
 
 
-def _check_clock(arguments: Namespace, last_write_ns: int) -> None:
-    if (problem := clock_problem(time.time_ns(), last_write_ns)) and not arguments.tokens_above:
+def _check_clock(arguments: Namespace, backup_ns: int) -> None:
+    """Raise CommandError if the clock is evidently wrong, because new fencing tokens are derived from it."""
+    now_ns = time.time_ns()
+    if (clock_problem(now_ns, backup_ns) or now_ns < backup_ns - CLOCK_SKEW_S * 10**9) and not arguments.tokens_above:
         raise CommandError(
-            f"nothing was changed, because fencing tokens could go backwards: {problem}. Set the clock, or give the "
-            "highest token that any resource has seen with --tokens-above"
+            f"nothing was changed, because this host's clock ({time.strftime('%Y-%m-%d %H:%M')}) is implausible"
+            f"{' for this backup' if backup_ns else ''}, so fencing tokens could go backwards. Set the clock, or give "
+            "the highest token that any resource has seen with --tokens-above"
         )
 
 
@@ -169,7 +178,7 @@ def _about_witness(ident: str) -> str:
 
 def recover(arguments: Namespace) -> int:
     """Run `totemctl cluster recover`."""
-    with connect(arguments) as daemon, connected(_STORE, at_once=False) as files:
+    with connect(arguments) as daemon, _store(arguments) as files:
         recovery = Recovery(daemon, files, partial(progress, arguments), arguments.not_a_node)
         preview = recovery.preview(arguments.timeout)
         _check_clock(arguments, 0)
@@ -196,6 +205,7 @@ def _options(arguments: Namespace) -> str:
     words += ["--powered-off"] if arguments.powered_off else []
     words += ["--tokens-above", str(arguments.tokens_above)] if arguments.tokens_above else []
     words += ["--socket", arguments.socket] if arguments.socket else []
+    words += ["--files-socket", arguments.files_socket] if arguments.files_socket else []
     return "".join(f" {shlex.quote(word)}" for word in words)
 
 

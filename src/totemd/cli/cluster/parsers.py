@@ -6,6 +6,7 @@ Each subcommand names its handler as a `module:function` string.
 import argparse
 
 from totemd.cli.cluster import config_parsers as cluster_config_parsers
+from totemd.cli.cluster import disaster_parsers
 from totemd.cli.cluster import join_parsers as cluster_join_parsers
 from totemd.cli.cluster import link_parsers as cluster_link_parsers
 from totemd.cli.cluster.node import parsers as cluster_node_parsers
@@ -27,6 +28,7 @@ def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     cluster_link_parsers.add(commands, common)
     cluster_config_parsers.add(commands, common)
     add_drain_commands(commands)
+    disaster_parsers.add(commands)
     _add_maintenance(commands)
 
 

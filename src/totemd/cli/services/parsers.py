@@ -132,7 +132,7 @@ def add_commands(commands: Commands) -> None:
         "list the services and where they run",
         epilog=f"{_JSON_HELP}\n\nexample:\n  totemctl service list",
     )
-    _add_files_socket(listing)
+    add_files_socket(listing)
     status = commands.add(
         "status",
         "cli.services.showing:status",
@@ -148,7 +148,7 @@ example:
   totemctl service status web""",
     )
     status.add_argument("name", metavar="NAME", nargs="?", help="the service's name (default: all services)")
-    _add_files_socket(status)
+    add_files_socket(status)
     start = _add_change_command(
         commands,
         "start",
@@ -272,11 +272,12 @@ def _add_change_command(
     parser.add_argument(
         "--timeout", metavar="TIME", type=seconds, default=300.0, help="how long to wait for the result (default: 5m)"
     )
-    _add_files_socket(parser)
+    add_files_socket(parser)
     return parser
 
 
-def _add_files_socket(parser: ArgumentParser) -> None:
+def add_files_socket(parser: ArgumentParser) -> None:
+    """Add --files-socket, for a command that talks to both the daemon and the store."""
     parser.add_argument(
         "--files-socket",
         metavar="PATH",
