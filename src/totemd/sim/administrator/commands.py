@@ -2,11 +2,11 @@
 
 from totemd.errors import OperatorError
 from totemd.ids import NodeId
+from totemd.managed.departure import Action, disagreement, next_step, vote_obstacle, witness_obstacle
 from totemd.managed.editing.node_settings import check_plain_majority, find_changeable
 from totemd.managed.editing.nodelist import (
     ListedNode,
     add_node,
-    mark_leaving,
     replace_host,
     set_votes,
     with_settings,
@@ -14,11 +14,10 @@ from totemd.managed.editing.nodelist import (
 )
 from totemd.managed.editing.witness import drop_witness
 from totemd.managed.join.replacement import full_votes, plan_replacement
-from totemd.managed.node_status import is_leaving
-from totemd.managed.removal import find_listed, plan_leaving, plan_removal
+from totemd.managed.removal import find_listed, plan_leaving
 from totemd.services.changes.majorities import next_votes, voting_rights, with_votes
 from totemd.sim.administrator.hosts import Hosts
-from totemd.sim.administrator.terminal import Command, Terminal, changes_of
+from totemd.sim.administrator.terminal import Command, NotYet, Terminal, changes_of, stores_of
 from totemd.sim.incarnation import Incarnation
 from totemd.sim.verbs import leave
 from totemd.sim.witness.configuration import with_witness
@@ -26,6 +25,14 @@ from totemd.sim.witness.configuration import with_witness
 
 def _text(life: Incarnation) -> str:
     return changes_of(life).current().text
+
+
+def _departure(life: Incarnation, nodeid: NodeId, *wanted: Action) -> str | None:
+    """Return the text after the next step of a node's departure, or None if that step is not one of `wanted`."""
+    step = next_step(life.node.configuration, life.node.quorum.membership.members, stores_of(life), nodeid)
+    if step.action is Action.WAIT:
+        raise NotYet
+    return step.edit(_text(life), changes_of(life).current().version + 1) if step.action in wanted else None
 
 
 class Commands:
@@ -96,11 +103,8 @@ class Commands:
         """`cluster leave` on the node."""
 
         def compose(life: Incarnation) -> str | None:
-            configuration = life.node.configuration
-            plan_leaving(configuration)
-            if configuration.local.quorum_votes > 1:
-                return set_votes(_text(life), nodeid, configuration.local.quorum_votes - 1)
-            return None if is_leaving(configuration, configuration.local) else mark_leaving(_text(life), nodeid)
+            plan_leaving(life.node.configuration)
+            return _departure(life, nodeid, Action.LOWER_VOTES, Action.MARK)
 
         if (yield from self._terminal.change({nodeid}, "leave", compose)):
             life = self._world.lives[nodeid]
@@ -120,17 +124,10 @@ class Commands:
         """Take the votes of a node away, and remove it."""
 
         def lower(life: Incarnation) -> str | None:
-            configuration = life.node.configuration
-            node = find_listed(configuration, str(nodeid))
-            if node.quorum_votes > 1:
-                return set_votes(_text(life), nodeid, node.quorum_votes - 1)
-            runs = nodeid in life.node.context.members and not is_leaving(configuration, node)
-            return mark_leaving(_text(life), nodeid) if runs else None
+            return _departure(life, nodeid, Action.LOWER_VOTES, Action.MARK)
 
-        def drop(life: Incarnation) -> str:
-            node = life.node
-            plan = plan_removal(node.configuration, node.context.members, life.nodeid, str(nodeid), force=True)
-            return plan.edit(_text(life), changes_of(life).current().version + 1)
+        def drop(life: Incarnation) -> str | None:
+            return _departure(life, nodeid, Action.UNLIST)
 
         if (yield from self._terminal.change(on, "remove", lower)):
             yield from self._terminal.change(on, "remove", drop, locks_out=nodeid)
@@ -140,9 +137,13 @@ class Commands:
         """`cluster node set --votes`."""
 
         def compose(life: Incarnation) -> str | None:
-            configuration = life.node.configuration
+            configuration, stores = life.node.configuration, stores_of(life)
             if find_changeable(configuration, str(nodeid)).quorum_votes == votes:
+                if disagreement(configuration, stores, nodeid):
+                    raise NotYet
                 return None
+            if not votes and nodeid in stores.running and vote_obstacle(configuration, stores, nodeid):
+                raise NotYet
             check_plain_majority(configuration)
             rights = voting_rights(configuration)
             final = with_votes(rights, nodeid, int(votes))
@@ -189,6 +190,10 @@ class Commands:
         """`cluster witness remove` on the node."""
 
         def compose(life: Incarnation) -> str | None:
-            return None if life.node.configuration.quorum.witness is None else drop_witness(_text(life))
+            if life.node.configuration.quorum.witness is None:
+                return None
+            if witness_obstacle(life.node.configuration, stores_of(life)):
+                raise NotYet
+            return drop_witness(_text(life))
 
         return (yield from self._terminal.change({nodeid}, "edit", compose))

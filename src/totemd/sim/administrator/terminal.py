@@ -12,9 +12,11 @@ from typing import Final, TypeAlias
 
 from totemd.errors import OperatorError, ServiceError
 from totemd.ids import NodeId
+from totemd.ipc.native.access import FILES
 from totemd.managed.boxes import seal_boxes
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, Change, Kind, box_context
 from totemd.managed.completion import CompletionPlanner
+from totemd.managed.departure import NO_STORES, Stores
 from totemd.seal.keys import new_key
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
@@ -30,10 +32,22 @@ Compose: TypeAlias = Callable[[Incarnation], str | None]
 """Returns the next text to propose on a node, or None if nothing is left to do. OperatorError ends the command."""
 
 
+class NotYet(Exception):
+    """Raised by a `Compose` whose next step has to wait."""
+
+
 def changes_of(life: Incarnation) -> ReplicatedConfiguration:
     """Return the daemon's replicated configuration."""
     assert life.node.changes is not None
     return life.node.changes
+
+
+def stores_of(life: Incarnation) -> Stores:
+    """Return what the daemon knows about the replicas of the shared files."""
+    if life.store is None:
+        return NO_STORES
+    running = frozenset(member.nodeid for member in life.node.cpg.members(FILES))
+    return Stores(running, life.store.replica.replica_set(), life.store.alive and life.nodeid in running)
 
 
 class Terminal:
@@ -98,6 +112,9 @@ class Terminal:
             if life is not None:
                 try:
                     text = compose(life)
+                except NotYet:
+                    yield
+                    continue
                 except OperatorError:
                     return False
                 if text is None:
@@ -136,7 +153,7 @@ class Terminal:
         assert life.replicated is not None
         node, changes, now = life.node, changes_of(life), self.world.now
         planner = self._planners.setdefault(life.number, CompletionPlanner(life.nodeid))
-        planner.update(node.configuration, node.quorum.membership.members, not changes.obstacle(), now)
+        planner.update(node.configuration, node.quorum.membership.members, not changes.obstacle(), now, stores_of(life))
         due = None if life.replicated.unanswered else planner.decide(now)
         if due is not None:
             try:
