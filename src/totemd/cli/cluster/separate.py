@@ -85,10 +85,11 @@ def _keyfile_hint(document: Section, keyfile: Path) -> str:
 
 def _next_steps() -> str:
     return f"""\
-The other nodes still expect this node's vote. On one of them:
-  1. If they have no quorum, run `totemctl cluster expected N --yes`, where N is the number of votes they have.
-  2. Run `totemctl cluster remove {socket.gethostname()}`, which also rotates the cluster key.
-     If the nodelist has a different name for this node, use that name or the node id.
+Skip the following steps if this node was already removed, or if this host is a copy of a node that still runs.
+The other nodes still expect this node's vote.
+  - If they have no quorum, run `totemctl cluster recover` on one of them.
+  - Otherwise run `totemctl cluster remove {socket.gethostname()}` on one of them, which also rotates the cluster key.
+    If the nodelist has a different name for this node, use that name or the node id.
 Never start this node with its old configuration and state again.
 Disconnect it from any storage that it shares with the cluster."""
 
