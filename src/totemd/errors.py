@@ -11,6 +11,7 @@ TotemdError
 |   +-- ConfigError      an error in a configuration file; carries file, line and key
 |       +-- AddressAway  this node is in the nodelist, but its address is not (yet) on this host
 +-- MachineError         a failure of the host: disk, socket, permission
+    +-- DamagedFile      a file's content is unusable; carries the path
 """
 
 from enum import IntEnum
@@ -143,3 +144,11 @@ class AddressAway(ConfigError):
 
 class MachineError(TotemdError):
     """A failure of the host, such as a full disk, a removed address or a denied permission."""
+
+
+class DamagedFile(MachineError):
+    """The file at `path` can be read, but its content is unusable."""
+
+    def __init__(self, text: str, path: str) -> None:
+        super().__init__(text)
+        self.path = path

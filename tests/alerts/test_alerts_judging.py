@@ -69,7 +69,7 @@ def cluster():
 def test_a_partition_is_one_alert_on_each_side(cluster):
     NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
     cluster.watch(30.0)
-    alone = "node 3 cannot reach any other node: most likely its own network is cut, not that of nodes 1, 2"
+    alone = "node 3 cannot reach any other node: either its own network is cut, or nodes 1, 2 are down"
     assert sorted(cluster.take()) == [
         (1, "firing", "node 3 is unreachable (no reply from daemon or host)"),
         (3, "firing", f"there is no quorum (1 of 3 votes present, 2 needed): {alone}"),
@@ -131,7 +131,7 @@ def test_a_clean_leave_has_a_grace_period(cluster):
     cluster.watch(10.0)
     ((teller, _, sentence),) = cluster.take()
     assert teller == 1
-    assert sentence.startswith("there is no quorum (1 of 3 votes present, 2 needed): node 2 left cleanly")
+    assert sentence.startswith("there is no quorum (1 of 3 votes present, 2 needed): node 2 has left the ring")
     assert LEFT_S > 70.0
 
 

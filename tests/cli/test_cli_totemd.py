@@ -436,13 +436,6 @@ def test_read_only_state_directory(make: MakeTotemd) -> None:
     assert "Permission denied" in refused(daemon.start())
 
 
-def test_damaged_ring_number(make: MakeTotemd) -> None:
-    daemon = make()
-    daemon.state.mkdir()
-    (daemon.state / "ringid_1").write_bytes(b"half")
-    assert "the node's last ring number is lost" in refused(daemon.start())
-
-
 def heard(manager: socket.socket) -> bytes:
     """Return the next notification to the service manager, skipping STATUS= messages."""
     while (word := manager.recv(2000)).startswith(b"STATUS="):

@@ -124,7 +124,7 @@ def test_damaged_state_is_reported_with_a_remedy(machine: Machine, capsys: pytes
     assert machine.run() == 1
     told = capsys.readouterr().err
     assert f"{machine.state}/changes/state is damaged" in told
-    assert f"move {machine.state}/changes away" in told
+    assert f"mv --backup=numbered -T {machine.state}/changes/state " in told
 
 
 def test_a_damaged_history_is_moved_aside(machine: Machine) -> None:

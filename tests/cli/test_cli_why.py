@@ -7,6 +7,7 @@ import time
 import pytest
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
+from totemd.admin import service_units
 from totemd.cli import ctl
 from totemd.cli.monitoring import why
 from totemd.client.errors import CannotConnect
@@ -145,7 +146,7 @@ def test_a_report_without_a_daemon(run, tmp_path, capsys):
 
 @pytest.mark.parametrize("unit", ["totemd", "corosync"])
 def test_advice_names_the_unit_that_runs_the_daemon(run, tmp_path, monkeypatch, capsys, unit):
-    monkeypatch.setattr(why, "replaces_corosync", lambda: unit == "corosync")
+    monkeypatch.setattr(service_units, "replaces_corosync", lambda: unit == "corosync")
     assert run("why") == 1
     assert f"journalctl -u {unit}`; to start it, run: systemctl start {unit}." in capsys.readouterr().out
     (tmp_path / "corosync.conf").write_text("totem {")
@@ -154,7 +155,7 @@ def test_advice_names_the_unit_that_runs_the_daemon(run, tmp_path, monkeypatch, 
 
 
 def test_advice_for_other_nodes_names_the_same_unit(run, daemon, monkeypatch, capsys):
-    monkeypatch.setattr(why, "replaces_corosync", lambda: True)
+    monkeypatch.setattr(service_units, "replaces_corosync", lambda: True)
     daemon.on("history", {"events": []})
     assert run("why") == 0
     assert "systemctl start corosync" in capsys.readouterr().out

@@ -70,7 +70,9 @@ def test_too_many_expected_votes(cluster):
 def test_a_clean_leave(cluster):
     cluster.leave(3)
     cluster.run(5.0)
-    assert first(cluster).sentence == "node 3 left cleanly and has not rejoined"
+    assert (
+        first(cluster).sentence == "node 3 has left the ring: its daemon was stopped, or stopped itself after an error"
+    )
 
 
 def test_cable_fault_and_power_loss_look_the_same_at_first(cluster):
@@ -83,7 +85,7 @@ def test_cable_fault_and_power_loss_look_the_same_at_first(cluster):
     )
     alone = first(cluster, 3)
     assert (alone.cause, alone.nodes) == ("isolated", (3,))
-    assert "most likely its own network is cut, not that of nodes 1, 2" in alone.sentence
+    assert "either its own network is cut, or nodes 1, 2 are down" in alone.sentence
     assert "expected" not in alone.remedy
     NETWORK_ACTIONS["heal"](cluster.network)
     cluster.settle()

@@ -3,6 +3,7 @@
 import errno
 import os
 import struct
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -53,7 +54,7 @@ def test_first_start_begins_at_zero_and_creates_the_file(tmp_path: Path) -> None
     assert (tmp_path / "a" / "b" / "ringid_7").read_bytes() == struct.pack("=Q", stored_at_start(0))
 
 
-@given(st.integers(0, (1 << 62) - 1))
+@given(st.integers(1, 1 << 55))
 def test_number_is_read_as_corosync_writes_it(tmp_path_factory: pytest.TempPathFactory, seq: int) -> None:
     path = tmp_path_factory.mktemp("s")
     (path / "ringid_1").write_bytes(struct.pack("=Q", seq))
@@ -137,19 +138,19 @@ def test_no_descriptor_is_lost_when_the_disk_fails(state: StateDirectory, monkey
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-@pytest.mark.parametrize("content", [b"", b"1234567", b"123456789", b"x" * 100_000])
-def test_damaged_file_is_not_mistaken_for_a_first_start(tmp_path: Path, content: bytes) -> None:
+@pytest.mark.parametrize(
+    "content",
+    [b"", b"1234567", b"123456789", b"x" * 100_000, *(struct.pack("=Q", seq) for seq in (0, 1 << 56, (1 << 64) - 1))],
+    ids=len,
+)
+def test_a_damaged_number_continues_from_the_clock(tmp_path: Path, content: bytes) -> None:
+    """[MEM-1]"""
     (tmp_path / "ringid_1").write_bytes(content)
-    with pytest.raises(MachineError, match=r"ringid_1 has .* instead of 8: the node's last ring number is lost"):
-        StateDirectory(tmp_path, 1).load_ring_seq()
-    assert (tmp_path / "ringid_1").read_bytes() == content
-
-
-@pytest.mark.parametrize("seq", [1 << 62, (1 << 64) - 1])
-def test_impossible_number_is_refused(tmp_path: Path, seq: int) -> None:
-    (tmp_path / "ringid_1").write_bytes(struct.pack("=Q", seq))
-    with pytest.raises(MachineError, match=f"ring sequence number {seq} must be below"):
-        StateDirectory(tmp_path, 1).load_ring_seq()
+    state, before = StateDirectory(tmp_path, 1), time.time_ns() // 10**6
+    seq = state.load_ring_seq()
+    assert before <= seq <= time.time_ns() // 10**6
+    assert "ringid_1 was damaged" in state.warning
+    assert StateDirectory(tmp_path, 1).load_ring_seq() == stored_at_start(seq)
 
 
 def test_directory_that_cannot_be_made(tmp_path: Path) -> None:

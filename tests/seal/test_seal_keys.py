@@ -57,7 +57,7 @@ NINE = b"".join(b"retired %s\n" % base64.b64encode(bytes(40 + number)) for numbe
     ("data", "words"),
     [
         (b"", "32 to 4096 bytes, but this file has 0"),
-        (bytes(31), "keygen"),
+        (bytes(31), "this file has 31"),
         (bytes(SECRET_SIZE_MAX + 1), "this file has 4097"),
         (b"totemd-keys 1\n", "exactly one key must be marked 'sending', this file has 0"),
         (GOOD.replace(b"keys 1", b"keys 2"), "line 1: unsupported key file version"),

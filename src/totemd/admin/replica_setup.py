@@ -120,7 +120,7 @@ def about_replacement() -> str:
                 "\nThe shared files are read-only because too few replicas are left. "
                 "Writes need a majority of the existing replicas, so adding a new one will not help. "
                 "To continue without the absent replicas, and lose any writes stored only there: "
-                "totemctl files forget --lost"
+                "totemctl cluster recover"
             )
     return text
 

@@ -4,6 +4,7 @@ The daemon runs as totemd.service, or as corosync.service after `totemctl replac
 maintains the replica of the shared files, and totemd-services.service runs the highly available services.
 """
 
+import re
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -40,6 +41,14 @@ def replaces_corosync(file: Path = REPLACING_FILE) -> bool:
         return not file.is_symlink() and file.read_bytes().startswith(_MARK)
     except OSError:
         return False
+
+
+def advice_for_unit(advice: str) -> str:
+    """Adapt the systemctl and journalctl commands in `advice` if totemd is installed as corosync.service."""
+    # Other nodes are assumed to use the same unit as this host.
+    if not replaces_corosync():
+        return advice
+    return re.sub(r"(systemctl \w+|journalctl -u) totemd(?![\w-])", r"\1 corosync", advice)
 
 
 def daemon_unit() -> str:

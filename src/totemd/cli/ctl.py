@@ -417,6 +417,7 @@ The value of "cause" is one of:
   overload     a daemon stalled under high load, or stalls repeatedly
   frozen       a daemon stalled for a while, with no sign of high load
   no_quorum    this node has no quorum, and no more specific cause applies
+  forced       an administrator has forced quorum, and nodes are absent
   stopped      the local daemon was shut down
   no_daemon    the local daemon is not running, for an unknown reason
   unknown      the cause was not found, or a check could not be evaluated

@@ -18,6 +18,7 @@ from totemd.config.nodes import address_advice
 from totemd.errors import AddressAway, ConfigError, MachineError, OperatorError
 from totemd.host.configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
 from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
+from totemd.host.start_error import clear_start_error, note_start_error
 from totemd.host.state import DEFAULT_STATE_DIR as DEFAULT_STATE_DIR
 
 if TYPE_CHECKING:
@@ -122,9 +123,9 @@ def _run(options: argparse.Namespace) -> int:
     except (OperatorError, MachineError) as error:
         if options.json:
             status = int(getattr(error, "exit_status", EXIT_ERROR))
-            print_error(str(error), status, as_json=True)
+            print_error(_explained(error, options), status, as_json=True)
             return status
-        print(f"totemd: {error}", file=sys.stderr)
+        print(f"totemd: {_explained(error, options)}", file=sys.stderr)
         from totemd.admin.node_files import describes_no_cluster
 
         if describes_no_cluster(Path(options.config)):
@@ -133,6 +134,21 @@ def _run(options: argparse.Namespace) -> int:
             # EXIT_USAGE keeps systemd from restarting the unit every two seconds.
             return EXIT_ERROR if options.test else EXIT_USAGE
         return int(getattr(error, "exit_status", EXIT_ERROR))
+
+
+def _explained(error: Exception, options: argparse.Namespace) -> str:
+    """Return an error with its remedy, and leave both for `totemctl why`."""
+    from totemd.admin.service_units import advice_for_unit
+    from totemd.diagnosis.startup import HostFiles, start_fault
+
+    state_dir = state_dir_of(options.config, options.state_dir)
+    fault = start_fault(HostFiles(options.config, state_dir, options.keyfile, options.node))
+    text, remedy = str(error), "" if fault is None else fault.remedy
+    if fault is not None and fault.sentence not in text:
+        text = f"{text}; {fault.sentence}"
+    if not options.test:
+        note_start_error(options.run_dir, text, remedy)
+    return f"{text}. To do: {advice_for_unit(remedy)}" if remedy else text
 
 
 def _test(options: argparse.Namespace) -> int:
@@ -358,8 +374,8 @@ def state_dir_of(path: str, option: Path | str | None) -> Path:
 
 def _committed(state_dir: Path) -> "Change | None":
     """Read the last committed version of the replicated corosync.conf from `state_dir`; None if there is none."""
-    # Check for the file first, so that unmanaged nodes do not import the modules that parse it.
-    if not (state_dir / "changes" / "committed").exists():
+    # Check for the directory first, so that unmanaged nodes do not import the modules that parse it.
+    if not (state_dir / "changes").exists():
         return None
     from totemd.daemon.managed.configuration_files import committed_change
 
@@ -463,15 +479,17 @@ def _serve(
             managed=managed,
             keeper=keeper,
         )
+        clear_start_error(options.run_dir)
         handled = _ignore_signals_after_shutdown(daemon)
         status = run(daemon.run, cast("trio.abc.Clock", Clock()))
+        clear_start_error(options.run_dir)
         restarts = status == EXIT_ERROR and managed is not None and managed.needs_restart
         for number in handled:
             # At exit Python resets signal handlers to the default action, but leaves ignored signals ignored.
             signal.signal(number, signal.SIG_DFL if restarts else signal.SIG_IGN)
         return RESTART_IN_PROCESS if restarts else status
     except (OperatorError, MachineError) as error:
-        print(f"totemd: {error}", file=sys.stderr)
+        print(f"totemd: {_explained(error, options)}", file=sys.stderr)
         return EXIT_ERROR
     finally:
         logger.close()

@@ -185,11 +185,20 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
     from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
+    from totemd.host.start_error import clear_start_error, note_start_error
 
     disable_core_dumps()
     enable_fatal_traceback()
     os.umask(0o077)
-    disk = Disk(arguments.state_dir / "files.sqlite", os.urandom(16))
+    try:
+        disk = Disk(arguments.state_dir / "files.sqlite", os.urandom(16))
+    except MachineError as error:
+        from totemd.diagnosis.store_startup import store_fault
+
+        text, remedy = store_fault(arguments.state_dir, error)
+        note_start_error(arguments.run_dir, text, remedy)
+        raise MachineError(f"{text}. To do: {remedy}" if remedy else text) from error
+    clear_start_error(arguments.run_dir)
     disk.preallocate_journal()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__)
@@ -214,6 +223,7 @@ def _serve(arguments: argparse.Namespace) -> int:
 
     trio.run(run, clock=cast("trio.abc.Clock", Clock()))
     disk.close()
+    clear_start_error(arguments.run_dir)
     return 0
 
 

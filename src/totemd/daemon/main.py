@@ -153,6 +153,8 @@ class Daemon:
             self._transport = opened.enter_context(closing(self._open_transport()))
             self._state = StateDirectory(state_dir, configuration.local.nodeid)
             self._stored_ring_seq = self._state.load_ring_seq()
+            if self._state.warning:
+                logger.log("warning", "MAIN", self._state.warning)
             if managed is not None:
                 self._stored_changes = managed.open(configuration)
             self._knet = self._make_knet()

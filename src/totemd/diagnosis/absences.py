@@ -10,6 +10,7 @@ from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
 from totemd.diagnosis.causes import current_state, path_to
 from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text, quarantine_text
 from totemd.diagnosis.event_order import ring_seq_of
+from totemd.diagnosis.remedies import is_managed, rejoin
 from totemd.ids import NodeId
 from totemd.record import record
 
@@ -42,9 +43,9 @@ _CABLE: Final = "check the cables, switches and firewalls between the nodes"
 
 ABSENT: Final = {
     "left": AbsenceTexts(
-        "{nodes} left cleanly and has not rejoined",
-        "{nodes} left cleanly and have not rejoined",
-        "on that node, run `systemctl start totemd`; if it does not rejoin, run `totemctl why` there",
+        "{nodes} has left the ring: its daemon was stopped, or stopped itself after an error",
+        "{nodes} have left the ring: their daemons were stopped, or stopped themselves after an error",
+        "run `totemctl why` on that node; if its daemon was only stopped, run `systemctl start totemd` there",
     ),
     "crash": AbsenceTexts(
         "{nodes} has crashed: its host is up, but its daemon exited unexpectedly",
@@ -72,8 +73,7 @@ ABSENT: Final = {
     "key": AbsenceTexts(
         "{nodes} uses a different key: its packets cannot be decrypted here",
         "{nodes} use a different key: their packets cannot be decrypted here",
-        "copy the key file from a member to that node, and restart its daemon; "
-        "in a managed cluster, the node can instead join again with a new ticket",
+        "copy the key file from a member to that node, and restart its daemon",
     ),
     "file": AbsenceTexts(
         "{nodes} has a different configuration",
@@ -159,7 +159,7 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
         ):
             continue
         if warning.kind == _OTHER_KEY:
-            return Absence(nodeid, "key", event)
+            return Absence(nodeid, "key", event, remedy=key_remedy(status, nodeid))
         if warning.kind in _BROKEN_LINK_KINDS:
             remedy = "" if case is None else f"{repair} (node {nodeid} is quarantined; {next_attempt_text(case)})"
             return Absence(nodeid, "cut", event, _broken_link_text(warning, status), remedy)
@@ -173,6 +173,16 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
     # The event's text says which node cannot hear which.
     parts = event.text.split("; ") if event and cause == "cut" else ()
     return Absence(nodeid, cause, event, next((part for part in parts if "cut off" in part), ""))
+
+
+def key_remedy(status: Status, nodeid: NodeId) -> str:
+    """Return how node `nodeid`, whose key differs from that of the others, gets the cluster's key."""
+    copy, is_here = ABSENT["key"].remedy, nodeid == status.nodeid
+    # A side without quorum cannot tell which of two keys is the cluster's, and could not invite anyone.
+    if not is_managed(status) or not (is_here or status.quorate):
+        return copy
+    where = ("here", "on another node") if is_here else (f"on node {nodeid}", "here")
+    return f"{copy}, or let it fetch the key by joining again: {rejoin(str(nodeid), *where)}"
 
 
 def _since_last_presence(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Sequence[HistoryEvent]:

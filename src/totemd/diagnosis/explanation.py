@@ -17,6 +17,7 @@ from totemd.diagnosis.absences import (
     CLOCK_SKEW_S,
     Absence,
     absence_of,
+    key_remedy,
     overloaded_resource,
     return_of,
 )
@@ -30,6 +31,7 @@ from totemd.diagnosis.detector_messages import (
     quorum_blocker,
 )
 from totemd.diagnosis.event_order import in_ring_order, ring_seq_of
+from totemd.diagnosis.remedies import IF_LOST, is_managed
 from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
@@ -133,7 +135,7 @@ def current_problems(
     return tuple(
         found
         if status.quorate or _given_up(status, events)
-        else _without_quorum(status, found, _force_quorum_hint(status, nodes, events))
+        else _without_quorum(status, found, _way_to_quorum(status, nodes, events))
     )
 
 
@@ -149,7 +151,7 @@ def problems_by_area(
     # The beats' loss warning has figures, so it replaces the probes' finding. Other findings explain lost beats.
     suspects = [*_findings(status, [path for path in status.paths if path.absent_s is None], len(nodes))]
     suspects = [each for each in suspects if not any(_is_same(each, loss) for loss in losses)]
-    absences = [*_refusals(status), *_absences(status, nodes, events)]
+    absences = [*_refusals(status), *_forced_quorum(status, nodes), *_absences(status, nodes, events)]
     areas = {
         "members": absences,
         "state_disk": [*_disk_failures(events)],
@@ -247,6 +249,22 @@ def _refusals(status: Status) -> Iterator[Explanation]:
         yield Explanation("mtu", text, status.kept_out.remedy, "", (me,))
 
 
+def _forced_quorum(status: Status, nodes: Sequence[Node]) -> Iterator[Explanation]:
+    """Report that an administrator has lowered the expected votes, which allows a split brain."""
+    forced = status.forced
+    if forced is None or forced.votes >= forced.configured or not status.quorate:
+        return
+    absent = tuple(sorted({node.nodeid for node in nodes} - {member.nodeid for member in status.members}))
+    if absent:
+        until = "for a limited time" if forced.timed else "without a time limit"
+        sentence = (
+            f"quorum is forced {until} (expected votes: {forced.votes} instead of {forced.configured}), "
+            f"so nothing keeps {listed(absent)} from forming a second cluster"
+        )
+        remedy = "bring the absent nodes back" + (f"; {IF_LOST}" if is_managed(status) else "")
+        yield Explanation("forced", sentence, remedy, "", absent)
+
+
 def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
     """Yield explanations of why nodes are missing from the ring, grouping nodes that left together for one reason."""
     members = {member.nodeid for member in status.members}
@@ -303,7 +321,7 @@ def _unprobed_absences(status: Status, absences: Sequence[Absence], node_count: 
     if len(status.members) < 2 and len(absences) == node_count - 1 > 1:
         causes = {absence.cause for absence in absences}
         if causes <= {"silence", "hang"} or "key" in causes <= {"key", "unseen"}:
-            yield _isolated(status.nodeid, [absence for absence in absences if absence.cause != "unseen"])
+            yield _isolated(status, [absence for absence in absences if absence.cause != "unseen"])
             return
     unreachable = [each for each in absences if each.cause == "silence"]
     if len(unreachable) > 1 and _left_together(status, unreachable):
@@ -357,18 +375,15 @@ def _group_absences(absences: Sequence[Absence]) -> Iterator[Explanation]:
         yield Explanation(first.cause, sentence, first.remedy or words.remedy, words.undecided, who, evidence)
 
 
-def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
-    """Explain why this node reaches no other node: most likely its own network is down, or its encryption key
-    differs.
-    """
-    # This is the likely cause, because several hosts rarely fail, or change keys, at the same time.
-    others = listed(tuple(absence.nodeid for absence in absences))
+def _isolated(status: Status, absences: Collection[Absence]) -> Explanation:
+    """Explain why this node reaches no other node: its network or its key is at fault, or the others are down."""
+    me, others = status.nodeid, listed(tuple(absence.nodeid for absence in absences))
     evidence = _departure_events(absences)
     if all(absence.cause == "key" for absence in absences):
         sentence = f"node {me} uses a different key than {others}: it cannot decrypt the packets it receives"
-        return Explanation("key", sentence, ABSENT["key"].remedy, "", (me,), evidence)
-    sentence = f"node {me} cannot reach any other node: most likely its own network is cut, not that of {others}"
-    remedy = "check this host's cable, switch port and firewall"
+        return Explanation("key", sentence, key_remedy(status, me), "", (me,), evidence)
+    sentence = f"node {me} cannot reach any other node: either its own network is cut, or {others} are down"
+    remedy = "see whether the other hosts are running; if they are, check this host's cable, switch port and firewall"
     if all(absence.cause == "hang" for absence in absences):
         sentence = (
             f"node {me} receives nothing from the other daemons, although the hosts of {others} answer: "
@@ -379,17 +394,18 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
     return Explanation("isolated", sentence, remedy, undecided, (me,), evidence)
 
 
-def _force_quorum_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> str:
-    """Return advice to regain quorum by lowering the expected votes, or "" if that could cause a split brain.
+def _way_to_quorum(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> str:
+    """Return how to regain quorum without the absent nodes, or "" if some of them may be running.
 
-    The advice is safe only if every absent daemon reported its own shutdown or crash, and its host still answers. Any
-    other absent daemon may be running in another partition. A cluster with a witness (a tie-breaker for two nodes)
-    never gets the advice, because the absent node may have accepted writes alone.
+    `cluster recover` makes its own checks, and asks first. A ring that is configured by hand can only lower its
+    expected votes, which is safe only if every absent daemon reported its own shutdown or crash, and its host still
+    answers.
     """
-    if status.witness is not None:
-        return ""
     members, events = {member.nodeid for member in status.members}, in_ring_order(events)
     absent = [node for node in nodes if node.nodeid not in members]
+    if is_managed(status):
+        causes = {absence_of(node, status, events).cause for node in absent}
+        return IF_LOST if causes and causes <= {"left", "crash", "silence", "unseen"} else ""
     for node in absent:
         path = path_to(node.nodeid, status)
         has_ended = path.departure in ("left", "crashed") and path.host and not rule_for(path)
@@ -399,7 +415,7 @@ def _force_quorum_hint(status: Status, nodes: Sequence[Node], events: Sequence[H
         return ""
     return (
         "if the absent daemons are still stopped and will stay stopped, "
-        "lower the expected votes: totemctl cluster expected N"
+        f"lower the expected votes: totemctl cluster expected {max(1, status.votes.total)}"
     )
 
 
@@ -407,8 +423,8 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
     """Explain why this node has no quorum, and return that explanation followed by the other problems.
 
     `found` lists the diagnosed problems, most important first. If too few votes are present, the first problem (such as
-    a crashed node) is taken as the cause and merged into the explanation. `hint` is optional advice on lowering the
-    expected votes.
+    a crashed node) is taken as the cause and merged into the explanation. `hint` is optional advice on continuing
+    without the absent nodes.
     """
     votes = status.votes
     if votes.total >= votes.quorum > 0 and any(map(is_measured, found)):
@@ -429,7 +445,9 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
     if votes.total >= votes.quorum > 0:
         return _inquorate_despite_votes(status, found)
     if refusal := missing_vote(status):
-        return _without_witness(f"there is no quorum ({count}): {refusal[0]}", refusal[1], found)
+        # A stale node can take over, which keeps the other node in the cluster.
+        remedy = f"{refusal[1]}; {hint}" if hint and status.witness and status.witness.state != "stale" else refusal[1]
+        return _without_witness(f"there is no quorum ({count}): {refusal[0]}", remedy, found)
     if (
         not found
         and status.ring_state == "operational"

@@ -8,6 +8,7 @@ its new content, never a mixture.
 import errno
 import os
 import struct
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -19,6 +20,8 @@ from totemd.limits import STATE_FILE_BYTES_MAX
 DEFAULT_STATE_DIR: Final = "/var/lib/totemd"
 
 _RING_SEQ = struct.Struct("=Q")
+_RING_SEQ_PLAUSIBLE: Final = range(1, 1 << 56)
+"""Any other number is damage: zeroed blocks, or garbage that the other nodes would ignore ([MEM-2])."""
 
 
 class StateDirectory:
@@ -27,6 +30,8 @@ class StateDirectory:
     def __init__(self, path: Path, nodeid: NodeId) -> None:
         """Use `path` as the state directory of node `nodeid`, creating it if it is missing."""
         self.path = path
+        self.warning = ""
+        """What `load_ring_seq` has repaired, or ""."""
         self._ring_file = path / f"ringid_{nodeid}"
         try:
             path.mkdir(parents=True, exist_ok=True, mode=0o755)
@@ -40,25 +45,17 @@ class StateDirectory:
         unwritable disk at startup.
         """
         # Imported here, so that processes without a ring do not load its code, which takes 2 MiB.
-        from totemd.totem.core import RING_SEQ_MAX
         from totemd.totem.membership.stored_number import stored_at_start
 
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
         if data is None:
             seq = 0
-        elif len(data) != _RING_SEQ.size:
-            raise MachineError(
-                f"{self._ring_file} has {len(data)} bytes instead of 8: the node's last ring number is lost. "
-                "Ring ids consist of a node id and this number, and must not repeat. Make sure that no other node "
-                "has this node's id, then remove the damaged file and start again"
-            )
-        else:
+        elif len(data) == _RING_SEQ.size and _RING_SEQ.unpack(data)[0] in _RING_SEQ_PLAUSIBLE:
             (seq,) = _RING_SEQ.unpack(data)
-            if seq >= RING_SEQ_MAX:
-                raise MachineError(
-                    f"{self._ring_file} is corrupt: ring sequence number {seq} must be below {RING_SEQ_MAX}; "
-                    "remove the file and start again"
-                )
+        else:
+            # Ring numbers must not repeat. They grow more slowly than the clock's milliseconds ([MEM-1]).
+            seq = max(1, time.time_ns() // 1_000_000)
+            self.warning = f"{self._ring_file} was damaged; ring numbers continue from {seq}, taken from the clock"
         self.store_ring_seq(stored_at_start(seq))
         return int(seq)
 

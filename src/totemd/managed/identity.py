@@ -63,10 +63,7 @@ class Identity:
             if len(key) != KEY_SIZE:
                 raise ValueError("the node's private_key is not the base64 encoding of 32 bytes")
         except (ValueError, RecursionError, binascii.Error) as error:
-            raise BadIdentity(
-                f"the identity file cannot be used: {error}; restore it from a backup, or remove this node from the "
-                "cluster and join again"
-            ) from None
+            raise BadIdentity(f"the identity file cannot be used: {error}") from None
         return Identity(uuid, key)
 
 

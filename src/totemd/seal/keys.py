@@ -89,8 +89,7 @@ class KeyRing:
             raise OperatorError("line 1: unsupported key file version; expected 'totemd-keys 1'")
         if not SECRET_SIZE_MIN <= len(data) <= SECRET_SIZE_MAX:
             raise OperatorError(
-                f"a key must have {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, but this file has {len(data)}; "
-                "create a valid key file with 'totemctl cluster keygen FILE'"
+                f"a key must have {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, but this file has {len(data)}"
             )
         return cls(Key.of(data))
 

@@ -303,7 +303,7 @@ def test_a_damaged_record_is_reported_and_kept(disk: Disk, data: bytes) -> None:
     (disk.state / "changes").mkdir(exist_ok=True)
     file = disk.state / "changes" / "committed"
     file.write_bytes(data)
-    with pytest.raises(OperatorError, match=r"changes/committed is damaged .* move .*/changes away"):
+    with pytest.raises(OperatorError, match=r"changes/committed is damaged"):
         committed_change(disk.state)
     assert file.read_bytes() == data
 

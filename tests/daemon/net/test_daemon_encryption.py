@@ -49,7 +49,7 @@ def test_keys_are_read(tmp_path: Path) -> None:
 def test_a_guessable_key_is_rejected(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "key"
     path.write_bytes(data)
-    with pytest.raises(ConfigError, match=rf"^{path}: the key is too weak \(it .*'totemctl cluster keygen FILE'"):
+    with pytest.raises(ConfigError, match=rf"^{path}: the key is too weak \(it "):
         read_keys(path)
 
 
@@ -62,7 +62,7 @@ def test_invalid_key_size_is_rejected(tmp_path: Path, size: int) -> None:
 
 
 def test_missing_or_unreadable_key_file(tmp_path: Path) -> None:
-    with pytest.raises(MachineError, match=rf"there is no key file {tmp_path}/key; .*'totemctl cluster keygen FILE'"):
+    with pytest.raises(MachineError, match=rf"there is no key file {tmp_path}/key$"):
         read_keys(tmp_path / "key")
     with pytest.raises(MachineError, match=rf"cannot read the key file {tmp_path}: Is a directory"):
         read_keys(tmp_path)

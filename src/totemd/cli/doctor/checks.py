@@ -28,6 +28,7 @@ from totemd.diagnosis.doctor.host import (
     snooping,
 )
 from totemd.diagnosis.doctor.report import Finding, advice, duration, ok, problem, unknown
+from totemd.diagnosis.remedies import IF_LOST, is_managed
 from totemd.errors import TotemdError
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
@@ -478,6 +479,5 @@ def check_daemon(configuration: Configuration, status: Status | None, reason: st
         yield problem("daemon", f"running without quorum: {lease}", "wait, then check again")
     else:
         text = f"running without quorum: {status.votes.total} of {status.votes.expected} votes are present"
-        yield problem(
-            "daemon", text, "start the missing nodes; if they are running, see the results of the `network` check below"
-        )
+        remedy = "start the missing nodes; if they are running, see the results of the `network` check below"
+        yield problem("daemon", text, f"{remedy}; {IF_LOST}" if is_managed(status) else remedy)

@@ -29,6 +29,7 @@ from totemd.cli.doctor.files import check_files
 from totemd.cli.doctor.health import check_health
 from totemd.cli.doctor.links import check_links, each_link, named
 from totemd.cli.monitoring.health_state import observed
+from totemd.cli.monitoring.start_failure import cannot_start
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, Status
 from totemd.config.addresses import is_loopback
@@ -96,6 +97,8 @@ def examine(
     other nodes only if `sends` is true.
     """
     status = told.status
+    if status is None and not told.refused and (fault := cannot_start(arguments)) is not None:
+        yield problem("start", fault.sentence, fault.remedy)
     try:
         configuration = read_configuration(arguments.config, arguments.node, keyfile=arguments.keyfile)
     except (OperatorError, MachineError) as error:

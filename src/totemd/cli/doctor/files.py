@@ -13,7 +13,9 @@ from totemd.diagnosis.doctor.report import Finding, advice, ok, problem, unknown
 from totemd.diagnosis.health import file_checks
 from totemd.diagnosis.health.model import Outcome, Result, Severity, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS
+from totemd.diagnosis.store_startup import store_absence
 from totemd.errors import printable
+from totemd.host.start_error import read_start_error
 
 FULL: Final = file_checks.FULL
 
@@ -21,16 +23,17 @@ FULL: Final = file_checks.FULL
 def check_files() -> Iterator[Finding]:
     """Check this node's replicated file system by querying totemd-files directly; totemd need not be running.
 
-    Yield nothing if totemd-files has no socket on this host.
+    Yield nothing if totemd-files has no socket on this host, and has not failed to start.
     """
-    if not Path(socket_path(None, TOTEMD_FILES)).exists():
+    socket = Path(socket_path(None, TOTEMD_FILES))
+    if not socket.exists() and read_start_error(socket.parent) is None:
         return
     try:
         with connect_store() as store:
             status = store.status()
     except TotemdClientError as error:
-        remedy = "run `systemctl restart totemd-files`, then check its log: journalctl -u totemd-files"
-        yield problem("files", f"the shared files store is not responding: {error}", remedy)
+        cause, remedy = store_absence(str(socket), error)
+        yield problem("files", f"the shared files store is not responding: {cause}", remedy)
         return
     try:
         yield from examine(status)

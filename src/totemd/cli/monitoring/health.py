@@ -3,9 +3,11 @@
 from argparse import Namespace
 from collections.abc import Sequence
 
+from totemd.admin.service_units import advice_for_unit
 from totemd.cli.command import print_json
 from totemd.cli.monitoring.health_state import measured
-from totemd.cli.monitoring.why import EVENTS, advice_for_unit
+from totemd.cli.monitoring.start_failure import cannot_start
+from totemd.cli.monitoring.why import EVENTS
 from totemd.cli.render import jsonable
 from totemd.client import blocking
 from totemd.client.errors import CannotConnect, ConnectionLost, TotemdClientError
@@ -66,6 +68,8 @@ def _results(arguments: Namespace) -> tuple[Result, ...]:
             return evaluate(measured(client, arguments, EVENTS, arguments.timeout))
     except TotemdClientError as error:
         down = isinstance(error, CannotConnect | ConnectionLost) and not isinstance(error.__context__, PermissionError)
+        if down and (fault := cannot_start(arguments)) is not None:
+            return without_daemon(Observation(Outcome.FAILED, fault.sentence, fault.remedy, explanation=fault))
         outcome = Outcome.FAILED if down else Outcome.UNKNOWN
         return without_daemon(Observation(outcome, str(error), "run `totemctl why` as root"))
 

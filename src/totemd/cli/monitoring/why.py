@@ -1,19 +1,19 @@
 """`totemctl why`: explain what is wrong with the cluster and how to fix it or, if it is healthy, what changed last."""
 
-import re
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.admin.service_units import replaces_corosync
+from totemd.admin.service_units import advice_for_unit
 from totemd.cli.command import connect, names_of, print_json
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
-from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key, missing_address
+from totemd.cli.daemon import check_key, missing_address, state_dir_of
 from totemd.cli.monitoring import health_state
 from totemd.cli.monitoring.health_state import measured
 from totemd.cli.monitoring.history import line, with_names
+from totemd.cli.monitoring.start_failure import cannot_start
 from totemd.cli.render import jsonable
 from totemd.client.errors import CannotConnect
 from totemd.client.records import HistoryEvent, decode_history_event
@@ -69,15 +69,6 @@ def with_daemon_unit(explanation: Explanation) -> Explanation:
     return replace(explanation, remedy=advice_for_unit(explanation.remedy))
 
 
-def advice_for_unit(advice: str) -> str:
-    """Adapt the systemctl and journalctl commands in `advice` if totemd is installed as corosync.service."""
-    # After `totemctl replace-corosync`, the daemon runs as corosync.service instead of totemd.service. Other nodes are
-    # assumed to use the same unit as this host.
-    if not replaces_corosync():
-        return advice
-    return re.sub(r"(systemctl \w+|journalctl -u) totemd(?![\w-])", r"\1 corosync", advice)
-
-
 def _print_diagnosis(arguments: Namespace, found: tuple[Explanation, ...], names: Mapping[int, str]) -> None:
     if arguments.json:
         first, *others = found
@@ -119,14 +110,18 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
     # This comes first: a host that has another node's address would be taken for that node.
     if missing := missing_address(arguments.config, arguments.state_dir):
         return Explanation("file", *missing)
+    if (fault := cannot_start(arguments)) is not None:
+        return fault
+    from totemd.diagnosis.startup import HostFiles
+
+    host = HostFiles(arguments.config, state_dir_of(arguments.config, arguments.state_dir))
     try:
-        configuration = read_configuration(arguments.config, None)
+        configuration = host.configuration or read_configuration(arguments.config, None)
         check_key(configuration)
     except (OperatorError, MachineError) as error:
         text = f"the daemon is not running and cannot start: {error}"
         return Explanation("file", text, "fix the error (check with totemd -t), then: systemctl start totemd")
-    state_dir = Path(arguments.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)
-    last = _last_event(state_dir, configuration.local.nodeid)
+    last = _last_event(host.state_dir, configuration.local.nodeid)
     remedy = "check the daemon's log with `journalctl -u totemd`; to start it, run: systemctl start totemd"
     if last is None:
         # Drop the rest of the error, which is advice for users who chose another socket.

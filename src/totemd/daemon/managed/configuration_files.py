@@ -84,19 +84,31 @@ class FileState:
 def committed_change(state_dir: Path) -> Change | None:
     """Read the latest committed configuration version from the state directory, or return None if none is stored.
 
-    Raises MachineError, or OperatorError if the stored change is damaged.
+    If that file is lost, the copy in the record of versions is used ([CHG-2]). Raises MachineError, or OperatorError if
+    no copy is intact.
     """
     file = state_dir / CHANGES_DIRECTORY / COMMITTED
     data = read_file(file, RECORD_SIZE_MAX)
-    if data is None:
-        return None
     try:
-        return Change.decode(data)
+        if data is not None:
+            return Change.decode(data)
     except BadPacket as error:
-        raise OperatorError(
-            f"{file} is damaged ({error}); move {file.parent} away and restart: the node then starts from its "
-            "corosync.conf and fetches any newer version from the other nodes"
-        ) from None
+        with suppress(OperatorError):
+            if (ledger := stored_ledger(state_dir)) is not None:
+                return ledger.active
+        raise OperatorError(f"{file} is damaged ({error})") from None
+    ledger = stored_ledger(state_dir)
+    return None if ledger is None else ledger.active
+
+
+def stored_ledger(state_dir: Path) -> Ledger | None:
+    """Read the record of versions and votes, if any. Raises MachineError, or OperatorError if it is damaged."""
+    file = state_dir / CHANGES_DIRECTORY / STATE_FILE
+    data = read_file(file, RECORD_SIZE_MAX)
+    try:
+        return None if data is None else Ledger.decode(data)
+    except BadPacket as error:
+        raise OperatorError(f"{file} is damaged ({error})") from None
 
 
 def adopted(text: str, version: int, cluster_id: bytes) -> Change:
@@ -299,6 +311,10 @@ class ConfigurationFiles:
 
         A hand-edited corosync.conf is left as it is.
         """
+        try:
+            Change.decode(read_file(self._directory / COMMITTED, RECORD_SIZE_MAX) or b"")
+        except BadPacket:
+            self.store(COMMITTED, committed.encode())
         self.keys.open(committed.text)
         key_ring = self._keys_of(committed, configuration)
         if key_ring is not None:
@@ -333,12 +349,10 @@ class ConfigurationFiles:
         return None
 
     def _previous_text(self) -> str:
-        data = read_file(self._directory / STATE_FILE, RECORD_SIZE_MAX)
-        try:
-            previous = None if data is None else Ledger.decode(data).previous
-        except BadPacket:
-            return ""
-        return "" if previous is None else previous.text
+        with suppress(OperatorError):
+            if (ledger := stored_ledger(self._state_dir)) is not None and ledger.previous is not None:
+                return ledger.previous.text
+        return ""
 
     def _records(self) -> dict[str, bytes]:
         records = {}

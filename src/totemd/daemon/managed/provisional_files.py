@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.daemon.managed.node_files import PUBLIC, remove, write_file
-from totemd.errors import MachineError
+from totemd.errors import DamagedFile
 from totemd.host.state import read_file
 from totemd.managed.editing.provisional import ProvisionalAddress
 
@@ -28,7 +28,7 @@ def load_provisional(state_dir: Path) -> list[ProvisionalAddress]:
             continue
         lines = _CONTENT.fullmatch(data)
         if lines is None:
-            raise MachineError(f"{file} is damaged: expected a node's old and new address on two lines; delete it")
+            raise DamagedFile(f"{file} is damaged: expected a node's old and new address on two lines", str(file))
         found.append(ProvisionalAddress(int(name[1]), int(name[2]), lines[1].decode(), lines[2].decode()))
     return found
 

@@ -14,7 +14,7 @@ import trio
 from totemd.config.model import Configuration, LoggingSettings
 from totemd.daemon.managed.cluster import ClusterFront
 from totemd.daemon.managed.configuration_effects import ConfigurationEffect, ConfigurationWriter, ParseText
-from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, ConfigurationFiles
+from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, ConfigurationFiles, stored_ledger
 from totemd.daemon.managed.configuration_requests import ConfigurationFront
 from totemd.daemon.managed.node_files import JOINING_FILE, load_identity, remove
 from totemd.daemon.managed.proposals import Proposer
@@ -28,7 +28,7 @@ from totemd.managed.node_status import joining_votes
 from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
 from totemd.node.effects import AskWitness
-from totemd.services.changes.ledger import HISTORY_FILE, STATE_FILE, decode_entries, encode_entries, load
+from totemd.services.changes.ledger import HISTORY_FILE, decode_entries, encode_entries
 from totemd.wire.witness import Reply
 
 # No valid state file name can end with this suffix.
@@ -84,13 +84,7 @@ class Managed:
         """
         # The history is only informational; the other files determine the configuration.
         directory = self._state_dir / CHANGES_DIRECTORY
-        try:
-            load(records)
-        except BadPacket as error:
-            raise OperatorError(
-                f"{directory / STATE_FILE} is damaged ({error}); move {directory} away and restart: the node then "
-                "starts from its corosync.conf and fetches any newer version from the other nodes"
-            ) from None
+        stored_ledger(self._state_dir)
         try:
             decode_entries(records.get(HISTORY_FILE, encode_entries([])))
         except BadPacket as error:
@@ -256,8 +250,7 @@ def check_identity(configuration: Configuration, identity: Identity | None) -> N
     name = f"node {local.nodeid}" + (f" ({local.name})" if local.name else "")
     if identity is None:
         raise OperatorError(
-            f"this host has no identity (node uuid and key pair), but the configuration has one for {name}: "
-            "restore the state directory, or remove the node from the cluster and join this host again"
+            f"this host has no identity (node uuid and key pair), but the configuration has one for {name}"
         )
     if identity.uuid.hex() != local.uuid:
         if local.replaced_in:

@@ -26,39 +26,30 @@ from totemd.seal.verdict import Verdict
 def read_keys(path: Path) -> tuple[KeyRing, str | None]:
     """Return the keys in a file, and a warning if its permissions are too open.
 
-    Raises MachineError or ConfigError with the file name and a remedy.
+    Raises MachineError or ConfigError with the file name. The remedy depends on the cluster: see
+    `diagnosis.startup`.
     """
     try:
         with path.open("rb") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             data = file.read(FILE_SIZE_MAX + 1)
     except FileNotFoundError:
-        raise MachineError(
-            f"encryption is enabled, but there is no key file {path}; copy the key file from another node, "
-            "or for a new cluster run 'totemctl cluster keygen FILE'"
-        ) from None
+        raise MachineError(f"encryption is enabled, but there is no key file {path}") from None
     except PermissionError as error:
         raise MachineError(
             f"cannot read the key file {path}: {error.strerror}; only root and the daemon's user may read it: retry "
             "as one of them"
         ) from error
     except OSError as error:
-        raise MachineError(
-            f"cannot read the key file {path}: {error.strerror}; copy the key file from another node, or "
-            "for a new cluster run 'totemctl cluster keygen FILE'"
-        ) from error
+        raise MachineError(f"cannot read the key file {path}: {error.strerror}") from error
     try:
         keys = KeyRing.parse(data)
     except OperatorError as error:
         raise ConfigError(str(error), file=str(path)) from None
     key_flaw = weakness(keys.sending.secret)
     if key_flaw:
-        raise ConfigError(
-            f"the key is too weak (it {key_flaw}): anyone who guesses it can join the cluster. Create a "
-            "random key with 'totemctl cluster keygen FILE', or copy an existing cluster's key file from "
-            "another node",
-            file=str(path),
-        )
+        text = f"the key is too weak (it {key_flaw}): anyone who guesses it can join the cluster"
+        raise ConfigError(text, file=str(path))
     if mode & 0o077:
         return keys, f"{path}: users other than its owner can access the key (mode {mode:04o}); run: chmod 600 {path}"
     return keys, None

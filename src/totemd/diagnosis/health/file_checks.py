@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreReport, StoreStatus
+from totemd.diagnosis.remedies import RECOVER, is_managed
 from totemd.ids import NodeId
 from totemd.services.history.event_texts import listed
 
@@ -13,6 +14,9 @@ SLOW_WRITE_S: Final = 1.0
 DISK_LOW_BYTES: Final = 16 * 2**20
 FULL: Final = 0.8
 """The fraction of the limit on bytes or on entries above which the shared files count as nearly full."""
+
+_LACKS_DATA: Final = ("no_majority", "no_witness_vote", "stale", "damaged")
+"""The reasons for read-only files that mean that replicas are absent or have lost writes."""
 
 
 def of_store(check: Callable[[StoreStatus], T]) -> Callable[[Measured], T | Observation]:
@@ -49,11 +53,28 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
     return Observation(Outcome.PASSED, evidence)
 
 
-def accepts_writes(store: StoreStatus) -> Observation:
+def _absent_replicas_advice(store: StoreStatus, absent: tuple[NodeId, ...], state: Measured | None) -> str:
+    """Return how to make the files writable when the `absent` replicas, or their writes, are missing."""
+    # If a node's store answers while its replica is absent, that store has a new, empty replica.
+    gone = set(_ids(store.reports))
+    if state is not None:
+        gone |= set(absent) - {node.nodeid for node in state.nodes}
+    # `cluster recover` cannot edit a configuration that is kept by hand.
+    by_hand = state is not None and not is_managed(state.status) and len(state.status.members) < len(state.nodes)
+    command = "`totemctl files forget --lost`" if by_hand else RECOVER
+    way_out = f"{command} shows how to continue with the replicas that are left"
+    if stopped := [nodeid for nodeid in absent if nodeid not in gone]:
+        return f"run `systemctl start totemd-files` on {listed(stopped)}; only if that data is lost for good, {way_out}"
+    return f"the missing data is on no node of the cluster; {way_out}"
+
+
+def accepts_writes(store: StoreStatus, state: Measured | None = None) -> Observation:
     """Check that the replicated file system is writable, and that a majority of its replicas can write to disk."""
     if store.reason or not store.writable:
-        absent = store.offline if store.reason in ("no_majority", "no_witness_vote", "stale") else ()
-        advice = f"start totemd-files on {listed(absent)}" if absent else "see totemctl files status"
+        absent: tuple[NodeId, ...] = ()
+        advice = "see totemctl files status"
+        if store.reason in _LACKS_DATA:
+            absent, advice = store.offline, _absent_replicas_advice(store, store.offline, state)
         reason = store.text or store.reason or "this node's replica is catching up"
         reason += f" (offline: {listed(absent)})" if absent else ""
         return Observation(Outcome.FAILED, f"the shared files are read-only: {reason}", advice, absent)
@@ -76,7 +97,7 @@ def writable(state: Measured) -> Observation:
         # Automatic initialization needs a store on every node, and a corosync node has none.
         text = "the shared files are not initialized automatically while some members run corosync or an older totemd"
         return Observation(Outcome.NOT_APPLICABLE, text)
-    if (accepted := accepts_writes(store)).outcome is Outcome.FAILED:
+    if (accepted := accepts_writes(store, state)).outcome is Outcome.FAILED:
         return accepted
     if commit is None:
         return Observation(
@@ -98,7 +119,9 @@ def replicas(store: StoreStatus) -> list[Observation]:
         "damaged": tuple(copy.nodeid for copy in store.copies if copy.damaged),
         "catching up": _ids(each for each in store.reports if each.behind),
     }
-    advice = "check systemctl status totemd-files there"
+    if store.reason in _LACKS_DATA and not any(faults.values()):
+        return [Observation(Outcome.UNKNOWN, "all replicas are online, but they may lack acknowledged writes")]
+    advice = "run `totemctl why` there"
     return [
         Observation(Outcome.FAILED, f"the replica of the shared files on {listed(nodes)} is {fault}", advice, nodes)
         for fault, nodes in faults.items()

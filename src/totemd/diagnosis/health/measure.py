@@ -13,6 +13,7 @@ from totemd.client._files import Files, open_files
 from totemd.client.errors import Refused, TotemdClientError, TryAgain
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus, SurveyResults
+from totemd.diagnosis.store_startup import store_absence
 from totemd.ha.admin import Admin
 from totemd.ha.core.model import ROOT
 from totemd.ha.status import Overview
@@ -170,8 +171,8 @@ def _measure_store(
             return Observation(Outcome.UNKNOWN, text, "run `totemctl health` as root"), None, None
         if timeout_s < CONCLUSIVE_S and time.monotonic() >= began + timeout_s:
             return _timed_out("totemd-files did not answer", timeout_s), None, None
-        text = f"the shared files are unavailable on this node: {str(error).partition('. ')[0]}"
-        advice = "check the log with `journalctl -u totemd-files`, then run: systemctl restart totemd-files"
+        cause, advice = store_absence(socket, error)
+        text = f"the shared files are unavailable on this node: {cause}"
         return Observation(Outcome.FAILED, text, advice), None, None
     return Observation(Outcome.PASSED, "totemd-files answers"), status, commit
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from totemd.errors import BadPacket, MachineError
+from totemd.errors import BadPacket, DamagedFile, MachineError
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.operations import REPLICA_ID_BYTES
 from totemd.files.core.reads.committed import Overlay
@@ -162,9 +162,7 @@ class Database:
         """
         if not self.has_digests and found != str(FORMAT_BEFORE).encode():
             if found is None:
-                raise MachineError(
-                    f"the database {path} has no format number; this version of totemd supports format {FORMAT}"
-                )
+                raise DamagedFile(f"the database {path} is damaged: it has no format number", str(path))
             found_format = found.decode(errors="replace")
             raise MachineError(
                 f"the database {path} has format {found_format}; this version of totemd supports format {FORMAT}"
@@ -176,10 +174,7 @@ class Database:
             return MachineError(f"{self.path}: in use by another totemd-files process; only one may open this database")
         if isinstance(error, OSError) or (isinstance(error, sqlite3.OperationalError) and "full" in str(error)):
             return MachineError(f"{self.path}: {getattr(error, 'strerror', None) or error}")
-        return MachineError(
-            f"{self.path}: {error}. Move this database away, but keep it. The node then copies the files from "
-            "another replica. If no other replica exists, import a backup"
-        )
+        return DamagedFile(f"{self.path} is damaged: {error}", str(self.path))
 
     @property
     def _old_bytes_max(self) -> int:

@@ -63,10 +63,9 @@ def quorum_advice(configuration: Configuration, members: Collection[NodeId]) -> 
     """Return advice for an operator who cannot replace a dead node because the ring's `members` lack quorum."""
     if configuration.quorum.witness is not None:
         return "This node needs the witness's vote; for the cause and the fix, run: totemctl cluster witness status"
-    present = sum(node.quorum_votes for node in configuration.nodes if node.nodeid in members)
-    if not present:
+    if not any(node.quorum_votes for node in configuration.nodes if node.nodeid in members):
         return "No member of this ring has a quorum vote: start a node that has one"
     return (
-        "Start the other nodes. If that is impossible, make sure that all absent nodes are powered off, force quorum "
-        f"with `totemctl cluster expected {present} --yes`, and invite again"
+        "Start the other nodes. If that is impossible, make sure that all absent nodes are powered off, and remove "
+        "them with `totemctl cluster recover`; then invite new nodes with `totemctl cluster invite`"
     )

@@ -18,7 +18,7 @@ HOLDER_IS_RUNNING: Final = (
 )
 _RETIRING: Final = (
     "the nodes have not yet agreed whether to remove the witness; until they do, quorum needs both nodes. "
-    "If the other node is lost for good, see `totemctl cluster expected --help`"
+    "If the other node is lost for good, `totemctl cluster recover` shows how to continue without it"
 )
 
 
@@ -64,7 +64,10 @@ def describe(
         )
     if not record.config_version:
         return "enrolling", "the witness cannot vote until both nodes have stored the configuration that adds it"
-    return "ready", "both nodes are up to date, and the witness lets either one continue if the other fails"
+    return (
+        "ready",
+        "both nodes have the current configuration; the witness lets either continue if the other fails",
+    )
 
 
 def _holding_message(context: NodeContext, exchange: Exchange, peer: NodeId, other: str) -> str:

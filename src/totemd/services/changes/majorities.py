@@ -169,7 +169,7 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
     return (
         f"changing the configuration needs more than half of all node votes, but only {present} of {total} are "
         "present: the quorum device's vote does not count for changes. If the other nodes are permanently off, use "
-        "`totemctl cluster expected` to let the remaining ones continue"
+        "`totemctl cluster recover` to let the remaining ones continue"
     )
 
 
