@@ -81,6 +81,7 @@ nav:
       - migration.md
       - pvecm.md
       - mount.md
+      - disasters.md
       - backup.md
       - monitoring.md
       - health.md

@@ -112,8 +112,8 @@ def restore_as_documented(machine: BootedMachine) -> None:
     told(machine, "tar", "--create", "--file=/tmp/node.tar", "--directory=/", *places)
     told(machine, "rm", "-r", *(f"/{place}" for place in places))
     told(machine, "tar", "--extract", "--same-owner", "--file=/tmp/node.tar", "--directory=/")
-    page = (ROOT / "docs/maintenance.md").read_text()
-    command = re.search(r"All nodes are lost.*?`(systemctl .*?)`", page, re.DOTALL)
+    page = (ROOT / "docs/disasters.md").read_text()
+    command = re.search(r"A disk backup of a node.*?`(systemctl .*?)`", page, re.DOTALL)
     assert command is not None
     told(machine, *command[1].split())
 

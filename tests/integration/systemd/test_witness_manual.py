@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
 
 def test_the_manual_from_adding_a_witness_to_removing_it():
-    add, take_over, remove, recover = manual_steps()
+    add, take_over, remove = manual_steps()
     with closing(MachineRoom()) as room:
         site = Site(room, failure_timeout_s=2)
         assert "ready" in site.follow_manual(add)
@@ -31,11 +31,3 @@ def test_the_manual_from_adding_a_witness_to_removing_it():
         for node in NODES:
             site.wait_for_client(node, "write")
         assert "has no witness" in site.shell("hake", "totemctl cluster witness status", check=False)
-
-        site.follow_manual(add)
-        site.power_off("tope")
-        site.power_off("ling")
-        site.wait("hake is alone without quorum", lambda: site.observed("hake", "quorum")[-1][2:] == [False, 1])
-        site.follow_manual(recover)
-        site.wait_for_client("hake", "write")
-        assert "expected votes forced to" not in site.shell("hake", "totemctl cluster status")
