@@ -75,7 +75,9 @@ def test_generated_faults_violate_nothing(seed):
 @pytest.mark.parametrize("fault", ["off 1 0", "leave 2", "will 1 0 0 0", "split 1|2", "oneway 2>1", "reject 1 1"])
 def test_one_node_continues_without_a_gap(fault, seed):
     at = 4 + 0.07 * seed
-    assert len(quorate(cluster(f"{at} survivor 2", f"{at} {fault}", seed=seed, until=7))) == 1
+    # If the node behind the firewall wins the vote, it takes its peer for a stalled daemon ([WIT-2]).
+    within_s = 8 if fault.startswith("reject") else 2
+    assert len(quorate(cluster(f"{at} survivor {within_s}", f"{at} {fault}", seed=seed, until=5 + within_s))) == 1
 
 
 def test_the_holder_evicts_a_node_that_does_not_hear_it():

@@ -71,7 +71,7 @@ def test_replies_match_the_disk_after_a_failed_write(storage, tmp_path, monkeypa
 
 def test_a_takeover_is_refused_until_the_holder_has_been_silent(storage, tmp_path, monkeypatch):
     now = 1e9
-    monkeypatch.setattr("totemd.witness.storage.time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr("totemd.witness.storage.time", SimpleNamespace(monotonic=lambda: now, time_ns=time.time_ns))
     ask(storage, A, Action.CLAIM)
     assert ask(storage, B, Action.TAKEOVER, 1).result is Result.HELD
     now += 60
@@ -94,6 +94,6 @@ def test_an_idle_cluster_notices_a_failed_disk(storage, tmp_path, monkeypatch):
     file.with_name(f".{file.name}.new").mkdir()
     assert ask(storage, A).result is Result.OK
     later = time.monotonic() + REWRITE_S
-    monkeypatch.setattr("totemd.witness.storage.time", SimpleNamespace(monotonic=lambda: later))
+    monkeypatch.setattr("totemd.witness.storage.time", SimpleNamespace(monotonic=lambda: later, time_ns=time.time_ns))
     with pytest.raises(MachineError):
         ask(storage, A)

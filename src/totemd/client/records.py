@@ -442,6 +442,7 @@ class WitnessStatus:
     - "ready": either node can continue if the other fails.
     - "holding": this node has the witness's vote.
     - "stale": this node cannot get the witness's vote, because its data may be out of date.
+    - "refused": this node was removed, or another daemon runs as this node.
     - "retiring": the witness is being removed from the cluster.
     - "observer": this node has no vote, and does not contact the witness.
     """

@@ -68,8 +68,8 @@ def _is_slow(path: PathEvidence) -> bool:
 _SAME_ENCRYPTION: Final = "set the same secauth, crypto_cipher and crypto_hash on all nodes; restart those you change"
 _OPEN_PORT: Final = "allow the ring's UDP port in both directions (nft list ruleset; firewall-cmd --list-all)"
 _STOP_CLONE: Final = (
-    "stop the daemon on the host that should not have this node id (the copy after cloning, or the old host after a "
-    "replacement); that host can then join as a new node"
+    "on the copy, or on the old host after a replacement, run `systemctl stop totemd` and "
+    "`totemctl cluster separate --yes`; that host can then join as a new node"
 )
 
 RULES: Final = (

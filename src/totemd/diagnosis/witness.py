@@ -34,6 +34,7 @@ def witness_fault(witness: WitnessStatus) -> tuple[str, str] | None:
         return f"the witness at {witness.address} is unreachable ({witness.error})", remedy
     return {
         "unknown": (f"the witness at {witness.address} has no record of this node", _ADD_AGAIN),
+        "refused": (witness.message.partition("; ")[0], "see `totemctl why`"),
         "enrolling": (
             f"the witness at {witness.address} is still being added to the cluster",
             "keep both nodes running until the witness is ready",

@@ -326,7 +326,12 @@ class Node:
         self.trials = link_trials.LinkTrials(self.service_host("TRIALS"))
         self._registry.add(self.trials)
         self.voting.witness = witness.WitnessService(
-            self.context, self.service_host("WITNESS"), self.ring.core, self.changes, self.voting.count_witness
+            self.context,
+            self.service_host("WITNESS"),
+            self.ring.core,
+            self.changes,
+            self.voting.count_witness,
+            self.standing,
         )
         self._registry.add_internal(ServiceId.WITNESS, self.voting.witness)
 
@@ -500,8 +505,8 @@ class Node:
             self.reporter.started()
         if self.votequorum is not None:
             self.votequorum.start()
-        if self.standing is not None:
-            self.standing.start()
+        if self.standing is not None and self.changes is not None:
+            self.standing.start(self.changes.active().text)
         self.voting.start()
         self.envelope.start(now)
         self.envelope.start_ring_when_ready(self.ring.start, now)

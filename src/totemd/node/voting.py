@@ -124,6 +124,8 @@ class NodeVoting:
         self._presence.grants_changed(self._granted)
         if self._votequorum is not None:
             self._votequorum.bar(reason)
+        if self.witness is not None:
+            self.witness.review_soon()
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         self._granted = granted

@@ -17,7 +17,17 @@ from totemd.ids import NodeId
 from totemd.seal.datagram import Header
 from totemd.seal.handshake_log import HandshakeLog, who
 from totemd.seal.limiter import Limiter
-from totemd.seal.messages import NONCE_SIZE, Body, Challenge, Credentials, Hello, Message, Response, Ruling
+from totemd.seal.messages import (
+    NONCE_SIZE,
+    Body,
+    Challenge,
+    Credentials,
+    Hello,
+    Message,
+    Response,
+    Ruling,
+    encode_credentials,
+)
 from totemd.seal.peers import HandshakeState, Peer, Peers, Session
 from totemd.seal.verdict import Reason, Verdict, refused
 
@@ -196,10 +206,14 @@ class Handshake:
             self._counters["ruling under a former key"] += 1
             return
         reason = ruling.verdict.reason
-        peer.shunned_until_s = -inf if reason is None else now + SHUNNED_S
-        if reason is not None:
-            if peer.full is not None:
+        if peer.full is None or peer.full.ident == header.session or reason is None:
+            peer.shunned_until_s = -inf if reason is None else now + SHUNNED_S
+            if peer.full is not None and reason is not None:
                 self._environment.session_lost(peer.full)
+        elif reason is not Reason.DUPLICATE:
+            # A copy of the admitted node must not speak for it. A restarted node repeats the ruling once it is known.
+            return
+        if reason is not None:
             given = ruling.verdict
             verdict = refused(reason, printable(given.text), printable(given.remedy), given.evidence)
             self._logger.refused(peer, verdict, f"node {peer.nodeid} refuses this node", now, here=False)
@@ -219,7 +233,9 @@ class Handshake:
             return
         if peer.candidate is not None and not retired and peer.candidate.ident == header.session:
             return  # Keep the challenge open: it is meant for the admitted session.
-        dealings.nonce = None
+        # A second daemon may have caused the challenge, and must be able to answer it after the admitted one.
+        if session is None or session is not peer.full or peer.candidate is not None:
+            dealings.nonce = None
         verdict = self._judge(presented)
         if retired and verdict.admitted:
             verdict = refused(
@@ -227,36 +243,51 @@ class Handshake:
                 "uses a retired encryption key",
                 f"wait for node {peer.nodeid} to fetch the newer configuration automatically",
             )
-        self.on_judged(peer.nodeid, presented, verdict)
+        is_second = peer.full is not None and session is not peer.full and not retired and _contends(presented, verdict)
+        if not is_second:
+            self.on_judged(peer.nodeid, presented, verdict)
         if session is None:
             session = Session(peer.nodeid, header.session, presented, verdict, header.key_ident, header.counter)
         session.credentials, session.verdict, session.key_ident = presented, verdict, header.key_ident
-        if not verdict.admitted:
+        if is_second:
+            self._contest(peer, session, response.nonce, now)
+        elif not verdict.admitted:
             self._refuse(peer, dealings, session, response.nonce, now)
         elif session is peer.full:
-            self._settle_duplicate(peer, now)
+            self._settle_duplicate(peer, presented, now)
         else:
-            self._admit_or_probe(peer, session, response.nonce, now)
+            self._accept(peer, session, response.nonce, now)
 
     # Admission
 
-    def _admit_or_probe(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
-        """Admit a peer daemon whose credentials are acceptable.
-
-        If its node id is already in use, first probe whether the previously admitted daemon is still alive.
-        """
-        if peer.full is None:
-            self._accept(peer, session, nonce, now)
-        elif peer.candidate is None:
+    def _contest(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
+        """Let a second daemon of a node wait, and probe whether the admitted one is still alive."""
+        assert peer.full is not None
+        if peer.candidate is None:
             peer.candidate, peer.candidate_nonce = session, nonce
-            peer.candidate_until_s = now + TAKEOVER_S
+            peer.candidate_until_s, peer.probed_counter = now + TAKEOVER_S, peer.full.window.highest
             self._waiting[peer.nodeid] = peer
             self._probe(peer, now)
 
-    def _accept(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
+    def _end_contest(self, peer: Peer, session: Session, now: float) -> None:
+        """Treat the second daemon as a restart, unless the admitted one still sends."""
+        former = peer.full
+        assert former is not None
+        if former.window.highest > peer.probed_counter:
+            # A copy at the same address may be getting the probes.
+            peer.candidate_until_s, peer.probed_counter = now + TAKEOVER_S, former.window.highest
+            return
         self._forget_candidate(peer)
-        if peer.full is not None:
-            self._environment.session_lost(peer.full)
+        self._environment.session_lost(former)
+        peer.full = None
+        self.on_judged(peer.nodeid, session.credentials, session.verdict)
+        if session.verdict.admitted:
+            self._accept(peer, session, peer.candidate_nonce, now)
+        else:
+            self._refuse(peer, peer.dealings[False], session, peer.candidate_nonce, now)
+
+    def _accept(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
+        assert peer.full is None
         peer.full = peer.talking = session
         peer.dealings[False].limited = None
         peer.dealings[False].refused = b""
@@ -292,7 +323,7 @@ class Handshake:
         """
         self._environment.send_message(session.nodeid, Ruling(session.ident, nonce, session.verdict), session.key_ident)
 
-    def _settle_duplicate(self, peer: Peer, now: float) -> None:
+    def _settle_duplicate(self, peer: Peer, first: Credentials, now: float) -> None:
         """Reject a new daemon that claims `peer`'s node id, because the daemon that has the id is still alive."""
         other, nonce = peer.candidate, peer.candidate_nonce
         if other is None:
@@ -301,11 +332,14 @@ class Handshake:
             Reason.DUPLICATE,
             "has the same node id as a daemon that is already connected",
             "stop one of the two daemons, or give it another node id",
+            b"" if first.run is None else encode_credentials(first),
         )
         self.on_judged(peer.nodeid, other.credentials, other.verdict)
         self._counters[f"refused: {Reason.DUPLICATE}"] += 1
         self._forget_candidate(peer)
         peer.dealings[False].refused = other.ident
+        if peer.dealings[False].limited is other:
+            peer.dealings[False].limited = None
         self._send_verdict(other, nonce)
         self._logger.refused(peer, other.verdict, f"another {who(other)} is refused", now, here=True)
 
@@ -384,13 +418,20 @@ class Handshake:
         """
         for peer in list(self._waiting.values()):
             if peer.candidate is not None and now >= peer.candidate_until_s:
-                self._accept(peer, peer.candidate, peer.candidate_nonce, now)
+                self._end_contest(peer, peer.candidate, now)
             elif now >= peer.probe_at_s:
                 self._probe(peer, now)
 
     def _probe(self, peer: Peer, now: float) -> None:
         self._challenge(peer.nodeid, peer.dealings[False], self._environment.sending_key(), now)
         peer.probe_at_s = now + PROBE_INTERVAL_S
+
+
+def _contends(shown: Credentials, verdict: Verdict) -> bool:
+    """Return whether a daemon would act for its node, now or once the configurations agree."""
+    # A daemon that only asks for its address presents version 0.
+    differs = verdict.reason in (Reason.STALE, Reason.NEWER, Reason.CONFLICT) and shown.config_version > 0
+    return verdict.admitted or differs
 
 
 def _is_answered(dealings: HandshakeState, response: Response, now: float) -> bool:

@@ -14,7 +14,6 @@ from totemd.record import record
 from totemd.seal.verdict import ADMITTED, REASON_OF_CODE, Verdict
 
 NONCE_SIZE: Final = 16
-DAEMON_SIZE: Final = 8
 NAME_SIZE_MAX: Final = 255
 TEXT_SIZE_MAX: Final = 400
 """Maximum size in bytes of each of the two texts in a rejection message: the problem and its remedy."""

@@ -82,7 +82,7 @@ class Peer:
     # Several daemon processes may claim the same node id. Each has its own session.
 
     __slots__ = ("candidate", "candidate_nonce", "candidate_until_s", "dealings", "full", "nodeid", "probe_at_s",
-                 "shunned_until_s", "talking", "told")  # fmt: skip
+                 "probed_counter", "shunned_until_s", "talking", "told")  # fmt: skip
 
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
@@ -101,6 +101,8 @@ class Peer:
         self.candidate_nonce = b""
         self.candidate_until_s = inf
         self.probe_at_s = inf
+        self.probed_counter = 0
+        """The admitted session's highest packet counter when its time to prove that it is alive began."""
         self.dealings = (HandshakeState(), HandshakeState())
         """The progress of authentication with this peer, tracked separately for current and old cluster keys.
 

@@ -29,6 +29,7 @@ from totemd.seal.keys import Key, KeyRing
 from totemd.seal.messages import CONTROL_SIZE_MAX, Body, Credentials, Hello, Message, decode_message, encode_message
 from totemd.seal.peers import Peer, Session
 from totemd.seal.suite import TO_ALL, Aead, Suite
+from totemd.seal.twins import Twins
 from totemd.seal.verdict import Verdict
 from totemd.seal.window import Window
 
@@ -129,6 +130,7 @@ class Seal:
         self._encrypt_to: dict[NodeId, Encrypt] = {}
         """The cached functions that encrypt unicast Totem packets, by receiving node."""
         self._handshake = Handshake(self, session, cluster_id, credentials, judge, random_bytes, log, self.counters)
+        self.twins = Twins(credentials, random_bytes)
         self._take_keys(keys)
 
     # The ring's packets
@@ -207,9 +209,13 @@ class Seal:
         if key is None:
             # Check this before the node id: another cluster may well have a node with our id.
             raise BadPacket("unknown key", header.key_ident.hex())
-        if header.sender == self._nodeid:
-            raise BadPacket("own node id")
         retired = key.ident not in self._in_use
+        if header.sender == self._nodeid:
+            # A removed node has the retired keys, and could pose as a twin.
+            if self.twins.on_proven is None or retired:
+                raise BadPacket("own node id")
+            self._open_from_twin(header, key, data, now)
+            return None
         peer = self._handshake.peers.get(header.sender)
         session = peer.session(header.session, retired) if peer is not None else None
         aead = self._opener(header, key, session)
@@ -232,6 +238,14 @@ class Seal:
         self.counters["retired key" if retired else "unknown session" if session is None else "not admitted"] += 1
         self._handshake.ask(header.sender, header.session, header.key_ident, retired, now)
         return None
+
+    def _open_from_twin(self, header: Header, key: Key, data: bytes, now: float) -> None:
+        plain = self._opener(header, key, None).decrypt(
+            data[NONCE_AT:HEADER_SIZE], data[HEADER_SIZE:], data[:HEADER_SIZE]
+        )
+        self.counters["own node id"] += 1
+        for reply in self.twins.hear(decode_message(plain) if header.kind.is_control else None, now):
+            self.send_message(self._nodeid, reply, key.ident)
 
     def _opener(self, header: Header, key: Key, session: Session | None) -> Aead:
         to_one = header.kind.to_one

@@ -27,6 +27,10 @@ class Window:
         self._slots = array("Q", (start,)) * WINDOW_SIZE
         self._highest = start
 
+    @property
+    def highest(self) -> int:
+        return self._highest
+
     def has(self, counter: int) -> bool:
         """Return whether `counter` has been seen, or is too old to tell."""
         return self._slots[counter & _MASK] >= counter or counter + WINDOW_SIZE <= self._highest

@@ -16,9 +16,13 @@ MESSAGE_BYTES_MAX: Final = 1024
 """Maximum size of an encoded request, reply or record."""
 IDENT_SIZE: Final = 16
 KEY_SIZE: Final = 32
+DAEMON_SIZE: Final = 8
 NUMBER_MAX: Final = 2**63 - 1
+REMOVED_KEYS_MAX: Final = 8
+"""The number of removed nodes that a record remembers. Earlier ones are unknown to the witness."""
 
 _FORMAT: Final = 1
+_ADDED: Final = 2
 _PEER_STATE: Final = Struct("<QQQ?")
 
 _Code = TypeVar("_Code", bound=IntEnum)
@@ -59,6 +63,17 @@ class Result(IntEnum):
     """The witness cannot vote yet: the nodes have not confirmed that both have it in their configuration."""
     UNKNOWN = 5
     """The witness has no record of this cluster, or the record does not list the sender."""
+    REMOVED = 6
+    """The other node has reported that the sender was removed or replaced."""
+    DUPLICATE = 7
+    """Another daemon with the sender's key is in contact with the witness."""
+    ELSEWHERE = 8
+    """The other node shares a ring with another daemon that has the sender's key."""
+
+    @property
+    def refuses_sender(self) -> bool:
+        """Whether the sender may not act for its node."""
+        return self >= Result.REMOVED
 
 
 @record
@@ -87,11 +102,18 @@ class WitnessRecord:
     """The minimum version of the shared files. A replica with a lower version is known to be out of date."""
     files_alone: bool = False
     """Whether the node that has the witness's vote may have accepted file writes without the other node."""
+    daemon: bytes = b""
+    """The id of the daemon that has got the vote; empty if there is no holder, or it runs an earlier release."""
+    removed: tuple[bytes, ...] = ()
+    """The public keys of removed nodes, newest first."""
+    nodes_since: int = 0
+    """A config_version since which `nodes` has not changed; 0 if unknown."""
 
     def encode(self) -> bytes:
         """Serialize this record, to be sent to a node or saved on the witness server's disk."""
         versions = self.config_version, self.store, self.floor
-        return _pack(self.nodes, self.number, self.holder, *versions, self.files_alone)
+        added = _added(self.daemon, self.removed, self.nodes_since)
+        return _pack(self.nodes, self.number, self.holder, *versions, self.files_alone, *added)
 
     @staticmethod
     def decode(data: bytes) -> "WitnessRecord":
@@ -102,7 +124,10 @@ class WitnessRecord:
             raise fields.invalid(
                 f"the witness's vote is assigned to public key {holder.hex()}, expected the key of a cluster node"
             )
-        return WitnessRecord(nodes, number, holder, *fields.versions(), fields.flag())
+        first = nodes, number, holder, *fields.versions(), fields.flag()
+        if not fields.enter_added():
+            return WitnessRecord(*first)
+        return WitnessRecord(*first, fields.blob(0, DAEMON_SIZE), fields.nodes(REMOVED_KEYS_MAX), fields.number())
 
 
 @record
@@ -130,18 +155,32 @@ class Request:
     store: bytes = b""
     floor: int = 0
     files_alone: bool = False
+    daemon: bytes = b""
+    """The id of the sender's daemon, which changes with each start."""
+    peer_daemon: bytes = b""
+    """The id of the other node's daemon, if that is in the sender's ring."""
+    removed: bytes = b""
+    """The public key of a former voting node that the sender's configuration no longer lists."""
+    removed_in: int = 0
+    """The latest config_version that removed or replaced a node."""
 
     def encode(self) -> bytes:
         """Serialize the request."""
         versions = self.config_version, self.store, self.floor
-        return _pack(self.witness, self.serial, self.action, self.number, self.nodes, *versions, self.files_alone)
+        head = self.witness, self.serial, self.action, self.number
+        added = _added(self.daemon, self.peer_daemon, self.removed, self.removed_in)
+        return _pack(*head, self.nodes, *versions, self.files_alone, *added)
 
     @staticmethod
     def decode(data: bytes) -> "Request":
         """Parse a request. Raise BadPacket if `data` is invalid."""
         fields = _Fields(data, "request")
         head = fields.blob(IDENT_SIZE), fields.number(), fields.code(Action), fields.number()
-        return Request(*head, fields.nodes(), *fields.versions(), fields.flag())
+        first = *head, fields.nodes(), *fields.versions(), fields.flag()
+        if not fields.enter_added():
+            return Request(*first)
+        daemons = fields.blob(0, DAEMON_SIZE), fields.blob(0, DAEMON_SIZE)
+        return Request(*first, *daemons, fields.blob(0, KEY_SIZE), fields.number())
 
 
 @record
@@ -155,17 +194,21 @@ class Reply:
     serial: int
     result: Result
     record: WitnessRecord | None
+    holder_runs: bool = False
+    """Whether the daemon that has got the vote is in contact with the witness."""
 
     def encode(self) -> bytes:
         """Serialize the reply."""
-        return _pack(self.serial, self.result, b"" if self.record is None else self.record.encode())
+        inner = b"" if self.record is None else self.record.encode()
+        return _pack(self.serial, self.result, inner, *_added(self.holder_runs))
 
     @staticmethod
     def decode(data: bytes) -> "Reply":
         """Parse a reply. Raise BadPacket if `data` is invalid."""
         fields = _Fields(data, "reply")
         serial, result, inner = fields.number(), fields.code(Result), fields.blob()
-        return Reply(serial, result, None if result is Result.UNKNOWN else WitnessRecord.decode(inner))
+        holder_runs = fields.enter_added() and fields.flag()
+        return Reply(serial, result, None if result is Result.UNKNOWN else WitnessRecord.decode(inner), holder_runs)
 
 
 @record
@@ -187,17 +230,21 @@ class PeerState:
     """
     holds: bool
     """Whether the sender counts the witness's vote."""
+    daemon: bytes = b""
+    """The id of the sender's daemon; empty from earlier releases."""
 
     def encode(self) -> bytes:
         """Serialize the message, without the service header."""
-        return _PEER_STATE.pack(self.ring_seq, self.stored_version, self.revoked_at, self.holds)
+        return _PEER_STATE.pack(self.ring_seq, self.stored_version, self.revoked_at, self.holds) + self.daemon
 
     @staticmethod
     def decode(data: bytes) -> "PeerState":
         """Parse the message, ignoring trailing bytes. Raise BadPacket if `data` is too short."""
         if len(data) < _PEER_STATE.size:
             raise BadPacket("witness state truncated", f"{len(data)} bytes, expected {_PEER_STATE.size}")
-        return PeerState(*_PEER_STATE.unpack_from(data))
+        ring_seq, stored_version, revoked_at, holds = _PEER_STATE.unpack_from(data)
+        daemon = data[_PEER_STATE.size : _PEER_STATE.size + DAEMON_SIZE]
+        return PeerState(ring_seq, stored_version, revoked_at, holds, daemon if len(daemon) == DAEMON_SIZE else b"")
 
 
 class StoreState(StrEnum):
@@ -256,6 +303,11 @@ def _pack(*fields: object) -> bytes:
     return data
 
 
+def _added(*fields: object) -> list[object]:
+    """Return the element that holds the fields which earlier releases lack; none if all of them are empty."""
+    return [[_ADDED, *fields]] if any(fields) else []
+
+
 class _Fields:
     """Validates the fields of a msgpack list in order. Extra fields are ignored, so later releases can add some."""
 
@@ -273,6 +325,14 @@ class _Fields:
 
     def invalid(self, text: str) -> BadPacket:
         return BadPacket(f"bad witness {self._name}", text)
+
+    def enter_added(self) -> bool:
+        """Continue with the fields that earlier releases lack. Return False if there are none."""
+        added = next(self._rest, None)
+        if not isinstance(added, list) or added[:1] != [_ADDED]:
+            return False
+        self._rest = iter(added[1:])
+        return True
 
     def number(self) -> int:
         value = next(self._rest, None)
@@ -300,11 +360,15 @@ class _Fields:
             raise self.invalid(f"expected a key, id or other binary field of {lengths} bytes, found {found}")
         return value
 
-    def nodes(self) -> tuple[bytes, ...]:
+    def nodes(self, most: int = 2) -> tuple[bytes, ...]:
         keys = next(self._rest, None)
-        if not isinstance(keys, list) or len(keys) > 2 or any(type(k) is not bytes or len(k) != KEY_SIZE for k in keys):
+        if (
+            not isinstance(keys, list)
+            or len(keys) > most
+            or any(type(k) is not bytes or len(k) != KEY_SIZE for k in keys)
+        ):
             raise self.invalid(
-                f"the list of cluster nodes is malformed: expected at most two public keys of {KEY_SIZE} bytes each"
+                f"the list of cluster nodes is malformed: expected at most {most} public keys of {KEY_SIZE} bytes each"
             )
         return tuple(keys)
 

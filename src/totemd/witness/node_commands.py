@@ -49,7 +49,7 @@ def status(arguments: Namespace) -> int:
     }
     lines = [*(f"{title + ':':<14}{value}" for title, value in rows.items()), "", witness.message]
     print_result(arguments, "\n".join(map(printable, lines)).rstrip(), witness=witness)
-    return EXIT_OK if witness.reachable and witness.state != "unknown" else EXIT_ERROR
+    return EXIT_OK if witness.reachable and witness.state not in ("unknown", "refused") else EXIT_ERROR
 
 
 def takeover(arguments: Namespace) -> int:

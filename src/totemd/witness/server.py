@@ -95,6 +95,8 @@ class Server:
             # The node reconnects, and reports the failure if it persists.
             pass
         finally:
+            if connection.node is not None:
+                self._storage.disconnected(connection.node[0], connection)
             self.connections.close(connection)
 
     def _answer_requests(self, connection: Connection, login: WitnessLogin) -> None:
@@ -102,9 +104,9 @@ class Server:
             request = Request.decode(receive_frame(connection.socket, MESSAGE_BYTES_MAX))
             if request.witness != login.witness_id:
                 raise BadPacket("request for another cluster")
-            reply = self._storage.answer(login.public_key, login.name, request)
-            if reply.record is None:
-                # Anyone can get this far with a key of their own.
+            reply = self._storage.answer(login.public_key, login.name, request, connection)
+            if reply.record is None or reply.result.refuses_sender:
+                # Anyone can get this far with a key of their own, and a copy must not displace the node's connection.
                 time.sleep(UNKNOWN_PAUSE_S)
             elif connection.node is None:
                 self.connections.authenticate(connection, login.witness_id, login.public_key)

@@ -7,6 +7,7 @@ public key, and voting state.
 import threading
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,7 @@ from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.state import read_file, replace_file, sync_directory
 from totemd.limits import WITNESS_CLUSTERS_MAX
 from totemd.managed.witness import HOLDER_ACTIVE_S, decide
+from totemd.managed.witness_daemons import Daemons
 from totemd.wire.witness import IDENT_SIZE, Reply, Request, WitnessRecord
 
 FORMAT: Final = 1
@@ -47,6 +49,7 @@ class _Cluster:
         """The error from reading the file or from the last write."""
         # After a restart, assume that the holder is running until it has had time to reconnect.
         self.holder_seen = time.monotonic()
+        self.daemons = Daemons(None, 0.0)
         self.rewrite_at = 0.0
         """After this time, the next request rewrites the state file even if nothing has changed, to test the disk."""
 
@@ -62,6 +65,7 @@ class _Cluster:
                 return
             self.name, self.ticket, self.node_names, record = fields
             self.record = WitnessRecord.decode(record)
+            self.daemons = Daemons(self.record, time.monotonic())
         except MachineError as error:
             self.problem = f"the cluster's record is unavailable: {error}; fix the cause, then restart the witness"
         except (ValueError, TypeError, BadPacket) as error:
@@ -155,10 +159,11 @@ class Storage:
             del self._clusters[witness_id]
         self._log(f"cluster {cluster.name}: deleted record {witness_id.hex()}")
 
-    def answer(self, sender: bytes, node_name: str, request: Request) -> Reply:
+    def answer(self, sender: bytes, node_name: str, request: Request, connection: object = None) -> Reply:
         """Process a node's request to the witness, and return the reply once the cluster's voting state is on disk.
 
-        `sender` is the node's public key. Raises MachineError if the write fails.
+        `sender` is the node's public key, and `connection` is what the request came over. Raises MachineError if the
+        write fails.
         """
         cluster = self._clusters.get(request.witness)
         if cluster is None:
@@ -166,9 +171,10 @@ class Storage:
         with cluster.lock:
             before = cluster.record
             active = time.monotonic() - cluster.holder_seen < HOLDER_ACTIVE_S
-            reply = decide(before, sender, request, holder_is_active=active, time_ns=time.time_ns())
+            decide_on = partial(decide, sender=sender, request=request, holder_is_active=active, time_ns=time.time_ns())
+            reply = cluster.daemons.answer(before, sender, request, connection, time.monotonic(), decide_on)
             after = reply.record
-            if before is None or after is None:
+            if before is None or after is None or reply.result.refuses_sender:
                 return reply
             if sender in (before.holder, after.holder):
                 cluster.holder_seen = time.monotonic()
@@ -179,6 +185,12 @@ class Storage:
             verb = "released" if not after.holder else "forcibly took" if before.holder else "holds"
             self._log(f"cluster {cluster.name}: node {node_name} {verb} the witness's vote")
         return reply
+
+    def disconnected(self, witness_id: bytes, connection: object) -> None:
+        """Record that a connection has closed, so that a restarted daemon is not taken for a copy."""
+        if cluster := self._clusters.get(witness_id):
+            with cluster.lock:
+                cluster.daemons.disconnected(connection)
 
     def describe(self, sources: Sources) -> list[dict[str, object]]:
         """Return the status of each cluster that this witness serves, for `totemctl witness status`.

@@ -61,6 +61,8 @@ class Admission:
         self.digest = UNKNOWN_DIGEST
         """Hash of the settings that must be equal on all nodes; all zeros if unknown."""
         self.run: Callable[[], Run | None] = lambda: None
+        self.holder: tuple[int, bytes] | None = None
+        """The node id and daemon id of the holder of the witness's vote, if it runs outside this node's ring."""
         self.notice: Notice | None = None
         """The notice of this node's own removal, which it passes on to the other nodes that the notice names."""
 
@@ -99,6 +101,12 @@ class Admission:
             return self._unlisted(shown)
         if entry.uuid is not None and shown.uuid != bytes.fromhex(entry.uuid):
             return self._reject_other_host(shown)
+        if self.holder and self.holder[0] == shown.nodeid and (shown.run is None or shown.run.daemon != self.holder[1]):
+            return refused(
+                Reason.DUPLICATE,
+                "has the same node id as the daemon that holds the witness's vote",
+                "if this host is a copy of that node, stop its daemon",
+            )
         if shown.features & FEATURES != FEATURES:
             return refused(
                 Reason.FEATURES,

@@ -116,6 +116,11 @@ class EncryptedEnvelope(Envelope):
 
         If the callback returns true, the datagram counts as handled instead of dropped.
         """
+        self.on_twin_heard: Callable[[str], None] = _ignore_source
+        """Called with the source address of an authentic datagram that has this node's id."""
+        self.is_deaf = False
+        """Whether all datagrams are ignored, so that this daemon answers no challenge and rejects no node."""
+        self._twins_heard = 0
         self.seal.on_refused = self._was_refused
         self.seal.on_second_session = self._saw_second_session
         self._reply_addresses: dict[NodeId, str] = {}
@@ -136,6 +141,11 @@ class EncryptedEnvelope(Envelope):
         """Start the encryption handshake by announcing this node to the others."""
         self.seal.start(now)
         self._send(None)
+
+    def greet(self, address: str) -> None:
+        """Send a hello to an address outside the nodelist."""
+        self.seal.start(self._context.now)
+        self._context.emit(SendNow(address, self.seal.outbox.pop()[1]))
 
     def renew(self, session: bytes) -> None:
         """Start a new encryption session with the other nodes. `session` is its id, 16 random bytes."""
@@ -162,6 +172,8 @@ class EncryptedEnvelope(Envelope):
         """Decrypt a datagram and return the packet and its sender; None if it is dropped or is a control message."""
         # The sender is authenticated, so the source address is not checked. A check would do harm if a copy arrived
         # first from another address: the copy would fail the check, and the original would be dropped as a replay.
+        if self.is_deaf:
+            return None
         self.opened_at = now
         several = self.networks.several
         if several and self.networks.is_copy(data, now):
@@ -255,6 +267,9 @@ class EncryptedEnvelope(Envelope):
     def _handle_non_ring_datagram(self, data: bytes, source: str, now: float) -> None:
         if self.seal.outbox:
             self._send(source)
+        if self.seal.twins.heard != self._twins_heard:
+            self._twins_heard = self.seal.twins.heard
+            self.on_twin_heard(source)
         if data[: len(MAGIC)] != MAGIC and self.on_unencrypted(data, source):
             self.seal.counters[NOT_SEALED] -= 1
             return
@@ -280,6 +295,11 @@ class EncryptedEnvelope(Envelope):
         emit = self._context.emit
         while outbox:
             nodeid, data = outbox.pop(0)
+            if nodeid == self._context.nodeid:
+                # A reply to another daemon with this node's id.
+                if source is not None:
+                    emit(SendNow(source, data))
+                continue
             address = None if nodeid is None else self._addresses.get(nodeid)
             if self.networks.several and (nodeid is None or address is not None):
                 self.networks.say(nodeid, data)
@@ -353,6 +373,10 @@ class EncryptedEnvelope(Envelope):
                 )
         words = ", ".join(f"{count} {reason}" for reason, count in sorted(new_drops.items()))
         return f"datagrams dropped: {words}"
+
+
+def _ignore_source(source: str) -> None:
+    pass
 
 
 def _ignore(data: bytes, source: str) -> None:

@@ -6,24 +6,29 @@ The event handlers only record what happened, and `review` decides. See protocol
 from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import blake2b
+from ipaddress import ip_address
 from math import inf
 from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
+from totemd.managed.editing.provisional import written_addresses
 from totemd.node.context import NodeContext
 from totemd.node.files import Files
 from totemd.node.links.admission import Admission
 from totemd.node.links.encryption import EncryptedEnvelope, cluster_id_of
 from totemd.node.links.gate import Gate
 from totemd.node.nodelist.report import RingWarning
+from totemd.node.standing.clones import Clones
 from totemd.node.standing.removal import Removal, RemovedPeers
 from totemd.node.voting import NodeVoting
-from totemd.seal.messages import DAEMON_SIZE, Credentials, Run
+from totemd.node.witness.exchange import Exchange
+from totemd.seal.messages import Credentials, Run, decode_credentials
 from totemd.seal.notice import Notice
 from totemd.seal.verdict import Reason, Verdict
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.ring import Ring
+from totemd.wire.witness import DAEMON_SIZE, Result
 
 HELLOS: Final = 4
 """How often a starting node greets the absent nodes within one failure timeout."""
@@ -31,6 +36,7 @@ ANNOUNCE_S: Final = 2.0
 """Interval between the hellos of a daemon that has given up, by which the others know that it still runs."""
 
 _ASKING: Final = "this node has just started, and is asking the absent nodes whether it still belongs to the cluster"
+_DOUBTED: Final = "the witness is in contact with another daemon of this node, or was until a moment ago"
 _REVIEW: Final = "standing"
 _HELLO: Final = "standing hello"
 
@@ -62,22 +68,54 @@ class Standing:
         self._removed_peers = RemovedPeers(context)
         self._shown: dict[NodeId, Credentials] = {}
         """The credentials of the listed nodes that have a different configuration."""
-        self._asks_until = -inf
+        self._clones = Clones(context)
+        self._former_address = ""
+        """The address that the cluster lists for this node, if this host uses another one provisionally."""
+        self._asks_until = self._awaits_witness_until = -inf
         self._quorate_since = inf
         self._is_aside = False
         if sealing is not None:
             admission.run = self._run
             self._next_refused, self._next_judged = sealing.seal.on_refused, sealing.seal.on_judged
             sealing.seal.on_refused, sealing.seal.on_judged = self._refused, self._judged
+            sealing.seal.twins.on_proven = lambda shown: self._met_twin(shown, "and has answered this one")
+            sealing.on_twin_heard = lambda source: self._clones.heard(source, self._now)
 
     # Inputs
 
-    def start(self) -> None:
-        """Begin to ask the other nodes. Call this before the ring starts."""
+    def start(self, text: str) -> None:
+        """Begin to ask the other nodes and the witness, before the ring starts. `text` is the active corosync.conf."""
+        context, configuration = self._context, self._context.configuration
+        until = context.now + self._timeout_s
+        if configuration.quorum.witness is not None and configuration.local.quorum_votes:
+            self._awaits_witness_until = until
         if self._sealing is not None:
-            self._asks_until = self._context.now + self._timeout_s
-            self._plan_hello()
+            self._asks_until = until
+            # A host name is left alone: this node cannot resolve it.
+            with suppress(ValueError):
+                listed = ip_address(written_addresses(text).get((context.nodeid, 0), ""))
+                self._former_address = "" if listed == ip_address(configuration.local.address) else str(listed)
+            context.timers.set(
+                _HELLO, context.now + (0 if self._former_address else self._timeout_s / HELLOS), self._say_hello
+            )
         self.review()
+
+    def witness_answered(self, exchange: Exchange) -> None:
+        """Handle the witness's reply to the latest request, or the failure of that request."""
+        result, record, context = exchange.result, exchange.record, self._context
+        self._awaits_witness_until = -inf
+        self._clones.witness_says(is_duplicate=None if result is None else result is Result.DUPLICATE)
+        if result is Result.REMOVED and record is not None:
+            for node in context.configuration.nodes:
+                if node.public_key in record.nodes and node.nodeid != context.nodeid:
+                    self._removal.take(self._removal.notice_from(node.nodeid))
+        self.review()
+
+    def holder_is_elsewhere(self, holder: tuple[NodeId, bytes] | None) -> None:
+        """Admit no other daemon of the node whose daemon `holder` has the witness's vote outside this node's ring."""
+        if self._sealing is not None and holder != self._admission.holder:
+            self._admission.holder = holder
+            self._sealing.seal.recheck()
 
     def quorum_changed(self, *, quorate: bool) -> None:
         self._quorate_since = min(self._quorate_since, self._context.now) if quorate else inf
@@ -91,6 +129,9 @@ class Standing:
 
     def _refused(self, nodeid: NodeId, verdict: Verdict) -> None:
         self._next_refused(nodeid, verdict)
+        if verdict.reason is Reason.DUPLICATE and verdict.evidence:
+            with suppress(BadPacket):
+                self._met_twin(decode_credentials(verdict.evidence), f"as node {nodeid} has reported")
         if verdict.reason is not Reason.REMOVED:
             return
         if verdict.evidence:
@@ -101,6 +142,11 @@ class Standing:
             self._removal.take(Notice(self._shown[nodeid], 0, ()))
         self.review_soon()
 
+    def _met_twin(self, shown: Credentials, evidence: str) -> None:
+        if shown.run is not None and shown.uuid == self._admission.credentials().uuid:
+            self._clones.compare(self._run(), shown.run, evidence)
+            self.review_soon()
+
     def _judged(self, nodeid: NodeId, shown: Credentials, verdict: Verdict) -> None:
         self._next_judged(nodeid, shown, verdict)
         if self._admission.has_removed(shown):
@@ -109,6 +155,11 @@ class Standing:
             self._shown[nodeid] = shown
 
     # Facts
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether this daemon knows that its node was removed, or that it is a copy."""
+        return self._removal.is_removed or bool(self._clones.evidence)
 
     @property
     def _now(self) -> float:
@@ -132,14 +183,18 @@ class Standing:
         for shown in filter(None, map(self._sealing.seal.shown_by, context.members)):
             if shown.run is None or shown.run.quorate_ms or shown.run.uptime_ms >= self._timeout_s * 1000:
                 return True
-        return all(context.in_ring(node.nodeid) for node in context.configuration.nodes)
+        # The original of a copy would be at the former address.
+        return not self._former_address and all(context.in_ring(node.nodeid) for node in context.configuration.nodes)
 
     def warnings(self) -> Iterator[RingWarning]:
         """Yield the reason why this daemon has given up, or else the hosts that should not be running."""
         if self._removal.is_removed:
             yield self._removal.warning()
+        elif self._clones.evidence:
+            yield self._clones.warning()
         else:
             yield from self._removed_peers.warnings()
+            yield from self._clones.warnings()
 
     # Decisions
 
@@ -153,23 +208,29 @@ class Standing:
         self._admission.configuration = context.configuration
         if context.now >= self._asks_until or self._has_answers():
             self._asks_until = -inf
+        waits = self._asks_until, self._awaits_witness_until, self._clones.doubted_until
+        asks, awaits_witness, is_doubted = (until > context.now for until in waits)
+        if asks or awaits_witness or is_doubted:
+            context.timers.set(_REVIEW, min(until for until in waits if until > context.now), self.review)
+        if self.has_given_up:
+            reason = next(self.warnings()).text
         else:
-            context.timers.set(_REVIEW, self._asks_until, self.review)
-        is_removed = self._removal.is_removed
-        reason = self._removal.warning().text if is_removed else _ASKING if self._asks_until > -inf else ""
+            reason = _DOUBTED if is_doubted else _ASKING if asks or awaits_witness else ""
         if reason != context.barred:
             self._voting.bar(reason)
-            if is_removed:
+            if self.has_given_up:
                 context.log("err", "MAIN", reason)
-        self._pass_on(self._removal.notice if is_removed else None)
-        self._stand_aside(is_removed)
+                self._plan_hello()
+        self._pass_on(self._removal.notice if self._removal.is_removed else None)
+        self._stand_aside(self.has_given_up or awaits_witness or is_doubted)
+        if self._sealing is not None:
+            self._sealing.is_deaf = bool(self._clones.evidence)
 
     def _pass_on(self, notice: Notice | None) -> None:
         """Reject the other nodes that `notice` names, so that they learn of their removal too."""
         if self._sealing is not None and notice != self._admission.notice:
             self._admission.notice = notice
             self._sealing.seal.recheck()
-            self._plan_hello()
 
     def _stand_aside(self, aside: bool) -> None:
         """Keep to a ring of this node alone, so that no other node counts its vote; or return to the others."""
@@ -190,8 +251,17 @@ class Standing:
         interval_s = self._timeout_s / HELLOS if self._asks_until > -inf else ANNOUNCE_S
         self._context.timers.set(_HELLO, self._context.now + interval_s, self._say_hello)
 
+    def _addresses_to_greet(self) -> list[str]:
+        """Return where to send a hello by unicast: multicast may not work, and udpu knows only the nodelist."""
+        context, former = self._context, [self._former_address] if self._former_address else []
+        if self.has_given_up or context.configuration.transport.mcast_address is None:
+            return former
+        others = (node for node in context.configuration.nodes if node.nodeid != context.nodeid)
+        return [*former, *(node.address for node in others if not context.in_ring(node.nodeid))]
+
     def _say_hello(self) -> None:
-        assert self._sealing is not None
-        if self._asks_until > -inf or self._removal.is_removed:
+        if self._sealing is not None and (self._asks_until > -inf or self.has_given_up):
             self._sealing.start(self._context.now)
+            for address in self._addresses_to_greet():
+                self._sealing.greet(address)
             self._plan_hello()

@@ -11,10 +11,13 @@ from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 class Exchange:
     """The state of one node's dialogue with one witness. Only the reply to the latest request is accepted."""
 
-    def __init__(self, witness: bytes, own_key: bytes, serials: Iterator[int]) -> None:
+    def __init__(self, witness: bytes, own_key: bytes, serials: Iterator[int], daemon: bytes = b"") -> None:
         self.witness = witness
         self._own_key = own_key
         self._serials = serials
+        self._daemon = daemon
+        self.holder_runs = False
+        """Whether the witness's latest reply said that the holder's daemon is in contact with it."""
         self.holds = False
         """Whether this node has obtained the witness's vote and has not asked to give it back since."""
         self.record: WitnessRecord | None = None
@@ -28,12 +31,17 @@ class Exchange:
         self.deadline = -inf
         """The time at which the pending request times out, or at which the next request is due."""
         self._sent_at = 0.0
-        self._purpose: tuple[Action, int, bytes, bool] | None = None
+        self._purpose: tuple[Action, int, bytes, bool, bytes, bytes] | None = None
 
     @property
     def is_usable(self) -> bool:
-        """Whether the witness answered the latest request and knows this node."""
-        return self.result not in (None, Result.UNKNOWN)
+        """Whether the witness answered the latest request, and lets this daemon act for its node."""
+        return self.result not in (None, Result.UNKNOWN) and not self.is_refused
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the witness's latest reply said that this daemon may not act for its node."""
+        return self.result is not None and self.result.refuses_sender
 
     @property
     def is_recorded_holder(self) -> bool:
@@ -80,7 +88,14 @@ class Exchange:
         Return None if the request must wait for an earlier request or for the poll interval.
         """
         # A repeated request waits for the poll interval. A pending poll is abandoned for any other kind of request.
-        purpose = request.action, request.config_version, request.store, request.files_alone
+        purpose = (
+            request.action,
+            request.config_version,
+            request.store,
+            request.files_alone,
+            request.peer_daemon,
+            request.removed,
+        )
         if self.pending is not None:
             if self.pending.action is not Action.POLL or request.action is Action.POLL:
                 return None
@@ -89,7 +104,7 @@ class Exchange:
         if request.action is Action.RELEASE:
             self.holds = False
         number = 0 if self.record is None else self.record.number
-        self.pending = replace(request, serial=next(self._serials), number=number)
+        self.pending = replace(request, serial=next(self._serials), number=number, daemon=self._daemon)
         self._purpose, self._sent_at, self.deadline = purpose, now, now + ANSWER_TIMEOUT_S
         return self.pending
 
@@ -103,7 +118,9 @@ class Exchange:
         # A witness that has lost the record grants nothing to the other node, so the holder keeps its vote.
         self.record = reply.record or self.record
         won = reply.result is Result.OK and action in (Action.CLAIM, Action.TAKEOVER)
-        self.holds = (self.holds or won) and self.is_recorded_holder
+        is_superseded = self.record is not None and self.record.daemon not in (b"", self._daemon)
+        self.holds = (self.holds or won) and self.is_recorded_holder and not is_superseded
+        self.holder_runs = reply.holder_runs
         return action
 
     def failed(self, reason: str, now: float) -> None:
@@ -111,3 +128,4 @@ class Exchange:
         # After a broken connection, try a new one at once: the witness may only have restarted.
         self.deadline = now + POLL_INTERVAL_S if self.error else now
         self.pending, self.result, self.error = None, None, reason
+        self.holder_runs = False

@@ -16,6 +16,11 @@ HOLDER_IS_RUNNING: Final = (
     "the other node holds the witness's vote and is still in contact with the witness; "
     "repair the link between the nodes, or stop the other node and try again after a few seconds"
 )
+_REFUSED: Final = {
+    Result.REMOVED: "the witness refuses this node, because the other node has removed or replaced it",
+    Result.DUPLICATE: "the witness refuses this daemon, because another daemon of this node is in contact with it",
+    Result.ELSEWHERE: "the witness refuses this daemon, because another daemon of this node is in the peer's ring",
+}
 _RETIRING: Final = (
     "the nodes have not yet agreed whether to remove the witness; until they do, quorum needs both nodes. "
     "If the other node is lost for good, `totemctl cluster recover` shows how to continue without it"
@@ -33,6 +38,8 @@ def describe(
     other = "a second node" if entry is None else f"node {entry.name or peer}"
     if not context.configuration.local.quorum_votes:
         return "observer", "this node has no vote, so it does not contact the witness"
+    if exchange.result in _REFUSED:
+        return "refused", _REFUSED[exchange.result]
     if suspended:
         return "retiring", _RETIRING
     if exchange.holds:

@@ -9,7 +9,7 @@ from totemd.config.model import WitnessSettings
 from totemd.managed.witness import ANSWER_TIMEOUT_S
 from totemd.node.context import NodeContext
 from totemd.node.effects import AskWitness
-from totemd.wire.witness import Action, Reply, Request
+from totemd.wire.witness import Reply, Request, Result
 
 ATTEMPTS: Final = 20
 """Maximum number of times to send the removal notice. The witness's host may be down permanently."""
@@ -29,11 +29,10 @@ class Retirement:
         self.is_pending = False
         """Whether a removal notice is still being sent."""
 
-    def begin(self, settings: WitnessSettings, serial: int) -> None:
-        """Start sending a removal notice to a witness that the cluster no longer uses. `serial` is the request id."""
-        self._serial = serial
-        version = self._context.configuration.config_version
-        self._send(AskWitness(settings, Request(settings.ident, serial, Action.RETIRE, 0, (), version)), ATTEMPTS)
+    def begin(self, settings: WitnessSettings, request: Request) -> None:
+        """Start sending the removal notice `request` to a witness that the cluster no longer uses."""
+        self._serial = request.serial
+        self._send(AskWitness(settings, request), ATTEMPTS)
 
     def _send(self, effect: AskWitness, attempts: int) -> None:
         context = self._context
@@ -44,6 +43,6 @@ class Retirement:
 
     def answered(self, reply: Reply) -> None:
         """Stop resending the removal notice to the witness if `reply` acknowledges it."""
-        if reply.serial == self._serial:
+        if reply.serial == self._serial and reply.result not in (Result.DUPLICATE, Result.ELSEWHERE):
             self.is_pending = False
             self._context.timers.cancel(_TIMER)

@@ -7,7 +7,7 @@ protocol/, chapter "Witness".
 from collections.abc import Callable, Collection
 from itertools import count
 from math import inf
-from typing import Final
+from typing import Final, Protocol
 
 from totemd.config.model import WitnessSettings
 from totemd.errors import BadPacket, printable
@@ -19,6 +19,7 @@ from totemd.node.witness import report
 from totemd.node.witness.exchange import Exchange
 from totemd.node.witness.replica import LocalReplica
 from totemd.node.witness.retirement import Retirement
+from totemd.record import replace
 from totemd.services.base import Host, ServiceId
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
@@ -51,6 +52,17 @@ The jump makes this node's corosync.conf newer than any version that the other n
 _TIMER: Final = "witness"
 
 
+class Standing(Protocol):
+    """Decides whether this daemon may act for its node."""
+
+    @property
+    def daemon(self) -> bytes: ...
+    @property
+    def has_given_up(self) -> bool: ...
+    def witness_answered(self, exchange: Exchange) -> None: ...
+    def holder_is_elsewhere(self, holder: tuple[NodeId, bytes] | None) -> None: ...
+
+
 class WitnessService:
     """Acquires and releases the vote of the witness, a two-node cluster's tie-breaker, if one is configured.
 
@@ -64,7 +76,11 @@ class WitnessService:
         core: Core,
         changes: ReplicatedConfiguration,
         count_vote: Callable[[NodeId], None],
+        standing: Standing,
     ) -> None:
+        self._standing = standing
+        self._former_voters: dict[bytes, None] = {}
+        """The public keys of the voting nodes that this daemon has known, to be reported once they are removed."""
         self._context = context
         self._host = host
         self._core = core
@@ -83,7 +99,9 @@ class WitnessService:
         self._use_witness(b"")
 
     def _use_witness(self, ident: bytes) -> None:
-        self.exchange = Exchange(ident, self._context.configuration.local.public_key or b"", self._serials)
+        own_key = self._context.configuration.local.public_key or b""
+        self.exchange = Exchange(ident, own_key, self._serials, self._standing.daemon)
+        self._standing.holder_is_elsewhere(None)
         self._replica = LocalReplica(self.exchange)
         self._states, self._announced = {}, None
         self._end_takeover("the witness was removed from the configuration")
@@ -94,13 +112,26 @@ class WitnessService:
         """Handle a reply from the witness."""
         self._retirement.answered(reply)
         before = self.exchange.record
-        if self.exchange.answered(reply, self._context.now) is Action.TAKEOVER:
+        action = self.exchange.answered(reply, self._context.now)
+        if action is not None:
+            self._tell_standing()
+        if action is Action.TAKEOVER:
             if reply.result is Result.OK:
                 self._replica.taken_over()
                 self._finish_takeover(0 if before is None else before.config_version)
+            elif reply.result.refuses_sender:
+                self._end_takeover(self._describe()[1])
             elif reply.result is not Result.CONFLICT:
                 self._end_takeover(report.HOLDER_IS_RUNNING if reply.result is Result.HELD else report.UNKNOWN)
         self.review()
+
+    def _tell_standing(self) -> None:
+        exchange, record = self.exchange, self.exchange.record
+        self._standing.witness_answered(exchange)
+        if record is not None and exchange.peer_holds and exchange.holder_runs and record.daemon != self._peer_daemon:
+            self._standing.holder_is_elsewhere((self._peer, record.daemon))
+        else:
+            self._standing.holder_is_elsewhere(None)
 
     def failed(self, reason: str) -> None:
         """Handle a failed connection to the witness."""
@@ -109,6 +140,7 @@ class WitnessService:
 
     def _mark_unreachable(self, reason: str) -> None:
         self.exchange.failed(reason, self._context.now)
+        self._tell_standing()
         self._end_takeover(f"the witness is unreachable ({reason}); check `totemctl cluster witness status`")
 
     def report(self, store_report: StoreReport) -> StoreView:
@@ -128,6 +160,8 @@ class WitnessService:
         """
         if not self.exchange.witness:
             done("this cluster has no witness")
+        elif self._standing.has_given_up:
+            done(self._context.barred)
         elif not self._is_voter or self._is_suspended:
             done(self._describe()[1])
         elif self._context.in_ring(self._peer):
@@ -227,6 +261,10 @@ class WitnessService:
         return next((each for each in self._context.configuration.voter_keys if each != self._context.nodeid), 0)
 
     @property
+    def _peer_daemon(self) -> bytes:
+        return self._states[self._peer].daemon if self._peer in self._states else b""
+
+    @property
     def _ring_seq(self) -> int:
         return 0 if self._context.membership is None else self._context.membership.ring.seq
 
@@ -258,6 +296,8 @@ class WitnessService:
         return own if state is not None and state.stored_version == own and not self._host.between_rings else 0
 
     def _describe(self) -> tuple[str, str]:
+        if self._standing.has_given_up:
+            return "refused", self._context.barred
         version = self._changes.current().version
         return report.describe(self._context, self.exchange, self._peer, version, suspended=self._is_suspended)
 
@@ -280,11 +320,18 @@ class WitnessService:
         context, settings = self._context, self._context.configuration.quorum.witness
         ident = b"" if settings is None else settings.ident
         if ident != self.exchange.witness:
+            version = context.configuration.config_version
+            notice = self._with_removal(Request(self.exchange.witness, 0, Action.RETIRE, 0, (), version))
             self._use_witness(ident)
+            self._former_voters = {}
             if self._settings is not None:
-                self._retirement.begin(self._settings, next(self._serials))
+                notice = replace(notice, serial=next(self._serials), daemon=self._standing.daemon)
+                self._retirement.begin(self._settings, notice)
         self._settings = settings
-        if settings is None or not self._is_voter or context.stopping:
+        if self._standing.has_given_up:
+            self.exchange.holds = False
+            self._end_takeover(context.barred)
+        if settings is None or not self._is_voter or context.stopping or self._standing.has_given_up:
             self._update_vote()
             return
         exchange = self.exchange
@@ -292,7 +339,8 @@ class WitnessService:
             exchange.revoked(self._states[self._peer].revoked_at)
         if exchange.pending is not None and context.now >= exchange.deadline:
             self._mark_unreachable(f"no reply within {ANSWER_TIMEOUT_S:g} s")
-        request = exchange.begin(self._request(self._next_action()), context.now)
+        wanted = replace(self._request(self._next_action()), peer_daemon=self._peer_daemon)
+        request = exchange.begin(self._with_removal(wanted), context.now)
         claim_at = self._claim_at()
         context.timers.set(_TIMER, min(exchange.deadline, claim_at if claim_at > context.now else inf), self.review)
         # The vote must stop counting before a release is sent.
@@ -304,9 +352,11 @@ class WitnessService:
 
     def _next_action(self) -> Action:
         exchange, now = self.exchange, self._context.now
+        if self._context.barred and not exchange.is_refused:
+            return Action.POLL
         if self._takeover_done is not None:
             return Action.TAKEOVER
-        if self._context.membership is None or self._is_suspended:
+        if self._context.membership is None or self._is_suspended or self._context.barred:
             return Action.POLL
         for_files = self._replica.wants_vote(now)
         needed = for_files or now >= self._claim_at()
@@ -345,6 +395,20 @@ class WitnessService:
         nodes = tuple(self._context.configuration.voter_keys.values())
         return Request(exchange.witness, 0, action, 0, nodes, version, *self._replica.position(now))
 
+    def _with_removal(self, request: Request) -> Request:
+        """Add a removed voting node to `request`, if there is one that the witness has not recorded yet."""
+        configuration, record = self._context.configuration, self.exchange.record
+        self._former_voters |= dict.fromkeys((*configuration.voter_keys.values(), *(record.nodes if record else ())))
+        known = {node.public_key for node in configuration.nodes} | set(record.removed if record else ())
+        gone = [key for key in self._former_voters if key not in known]
+        if not gone:
+            return request
+        versions = (
+            *(each.version for each in configuration.removed),
+            *(each.replaced_in for each in configuration.nodes),
+        )
+        return replace(request, removed=gone[-1], removed_in=max(versions))
+
     def _update_vote(self) -> None:
         holder = self._holder() if self.exchange.witness else 0
         if holder != self._counted:
@@ -365,7 +429,9 @@ class WitnessService:
 
     def _announce(self) -> None:
         holds = self._counted == self._context.nodeid
-        state = PeerState(self._ring_seq, self._changes.stored_version, self.exchange.peer_revoked_at, holds)
+        state = PeerState(
+            self._ring_seq, self._changes.stored_version, self.exchange.peer_revoked_at, holds, self._standing.daemon
+        )
         if state != self._announced and len(self._context.members) > 1 and not self._context.synchronizing:
             body = state.encode()
             header = encode_service_header(ServiceId.WITNESS, STATE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
@@ -376,4 +442,4 @@ class WitnessService:
         state, message = self._describe()
         if state not in (self._logged, "connecting"):
             self._logged = state
-            self._host.log("warning" if state in ("unreachable", "unknown", "stale") else "notice", message)
+            self._host.log("warning" if state in ("unreachable", "unknown", "stale", "refused") else "notice", message)

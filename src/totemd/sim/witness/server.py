@@ -1,6 +1,7 @@
 """A simulated witness: the real decision rules behind a network that loses, delays, reorders and repeats requests."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from math import inf
 from random import Random
 from typing import Final
@@ -8,6 +9,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.managed.witness import HOLDER_ACTIVE_S, decide
+from totemd.managed.witness_daemons import Daemons
 from totemd.services.changes.ledger import COMMITTED_FILE
 from totemd.sim.history import QuorumChanged
 from totemd.sim.simulation import Daemon, Simulation, running
@@ -15,6 +17,7 @@ from totemd.wire.witness import IDENT_SIZE, Reply, Request, WitnessRecord
 
 LATENCIES_S: Final = (0.001, 0.02, 0.1, 0.2)
 """The possible one-way delays between the nodes and the witness. Each run draws one."""
+WATCH_S: Final = 0.05
 RELEASE_S: Final = 15.0
 """The deadline for a node to give the witness's vote back, in seconds after the cluster has recovered."""
 
@@ -33,6 +36,8 @@ class SimulatedWitness:
         self.records: dict[bytes, WitnessRecord] = {}
         self._enrolments = 0
         self._heard_at: dict[bytes, float] = {}
+        self._daemons: dict[bytes, Daemons] = {}
+        self._connected: set[Daemon] = set()
         self._down_until = 0.0
         self._cut_until: dict[tuple[NodeId, bool], float] = {}
         """The time until which a node's traffic with the witness is dropped, by (node id, direction).
@@ -56,6 +61,7 @@ class SimulatedWitness:
     def stop(self, seconds: float, loses_disk: float) -> None:
         """Refuse connections for `seconds`. Replies in flight are lost, and with `loses_disk` so are all records."""
         self._down_until = self._sim.now + seconds
+        self._daemons.clear()
         if loses_disk:
             self.records.clear()
 
@@ -89,8 +95,13 @@ class SimulatedWitness:
         if not self._lasts(self._down_until):
             before = self.records.get(request.witness)
             active = before is not None and sim.now - self._heard_at.get(before.holder, -inf) < HOLDER_ACTIVE_S
-            self._heard_at[sender] = sim.now
-            reply = decide(before, sender, request, holder_is_active=active)
+            decide_on = partial(decide, sender=sender, request=request, holder_is_active=active)
+            daemons = self._daemons.setdefault(request.witness, Daemons(before, min(self._down_until, sim.now)))
+            reply = daemons.answer(before, sender, request, life, sim.now, decide_on)
+            if reply.record is not None and not reply.result.refuses_sender:
+                self._heard_at[sender] = sim.now
+            if life not in self._connected:
+                self._watch(life)
             if before is not None and reply.record is not None:
                 self.records[request.witness] = reply.record
                 self._check_holder()
@@ -99,6 +110,19 @@ class SimulatedWitness:
             answer = reply.encode()
         for at in self._arrivals(life, reply=True):
             sim.at(at, self._deliver, life, answer)
+
+    def _watch(self, life: Daemon) -> None:
+        """Close a daemon's connection once it has ended. A host that is off or cut off cannot tell the witness."""
+        # A request that is served after its daemon's end comes with the end of the connection.
+        is_late = life not in self._connected
+        if life.alive:
+            self._connected.add(life)
+            self._sim.at(self._sim.now + WATCH_S, self._watch, life)
+            return
+        self._connected.discard(life)
+        if is_late or (life.host.is_on and self._arrivals(life, reply=False)):
+            for daemons in self._daemons.values():
+                daemons.disconnected(life)
 
     def _deliver(self, life: Daemon, data: bytes) -> None:
         sim, host = self._sim, life.host
