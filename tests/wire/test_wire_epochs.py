@@ -99,3 +99,8 @@ def test_a_clock_behind_that_of_the_last_recovery_still_skips(behind_ns):
 def test_a_witness_with_a_clock_far_ahead_is_noticed():
     assert range_warning(FIRST, takeover_floor(FIRST, START_NS), START_NS) == ""
     assert "19 years" in range_warning(FIRST, takeover_floor(FIRST, START_NS + 20 * YEAR_NS), START_NS)
+
+
+def test_two_skips_in_one_recovery_do_not_outrun_a_restore_soon_after():
+    recovered = beyond_lost(after_rounds(beyond_lost(FIRST, START_NS), 3), START_NS)
+    assert beyond_lost(FIRST, START_NS + 10 * 10**9) > after_rounds(recovered, 10)

@@ -35,6 +35,8 @@ _IDLE_MAX_S: Final = 10 * _YEAR_S
 
 _SKEW_S: Final = 60
 """How far the versions may be ahead of a clock that still counts as right."""
+_LEAST_EPOCHS: Final = 16
+"""The skip right after another recovery. It is small, because versions ahead of the clock lose its protection."""
 _BLIND_JUMP_S: Final = 6 * 86_400
 """The clock time whose epochs a recovery skips if the clock is wrong: about two million."""
 _WIDE_JUMP: Final = 1000 * BLOCK
@@ -92,10 +94,8 @@ def beyond_lost(known: int, time_ns: int, last_write_ns: int = 0) -> int:
     reached = _narrow_epochs_before(position)
     if known and not is_narrow(known):
         target = max(by_clock, _narrow_epochs_before(position + _WIDE_JUMP))
-    elif by_clock > reached:
-        target = by_clock
     elif by_clock and by_clock + _SKEW_S * EPOCHS_PER_S > reached:
-        target = by_clock + _SKEW_S * EPOCHS_PER_S
+        target = max(by_clock, reached + _LEAST_EPOCHS)
     else:
         target = reached + _BLIND_JUMP_S * EPOCHS_PER_S
     blocks, epochs = divmod(target, _NARROW_PER_BLOCK)

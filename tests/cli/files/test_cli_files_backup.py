@@ -220,10 +220,10 @@ def test_progress_is_shown(store, monkeypatch, capsys):
 @pytest.mark.parametrize(
     ("features", "expected"), [(FEATURES, (0o640, "adm", [])), (0, (0o600, "root", ["/private/key"]))]
 )
-def test_a_secret_keeps_its_mode_and_owner_or_is_reported(tmp_path, features, expected):
+def test_a_secret_keeps_its_mode_and_owner_or_is_reported(tmp_path, monkeypatch, features, expected):
     """The store rejects a secret's mode and owner while any node runs an earlier release."""
+    monkeypatch.setattr("totemd.files.core.replica.FEATURES", features)
     with LonelyFiles(tmp_path / "store", sealed=True) as lonely, open_files(lonely.socket) as files:
-        lonely.store.replica.features = features
         with tarfile.open(tmp_path / "backup.tar", "w") as made:
             member = tarfile.TarInfo("private/key")
             member.mode, member.gname, member.mtime = 0o640, "adm", 5
@@ -416,3 +416,24 @@ def test_a_backup_is_imported_from_a_pipe(store):
     command = [sys.executable, "-m", "totemd.cli.ctl", "files", "import", "--socket", str(socket), "-"]
     subprocess.run(command, input=gzip.compress(archive.read_bytes()), check=True, timeout=60)
     assert tree_of(files) == tree
+
+
+@pytest.mark.parametrize("earlier", [0, 3 * 2**52], ids=["new", "large tokens"])
+def test_fencing_tokens_rise_through_an_import_into_a_new_file_system(tmp_path, earlier):
+    """FIL-33: also above those that the old cluster issued after the backup."""
+    archive, tokens = tmp_path / "backup.tar", []
+    for name in ("old", "new"):
+        with LonelyFiles(tmp_path / name) as lonely, open_files(lonely.socket) as files:
+            if name == "new":
+                assert totemctl(lonely.socket, "import", archive)[0] == 0
+            else:
+                files.put("/a", b"")
+                if earlier:
+                    files.continue_above(earlier)
+                assert totemctl(lonely.socket, "backup", archive)[0] == 0
+                for _ in range(3):
+                    lonely.stop()
+                    lonely.start()
+        with LonelyFiles(tmp_path / name) as lonely, open_files(lonely.socket) as files, files.lock("l") as lock:
+            tokens.append(lock.token)
+    assert earlier < tokens[0] < tokens[1] < earlier + 2**53

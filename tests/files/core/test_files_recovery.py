@@ -249,3 +249,17 @@ def test_the_end_of_the_numbers_is_announced_and_never_passed():
         assert done(group, 1, Acquire(text, 1, 1000)).token >= epoch_end(version)
     begin_round_above(group, EPOCH_MAX)
     assert {member.replica.reason for member in group.members.values()} == {"exhausted"}
+
+
+def test_a_takeover_at_a_released_witness_is_followed_and_later_recoveries_use_the_clock():
+    """FIL-33."""
+    decades = next(one for one in map(Decades, range(10)) if one.kind is Pair)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(globals(), "takeover_floor", lambda floor, _: (floor | BLOCK - 1) + 100_000 * BLOCK)
+        decades.lose_all_but_a_stale_node()
+    decades.group.settle(5)
+    decades.backups, decades.snapshots = [], []
+    decades.work()
+    for _ in range(4):
+        decades.disaster()
+    assert decades.tokens == sorted(set(decades.tokens))

@@ -11,6 +11,7 @@ import pwd
 import stat
 import sys
 import tarfile
+import time
 import zlib
 from argparse import Namespace
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -21,6 +22,7 @@ from typing import IO, Any, Final
 
 from totemd.admin.disasters.backup import why_not_current
 from totemd.admin.disasters.backup_file import is_backup, open_backup
+from totemd.admin.files.origin import Origin, continue_above, origin_from_comment
 from totemd.admin.files.paths import kind_of
 from totemd.admin.files.sources import Item, open_source
 from totemd.admin.files.staging import is_staged
@@ -73,16 +75,20 @@ def backup(arguments: Namespace) -> int:
         status = files.status()
         _check_replica(files, status, outdated, arguments.file)
         entries = Progress(arguments).count("saved", _all_entries(files, unreadable), status["entries"])
-        names = _hosts(arguments, status).names
+        # Other programs ignore these standard headers. The services name nodes by id.
+        comments = {
+            "/": Origin(status["version"], time.time_ns()).to_comment(),
+            SERVICES: names_to_comment(_hosts(arguments, status).names),
+        }
         if arguments.file == "-":
             if sys.stdout.isatty():
                 raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
-            count, skipped = _write_archive(entries, os.dup(sys.stdout.fileno()), "", names)
+            count, skipped = _write_archive(entries, os.dup(sys.stdout.fileno()), "", comments)
         else:
             target = Path(arguments.file)
             # Only the owner may read the archive, because it contains the secrets.
             with replacing(target, 0o600) as descriptor:
-                count, skipped = _write_archive(entries, descriptor, target.suffix, names)
+                count, skipped = _write_archive(entries, descriptor, target.suffix, comments)
             fsync_directory(target)
     is_damaged = bool(status.get("damaged"))
     warning = _DAMAGED if is_damaged else outdated
@@ -175,22 +181,22 @@ def fsync_directory(archive: Path) -> None:
 
 
 def _write_archive(
-    entries: Iterable[FileEntry], descriptor: int, suffix: str, names: Mapping[int, str]
+    entries: Iterable[FileEntry], descriptor: int, suffix: str, comments: Mapping[str, str]
 ) -> tuple[int, int]:
     """Write the archive. Return the number of entries written and the number of unreadable files skipped."""
     with os.fdopen(descriptor, "wb") as out:
         if suffix in COMPRESSIONS:
             with COMPRESSIONS[suffix](out, "wb") as packed:
-                counts = _write_members(entries, packed, names)
+                counts = _write_members(entries, packed, comments)
         else:
-            counts = _write_members(entries, out, names)
+            counts = _write_members(entries, out, comments)
         out.flush()
         if stat.S_ISREG(os.fstat(out.fileno()).st_mode):
             os.fsync(out.fileno())
     return counts
 
 
-def _write_members(entries: Iterable[FileEntry], out: IO[bytes], names: Mapping[int, str]) -> tuple[int, int]:
+def _write_members(entries: Iterable[FileEntry], out: IO[bytes], comments: Mapping[str, str]) -> tuple[int, int]:
     count = skipped = 0
     with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
         for entry in entries:
@@ -200,9 +206,8 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes], names: Mapping[
                 skipped += 1
                 continue
             member = _member(entry)
-            if entry.path == SERVICES:
-                # The services name nodes by id. Other programs ignore this standard header.
-                member.pax_headers = {**member.pax_headers, "comment": names_to_comment(names)}
+            if entry.path in comments:
+                member.pax_headers = {**member.pax_headers, "comment": comments[entry.path]}
             archive.addfile(member, io.BytesIO(entry.data or b""))
             count += entry.path != "/"
     return count, skipped
@@ -259,15 +264,16 @@ def _number(look_up: Callable[[], int]) -> int:
 
 
 @contextmanager
-def _open(source: Path) -> Iterator[tuple[list[Item], Mapping[int, str] | None]]:
-    """Yield the entries of a source, and the names of the nodes where it was saved, or None if it has none."""
+def _open(source: Path) -> Iterator[tuple[list[Item], Mapping[int, str] | None, Origin]]:
+    """Yield the entries of a source, the names of the nodes where it was saved (None if it has none), and when."""
     if is_backup(source):
         with open_backup(source) as saved:
-            yield saved.items, {node.nodeid: node.name for node in saved.manifest.nodes}
+            origin = Origin(saved.manifest.files_version, saved.manifest.time_ns)
+            yield saved.items, {node.nodeid: node.name for node in saved.manifest.nodes}, origin
     else:
         with open_source(source) as items:
-            comment = next((item.comment for item in items if item.names == (SERVICES[1:],)), "")
-            yield items, names_from_comment(comment)
+            comments = {path_of("/", item.names): item.comment for item in items if item.comment}
+            yield items, names_from_comment(comments.get(SERVICES, "")), origin_from_comment(comments.get("/", ""))
 
 
 def _renumber(items: list[Item], names: Mapping[int, str] | None, hosts: Hosts) -> Renumbering:
@@ -287,7 +293,10 @@ def _renumber(items: list[Item], names: Mapping[int, str] | None, hosts: Hosts) 
     return found
 
 
-def _reserve(names: Mapping[int, str]) -> None:
+def _prepare(files: Files, origin: Origin, names: Mapping[int, str]) -> None:
+    """Lift the fencing tokens before an imported service can start, and reserve the ids of the nodes in `names`."""
+    if warning := continue_above(files, origin):
+        print(f"totemctl: warning: {warning}", file=sys.stderr)
     if names:
         with blocking.connect(name="totemctl") as daemon:
             reserve(daemon, names)
@@ -297,7 +306,7 @@ def import_(arguments: Namespace) -> int:
     """Run `totemctl files import`."""
     source = Path("/dev/stdin" if arguments.source == "-" else arguments.source)
     progress = Progress(arguments)
-    with _open(source) as (items, names), connected(arguments) as files:
+    with _open(source) as (items, names, origin), connected(arguments) as files:
         private = [item for item in items if item.names[:1] == (PRIVATE,)]
         is_encrypted = files.status()["sealed"]
         has_secrets = any(item.kind != DIRECTORY or len(item.names) > 1 for item in private)
@@ -318,7 +327,7 @@ def import_(arguments: Namespace) -> int:
             # Replacing this directory as a whole would delete the owner records of running services.
             services = [item for item in items if path_of("/", item.names[:1]) == SERVICES]
             items = [item for item in items if path_of("/", item.names[:1]) != SERVICES]
-        prepare = partial(_reserve, renumbering.to_reserve)
+        prepare = partial(_prepare, files, origin, renumbering.to_reserve)
         is_atomic = upload_tree(uploader, items, "/", replaces=arguments.replace, prepare=prepare) and not services
         if services:
             progress.note(f"merging the imported service definitions into {SERVICES}; other services are kept")

@@ -95,7 +95,7 @@ example:
         "changed unless all names and links are valid and the files are within the limits. Requires root.",
         f"""\
 Other clients see all imported files appear at once, unless the command warns that the upload is not atomic. If the
-import is interrupted, run the same command again.
+import is interrupted, run the same command again. Fencing tokens continue above those of the backup's cluster.
 
 Files under private/ are secrets: by default only root can read them. When you import Proxmox's config.db, priv/
 becomes private/, and nodes/N/priv/ becomes private/nodes/N/.
