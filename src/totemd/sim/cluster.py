@@ -106,7 +106,7 @@ class Cluster(Simulation):
         None if the ring is unencrypted or uses knet.
         """
         self._addresses = {nodeid: address(nodeid) for nodeid in self.hosts}
-        self._life_count = 0
+        self.life_count = 0
         self._has_kills = "kill" in verbs
         self._lost_leaves: set[tuple[NodeId, NodeId]] = set()
         """The (sender, receiver) pairs for which the simulator will drop one Totem leave message.
@@ -156,7 +156,7 @@ class Cluster(Simulation):
     def start_daemon(self, host: Host) -> None:
         """Start a daemon on a host."""
         stored = host.ring_seq
-        number = self._life_count + 1
+        number = self.life_count + 1
         env = self.environment()
         try:
             if self.links is None:
@@ -167,7 +167,7 @@ class Cluster(Simulation):
             # The node was removed from the cluster, and its configuration says so.
             return
         host.is_on = True
-        self._life_count += 1
+        self.life_count += 1
         self.lives[host.nodeid] = life
         self.note(Started(self.now, host.nodeid, life.number, stored))
         self.health.started(host.nodeid)

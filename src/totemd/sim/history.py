@@ -344,3 +344,5 @@ class Limits:
     """How long message delivery among the healthy nodes may stall after a fault begins."""
     impaired: tuple[tuple[NodeId, float, float], ...] = ()
     """The periods in which a single node had a network fault such as packet loss, as (node id, start, end)."""
+    new_disks: frozenset[LifeId] = frozenset()
+    """The daemons that started from a disk that was replaced or rolled back, and so lacks the node's ring number."""

@@ -111,6 +111,7 @@ def limits_of(world: World) -> Limits:
         refusals=tuple(world.health.refusals),
         impaired=tuple(world.impairments.periods),
         oversize_drops=tuple(world.impairments.oversize_drops),
+        new_disks=world.new_disks if isinstance(world, AdministeredWorld) else frozenset(),
         grace_s=GRACE_TIMEOUTS * timeouts.failure_s,
     )
 

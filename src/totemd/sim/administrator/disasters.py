@@ -16,13 +16,13 @@ from totemd.services.changes.listed import lists_node
 from totemd.sim.administrator.commands import Commands
 from totemd.sim.administrator.hosts import Hosts
 from totemd.sim.administrator.outsiders import Outsiders
+from totemd.sim.administrator.recovery import Recovery, force_quorum
 from totemd.sim.administrator.terminal import Command, Terminal, changes_of
 from totemd.sim.host import Host
 from totemd.sim.incarnation import Incarnation
 from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.stores import Disk
 
-FORCED_S: Final = 30
 OWN_ADDRESS, SAME_ADDRESS, OTHER_NETWORK = range(3)
 
 
@@ -47,23 +47,23 @@ class Disasters:
         if survivors := self._lose_all_but(nodeid, int(others), is_stale_allowed=False):
             self._terminal.run(self._force(survivors, max(1, int(seconds))), inf)
 
-    def recover(self, nodeid: NodeId, others: float) -> None:
+    def recover(self, nodeid: NodeId, others: float, loses_witness: float) -> None:
         """All hosts but the node and some others are lost, and the survivors are made a working cluster."""
         if survivors := self._lose_all_but(nodeid, int(others), is_stale_allowed=True):
             self._give_up(survivors)
-            self._terminal.run(self._recover(survivors), inf)
+            self._terminal.run(self._recover(survivors, bool(loses_witness)), inf)
 
     def _lose_all_but(self, nodeid: NodeId, others: int, *, is_stale_allowed: bool) -> set[NodeId]:
         """Power the other hosts off and return the survivors; none if these are in the middle of a change."""
         world, hosts = self._world, self._hosts
         life = world.lives.get(nodeid)
-        if life is None or not life.alive or life.node.configuration.quorum.witness is not None:
+        if life is None or not life.alive:
             return set()
         survivors = {nodeid, *[each for each in life.node.context.members if each != nodeid][:others]}
         newest, configuration = hosts.newest(), life.node.configuration
         if (
             not all(self._is_steady(world.lives[each], life) and lists_node(newest.text, each) for each in survivors)
-            or not any(configuration.votes[each] for each in survivors)
+            or not configuration.votes[nodeid]
             or not (is_stale_allowed or (newest == changes_of(life).current() and self._terminal.is_idle))
             or not all(self._files.disks[each].store for each in survivors)
         ):
@@ -100,17 +100,11 @@ class Disasters:
     def _is_among(self, life: Incarnation, survivors: set[NodeId]) -> bool:
         return self._terminal.answers(life) and set(life.node.context.members) == survivors
 
-    def _force_quorum(self, survivors: set[NodeId], seconds: int) -> None:
-        life = self._world.lives[min(survivors)]
-        votequorum, votes = life.node.votequorum, sum(life.node.configuration.votes[each] for each in survivors)
-        assert votequorum is not None
-        if not life.node.has_quorum:
-            with suppress(ServiceError):
-                life.call(lambda: votequorum.force_expected(votes, seconds, yes=True))
-
     def _force(self, survivors: set[NodeId], seconds: int) -> Command:
         yield from self._gather(survivors)
-        self._force_quorum(survivors, seconds)
+        life = self._world.lives[min(survivors)]
+        if not life.node.has_quorum and life.node.configuration.quorum.witness is None:
+            force_quorum(life, sum(life.node.configuration.votes[each] for each in survivors), seconds)
         yield from self._terminal.wait(seconds)
         while any(life.has_forced_votes for life in self._world.living):
             yield
@@ -119,27 +113,19 @@ class Disasters:
             self._hosts.power_on(nodeid)
         return None
 
-    def _recover(self, survivors: set[NodeId]) -> Command:
-        world, hosts = self._world, self._hosts
+    def _recover(self, survivors: set[NodeId], loses_witness: bool) -> Command:
+        server = self._world.witness_server
+        assert server is not None
+        if loses_witness:
+            server.stop(inf, 0)
+        recovery = Recovery(self._terminal, self._commands, survivors)
         while True:
             yield from self._gather(survivors)
-            life = world.lives[min(survivors)]
-            assert life.store is not None
-            lost = sorted(life.node.configuration.votes.keys() - survivors)
-            if not lost and not life.store.replica.reason and changes_of(life).settled:
+            if (yield from recovery.run()):
                 break
-            self._force_quorum(survivors, FORCED_S)
-            yield from self._terminal.wait(1.0)
-            if lost and life.alive and life.node.has_quorum:
-                until = world.now + FORCED_S / 2
-                for _ in self._commands.unlist(lost[0], survivors):
-                    if world.now > until:
-                        break
-                    yield
-            elif life.store.alive:
-                with suppress(FileError):
-                    life.store.go_on()
-        hosts.kept_off, self.is_exclusive = set(), False
+        if loses_witness:
+            server.stop(0, 0)
+        self._hosts.kept_off, self.is_exclusive = set(), False
         return None
 
     def _give_up(self, survivors: set[NodeId]) -> None:

@@ -73,7 +73,7 @@ class Hosts:
                 host = world.hosts[nodeid]
                 if host.changes:
                     self.set_aside(nodeid)
-                    self.omissions.forget_ring_number(host)
+                    self.omissions.forget_ring_number(host.nodeid)
                 host.ring_seq, host.files, host.identity, host.addresses = None, {}, new.identity, (new.address,)
                 host.changes = {COMMITTED_FILE: replace(current, boxes={}).encode()}
                 host.key_file = life.node.envelope.keys.file_for_joiner()
@@ -113,7 +113,7 @@ class Hosts:
     def restore(self, image: Host, replica: Disk) -> None:
         """Roll back the disk of a host that is off."""
         host = self._world.hosts[image.nodeid]
-        self.omissions.forget_ring_number(host)
+        self.omissions.forget_ring_number(host.nodeid)
         copy_disk(image, host)
         self._disks[image.nodeid] = replica
 

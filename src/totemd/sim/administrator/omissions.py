@@ -1,8 +1,7 @@
 """Takes out of a history what a disaster is allowed to undo, so that the checkers stay strict for everything else."""
 
 from totemd.ids import NodeId
-from totemd.sim.history import ChangeAnswered, Configured, Ended, History, QuorumChanged, VersionInForce
-from totemd.sim.host import Host
+from totemd.sim.history import Accepted, Calm, LinksChanged, LinksStay, Stopping, Watched, ChangeAnswered, Configured, Delivered, Ended, History, LifeId, QuorumChanged, VersionInForce
 
 
 class Omissions:
@@ -11,8 +10,8 @@ class Omissions:
     def __init__(self, history: History) -> None:
         self._history = history
         self._positions: set[int] = set()
-        self._restarts: list[tuple[NodeId, int, int]] = []
-        """For each lost ring number: the node, the length of the history at the time, and the number."""
+        self._restarts: list[tuple[NodeId, int]] = []
+        """For each lost ring number: the node, and the length of the history at the time."""
 
     def give_up_versions_above(self, version: int) -> None:
         """Omit the configuration versions that only lost hosts have had."""
@@ -22,19 +21,27 @@ class Omissions:
             ):
                 self._positions.add(position)
 
-    def forget_ring_number(self, host: Host) -> None:
-        """Before a node's disk is replaced: omit the rings whose ids it will reuse, unless it has quorum there."""
-        self._restarts.append((host.nodeid, len(self._history), host.ring_seq or 0))
+    def forget_ring_number(self, nodeid: NodeId) -> None:
+        """Before a node's disk is replaced: omit its rings of one, which reuse ids, unless it has quorum there."""
+        self._restarts.append((nodeid, len(self._history)))
 
-    def apply(self) -> None:
-        """Delete the events, at the end of the simulation."""
-        history = self._history
-        for nodeid, begin, ring_seq in self._restarts:
+    def apply(self) -> frozenset[LifeId]:
+        """Delete the events, at the end of the simulation. Return the daemons that ran with a lost ring number."""
+        history, lives = self._history, set()
+        for nodeid, begin in self._restarts:
             for position, event in enumerate(history[begin:], begin):
-                if getattr(event, "node", 0) != nodeid or isinstance(event, Ended):
+                if isinstance(event, Ended | Calm | Stopping | Watched | LinksChanged | LinksStay) or event.node != nodeid:
                     continue
-                is_new = isinstance(event, Configured) and event.ring.seq > ring_seq and len(event.members) > 1
-                if is_new or (isinstance(event, QuorumChanged) and event.quorate):
+                lives.add(event.life)
+                has_met_others = isinstance(event, Configured) and len(event.members) > 1
+                if has_met_others or (isinstance(event, QuorumChanged) and event.quorate):
                     break
                 self._positions.add(position)
-        history[:] = [event for position, event in enumerate(history) if position not in self._positions]
+        kept = [event for position, event in enumerate(history) if position not in self._positions]
+        delivered = {event.message for event in kept if isinstance(event, Delivered)}
+        history[:] = [
+            event
+            for position, event in enumerate(history)
+            if position not in self._positions or (isinstance(event, Accepted) and event.message in delivered)
+        ]
+        return frozenset(lives)

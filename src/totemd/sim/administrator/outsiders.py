@@ -21,8 +21,6 @@ from totemd.sim.schedules.timeouts import timeouts_of
 NOTICE_S: Final = 10.0
 """How long a removed node that is quorate may take to learn of its removal, once it can reach a member."""
 
-_FIRST_NUMBER: Final = 100_000
-
 
 class Outsider(Incarnation):
     """A daemon on a host outside the cluster. It has no file store."""
@@ -61,7 +59,6 @@ class Outsiders:
         self._world = world
         self._clones: list[_Clone] = []
         self._returned: list[_Returned] = []
-        self._count = 0
         self._failure_s = timeouts_of(world.schedule).failure_s
         self.witness_fault_until = 0.0
 
@@ -74,10 +71,10 @@ class Outsiders:
     def _boot(self, host: Host) -> Outsider | None:
         world = self._world
         unused = HealthLog(world, {}, world.networks, world.impairments, None)
-        self._count += 1
+        world.life_count += 1
         try:
             env = replace(world.environment(), health=unused, file_checker=None)
-            return Outsider(world, env, host, _FIRST_NUMBER + self._count)
+            return Outsider(world, env, host, world.life_count)
         except ConfigError:
             return None
 

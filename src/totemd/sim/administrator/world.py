@@ -10,7 +10,8 @@ The schedule has a line `founders COUNT`: only so many hosts are listed at first
     votes N VOTES            N gets other votes
     witness_add N, witness_remove N
     override N OTHERS SECONDS   all hosts fail but N and OTHERS more; quorum is forced, and after SECONDS they return
-    recover N OTHERS         all hosts are lost but N and OTHERS more, which are then made a working cluster
+    recover N OTHERS WITNESS    all hosts are lost but N and OTHERS more, and so is the witness (1) or not (0); the
+                             survivors are made a working cluster
     snapshot N, rollback N   N's disk is copied; it is restored from that copy
     clone N PLACE SECONDS    a copy of N runs for SECONDS: with its own address (0), with N's (1), or on another
                              network, where it reaches only the witness (2)
@@ -29,6 +30,7 @@ from totemd.sim.administrator.disasters import Disasters
 from totemd.sim.administrator.hosts import Hosts
 from totemd.sim.administrator.outsiders import NOTICE_S, Outsiders
 from totemd.sim.administrator.terminal import Command, Terminal
+from totemd.sim.history import LifeId
 from totemd.sim.host import Host
 from totemd.sim.incarnation import Incarnation
 from totemd.sim.schedules.schedule import Action, Schedule
@@ -65,6 +67,7 @@ class AdministeredWorld(World):
         self._outsiders = Outsiders(self)
         self._commands = Commands(self._terminal, self._site)
         self._disasters = Disasters(self._terminal, self._site, self._commands, self._outsiders)
+        self.new_disks: frozenset[LifeId] = frozenset()
         self._step()
 
     def _step(self) -> None:
@@ -75,7 +78,7 @@ class AdministeredWorld(World):
 
     def play(self, settle_s: float) -> None:
         super().play(settle_s)
-        self._site.omissions.apply()
+        self.new_disks = self._site.omissions.apply()
 
     def _finish_work(self, settle_s: float) -> float:
         """Let the commands finish with all hosts on, and let the former hosts boot once more."""

@@ -127,6 +127,8 @@ def ring_ids_grow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
     for nodeid, stories in chronicle.by_node.items():
         last: RingId | None = None
         for story in stories:
+            if story.life in limits.new_disks:
+                last = None
             stored = story.started.stored_ring_seq if story.started is not None else None
             if last is not None and stored is not None and stored < last.seq:
                 text = f"node {nodeid} restarted with the stored ring number {stored:x}, below its last ring {last}"

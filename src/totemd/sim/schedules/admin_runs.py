@@ -95,7 +95,7 @@ class AdminRun:
 
     def _recover(self, nodeid: NodeId) -> None:
         others = self._random.choice((0, 0, 1, 2))
-        self._add("recover", nodeid, others)
+        self._add("recover", nodeid, others, self._random.randint(0, 1))
         self._now += 15.0
         for lost in [each for each in self._nodes if each != nodeid][others:]:
             self._gone(lost, 0.0)

@@ -218,7 +218,7 @@ ADMIN_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "move": (True, 0),
     "votes": (True, 1),
     "override": (True, 2),
-    "recover": (True, 1),
+    "recover": (True, 2),
     "snapshot": (True, 0),
     "rollback": (True, 0),
     "clone": (True, 2),
