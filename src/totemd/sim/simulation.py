@@ -28,6 +28,8 @@ LOOK_S: Final = 0.05
 CLEAR_S: Final = 0.05
 """Seconds after the end of fault injection at which the simulator discards packets that are still delayed."""
 
+BEGIN_NS: Final = 1_800_000_000 * 10**9
+
 
 class Simulation(ABC):
     """The virtual clock, event queue and hosts of one simulation, and the events and violations recorded so far."""
@@ -45,6 +47,11 @@ class Simulation(ABC):
         """Whether all faults have ended."""
         self._events: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._event_count = 0
+
+    @property
+    def wall_ns(self) -> int:
+        """The time of day on all hosts. Recoveries number their versions by it."""
+        return BEGIN_NS + round(self.now * 1e9)
 
     def at(self, time: float, action: Callable[..., None], *arguments: Any) -> None:
         """Schedule `action` to run at `time`."""

@@ -444,7 +444,7 @@ class SimulatedStore:
             promised=self._disk.promised,
             emit=self._emit,
             randbytes=self._random.randbytes,
-            wall_ns=lambda: round(life.sim.now * 1e9),
+            wall_ns=lambda: life.sim.wall_ns,
             now=life.sim.now,
             committed_view=view,
         )
@@ -839,6 +839,11 @@ class SimulatedStore:
     def go_on(self) -> None:
         """Declare the absent replicas lost. Raise FileError if that would not help."""
         self.replica.go_on(self._sim.now)
+        self._set_timer()
+
+    def raise_tokens(self) -> None:
+        """Continue above all versions that lost replicas can have reached. Raise FileError if writes are blocked."""
+        self.replica.continue_above(0, 0, self._sim.now)
         self._set_timer()
 
     def change(self, change: Change, done: Callable[[int], None]) -> None:
