@@ -6,6 +6,7 @@ crash, the file being written may or may not survive, and queued writes are lost
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from hashlib import sha256
 from typing import Final
 
@@ -249,7 +250,10 @@ def taken_out(lives: Sequence[Daemon]) -> list[Daemon]:
     if not committed:
         return []
     latest = max(committed, key=lambda change: change.version)
-    return [life for life in lives if not lists_node(latest.text, life.nodeid)]
+    return [life for life in lives if not _is_listed(latest.text, life.nodeid)]
+
+
+_is_listed: Final = lru_cache(maxsize=256)(lists_node)
 
 
 def has_settled(life: Daemon, others: Sequence[Daemon]) -> bool:

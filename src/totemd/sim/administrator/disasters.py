@@ -3,12 +3,9 @@
 The administrator meets the conditions that docs/guarantees.md states for each.
 """
 
-from contextlib import suppress
 from math import inf
-from typing import Final
 
-from totemd.errors import ConfigError, ServiceError
-from totemd.files.core.errors import FileError
+from totemd.errors import ConfigError
 from totemd.ids import NodeId
 from totemd.managed.editing.provisional import ProvisionalAddress
 from totemd.managed.node_status import is_leaving, joining_votes
@@ -149,7 +146,7 @@ class Disasters:
         """Restore the snapshot and boot, as soon as the other nodes have all that the host loses."""
         hosts = self._hosts
         while nodeid in self._snapshots and not self._is_redundant(*self._snapshots[nodeid]):
-            yield
+            yield from self._terminal.wait(1.0)
         if nodeid in self._snapshots:
             hosts.power_off(nodeid)
             hosts.restore(*self._snapshots.pop(nodeid))

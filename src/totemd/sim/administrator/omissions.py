@@ -1,7 +1,22 @@
 """Takes out of a history what a disaster is allowed to undo, so that the checkers stay strict for everything else."""
 
 from totemd.ids import NodeId
-from totemd.sim.history import Accepted, Calm, LinksChanged, LinksStay, Stopping, Watched, ChangeAnswered, Configured, Delivered, Ended, History, LifeId, QuorumChanged, VersionInForce
+from totemd.sim.history import (
+    Accepted,
+    Calm,
+    ChangeAnswered,
+    Configured,
+    Delivered,
+    Ended,
+    History,
+    LifeId,
+    LinksChanged,
+    LinksStay,
+    QuorumChanged,
+    Stopping,
+    VersionInForce,
+    Watched,
+)
 
 
 class Omissions:
@@ -30,7 +45,10 @@ class Omissions:
         history, lives = self._history, set()
         for nodeid, begin in self._restarts:
             for position, event in enumerate(history[begin:], begin):
-                if isinstance(event, Ended | Calm | Stopping | Watched | LinksChanged | LinksStay) or event.node != nodeid:
+                if (
+                    isinstance(event, Ended | Calm | Stopping | Watched | LinksChanged | LinksStay)
+                    or event.node != nodeid
+                ):
                     continue
                 lives.add(event.life)
                 has_met_others = isinstance(event, Configured) and len(event.members) > 1
