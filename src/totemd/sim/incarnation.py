@@ -47,7 +47,7 @@ from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.last_will import NO_WILL
 from totemd.totem.membership.stored_number import stored_at_start
-from totemd.wire.witness import Request
+from totemd.wire.witness import Action, Request, Result
 
 BATCH_MAX: Final = 256
 DATA_BUFFER_BYTES: Final = 1024 * 1024
@@ -210,9 +210,15 @@ class Incarnation(Daemon):
     def awaits_quorum(self) -> bool:
         """Whether this simulated daemon still reports no quorum, although its ring's members have enough votes.
 
-        This is possible because some votes count only after a delay, for example when a member has just restarted.
+        This is possible because some votes count only after a delay, for example when a member has just restarted,
+        or the witness has yet to answer a claim.
         """
-        votequorum = self.node.votequorum
+        votequorum, witness = self.node.votequorum, self.node.witness
+        if witness is not None and not self.node.has_quorum and (request := witness.exchange.pending) is not None:
+            # A claim that was refused, or has failed, is repeated for ever.
+            is_hopeful = witness.exchange.result in (None, Result.OK, Result.CONFLICT) and not witness.exchange.error
+            if request.action is Action.CLAIM and is_hopeful:
+                return True
         if votequorum is None or votequorum.quorate or self.sim.schedule.quorum:
             return False
         info = votequorum.get_info()
