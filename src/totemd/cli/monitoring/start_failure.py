@@ -23,6 +23,8 @@ def cannot_start(arguments: Namespace) -> Explanation | None:
         disable_core_dumps()
         state_dir = state_dir_of(config, given.get("state_dir"))
         found = start_fault(HostFiles(config, state_dir, given.get("keyfile"), given.get("node")))
-    if found is None and (failed := read_start_error(Path(socket).parent)) is not None:
-        found = Explanation("file", failed[0], failed[1] or f"fix that error, then {START}")
+    failed = read_start_error(Path(socket).parent)
+    # If both name the same fault, the daemon's remedy is better: it knows the daemon's options.
+    if failed is not None and (found is None or (failed[1] and found.sentence in failed[0])):
+        found = Explanation(found.cause if found else "file", failed[0], failed[1] or f"fix that error, then {START}")
     return found and replace(found, sentence=f"the daemon is not running and cannot start: {found.sentence}")

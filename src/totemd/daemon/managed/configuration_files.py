@@ -320,7 +320,7 @@ class ConfigurationFiles:
         if key_ring is not None:
             self.keys.finish(key_ring)
         found = read_file(self.file, FILE_SIZE_MAX)
-        if not found or found == committed.text.encode() or sha256(found).digest() == self._written_digest:
+        if not found or sha256(found).digest() == self._written_digest or not _is_edited(found, committed.text):
             self.keys.follow(committed.text)
             try:
                 self._replace(committed.text.encode())
@@ -377,6 +377,18 @@ class ConfigurationFiles:
         except OSError:
             return 0o644, None
         return found.st_mode & 0o777, (found.st_uid, found.st_gid)
+
+
+def _is_edited(found: bytes, committed: str) -> bool:
+    """Return whether corosync.conf differs from the committed text by an edit, and not just by damage."""
+    if found == committed.encode():
+        return False
+    try:
+        Document(_text(found), "configuration")
+    except ConfigError:
+        # A syntax error may be a slip in an edit. A cut-off text or control characters are not.
+        return not committed.encode().startswith(found) and not re.search(rb"[\x00-\x08]", found)
+    return True
 
 
 def _is_safe_to_overwrite(place: Path, data: bytes) -> bool:
