@@ -113,9 +113,9 @@ class Outsiders:
         if world.now > clone.until or not self._is_in_contact(original, daemon.is_on_network):
             daemon.end(End.CRASH, "switched off")
         elif daemon.is_quorate:
-            world.violated("a clone is refused", "SEAL-19", f"a clone of node {daemon.nodeid} is quorate")
+            world.violated("a clone is refused", "IDENT-10", f"a clone of node {daemon.nodeid} is quorate")
         elif clone.circumstances == self._circumstances(original) and original.node.ring.ring != clone.ring:
-            world.violated("a clone is refused", "SEAL-19", f"a clone of node {daemon.nodeid} caused a new ring")
+            world.violated("a clone is refused", "IDENT-10", f"a clone of node {daemon.nodeid} caused a new ring")
 
     def _circumstances(self, original: Incarnation) -> object:
         """Return a value that changes with everything else that can cause a new ring."""
@@ -139,7 +139,7 @@ class Outsiders:
             returned.contact_since = world.now
         elif daemon.is_quorate and world.now > returned.contact_since + NOTICE_S + self._failure_s:
             text = f"node {daemon.nodeid} was removed, and is quorate with {daemon.node.context.members}"
-            world.violated("removal is final", "SEAL-16", text)
+            world.violated("removal is final", "IDENT-5", text)
 
     def _can_inform(self, member: Incarnation, daemon: Outsider) -> bool:
         """Return whether a member could tell the daemon of its removal: they know each other, and share a key."""

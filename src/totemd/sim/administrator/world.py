@@ -24,6 +24,7 @@ from collections.abc import Callable
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.managed.editing.nodelist import LEAVING, setting
 from totemd.services.changes.listed import lists_node
 from totemd.sim.administrator.commands import Commands
 from totemd.sim.administrator.disasters import Disasters
@@ -102,7 +103,7 @@ class AdministeredWorld(World):
     def _start_listed(self) -> None:
         text = self._site.newest().text
         for nodeid in self.hosts:
-            if lists_node(text, nodeid):
+            if lists_node(text, nodeid) and not setting(text, nodeid, LEAVING):
                 self._site.power_on(nodeid)
 
     def _perform(self, action: Action, life: Incarnation | None) -> None:
