@@ -78,9 +78,25 @@ def test_stopped_multicast_is_named_until_it_works_again():
     cluster.send(1)
     cluster.run(25.0)
     assert cluster.diagnosis()[0] == "multicast"
+    assert len(cluster.explained(1)) == 1
     cluster.drops = lambda **_: False
-    cluster.settle()
+    cluster.run(25.0)
     assert cluster.explained(1)[0].sentence.startswith("all is well")
+
+
+@pytest.mark.parametrize("way", ["3>2", "1>3"])
+def test_every_member_names_a_broken_unicast_path(way):
+    """[CUT-39]"""
+    cluster = Probing()
+    cluster.network.stop_unicast(way)
+    cluster.run(45.0)
+    for nodeid in cluster.hosts:
+        cause, nodes = cluster.diagnosis(nodeid)
+        assert (cause, set(nodes)) == ("unicast", {int(way[0]), int(way[2])})
+    assert f"from node {way[0]} to node {way[2]} is lost" in cluster.explained(int(way[0]))[0].sentence
+    cluster.network.restore_unicast()
+    cluster.run(25.0)
+    assert all(cluster.explained(nodeid)[0].sentence.startswith("all is well") for nodeid in cluster.hosts)
 
 
 def test_neither_half_of_a_partition_is_advised_to_force_quorum():
@@ -104,11 +120,12 @@ def test_forcing_quorum_is_advised_only_while_the_stopped_nodes_can_be_seen():
     assert "cluster expected" not in cluster.explained(1)[0].remedy
 
 
-def test_a_healthy_ring_sends_no_echoes_and_has_a_full_matrix():
+def test_a_healthy_ring_sends_few_echoes_and_has_a_full_matrix():
     cluster = Probing()
     cluster.echoes.clear()
     cluster.run(30.0)
-    assert not cluster.echoes
+    # Each node tests one path every 10 s.
+    assert len(cluster.echoes) <= 3 * 3 * 2
     assert not cluster.seen(1)[0].paths
     links = decode_link_matrix({"links": cluster.lives[1].node.link_matrix()})
     assert len({(each.sender, each.receiver) for each in links}) == 6

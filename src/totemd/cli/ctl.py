@@ -404,6 +404,7 @@ The value of "cause" is one of:
   mtu          large packets do not get through, or the path MTU has dropped
   firewall     a firewall blocks the ring's packets
   multicast    unicast works between two nodes, but multicast does not
+  unicast      multicast works between two members, but unicast does not
   nat          a node's packets do not come from its address in the nodelist
   delay        the network is too slow
   flapping     a link keeps failing and recovering

@@ -66,6 +66,8 @@ FAST_ROUND_TRIP_MS: Final = 100.0
 CRASH_LOOP_MIN: Final = 3
 """The number of recent crashes of one node that count as a crash loop."""
 
+_MULTICAST: Final = "multicast"
+_UNICAST: Final = "unicast"
 _LOSS: Final = "loss"
 """The value of the `kind` field in the daemon's status warnings about packet loss."""
 
@@ -151,13 +153,15 @@ def problems_by_area(
     # The beats' loss warning has figures, so it replaces the probes' finding. Other findings explain lost beats.
     suspects = [*_findings(status, [path for path in status.paths if path.absent_s is None], len(nodes))]
     suspects = [each for each in suspects if not any(_is_same(each, loss) for loss in losses)]
+    if any(warning.kind == _MULTICAST for warning in status.warnings):
+        suspects = [each for each in suspects if each.cause != _MULTICAST]
     absences = [*_refusals(status), *_forced_quorum(status, nodes), *_absences(status, nodes, events)]
     areas = {
         "members": absences,
         "state_disk": [*_disk_failures(events)],
         "configuration_file": [*_refused_files(events)],
         "links": [*suspects, *_links(status, nodes, events), *losses],
-        "daemon_warnings": [*_warnings(status, events)],
+        "daemon_warnings": [*_warnings(status, events), *_paths_of_others(status, events)],
         "ring_stability": [*_crash_loops(events, now), *(() if losses or suspects else _lost_tokens(events, now))],
     }
     if given_up := _given_up(status, events):
@@ -710,6 +714,21 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
             _warning_evidence(warning, events),
             "cut" if warning.kind == "link" else "",
         )
+
+
+def _paths_of_others(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
+    """Yield the broken unicast paths that the history shows between other members. Only their ends warn of them."""
+    broken: dict[frozenset[NodeId], HistoryEvent] = {}
+    for event in events:
+        if event.kind == "started":
+            broken = {ends: report for ends, report in broken.items() if report.node != event.node}
+        elif event.details.get("warning") == _UNICAST:
+            broken[frozenset(event.nodes)] = event
+    others = {member.nodeid for member in status.members} - {status.nodeid}
+    for ends, event in broken.items():
+        if event.kind == "warning" and ends <= others:
+            sentence, _, remedy = event.text.rpartition("; ")
+            yield Explanation(_UNICAST, sentence, remedy, "", tuple(sorted(ends)), (event,))
 
 
 def _last_change(events: Sequence[HistoryEvent], all_checked: bool) -> Explanation:

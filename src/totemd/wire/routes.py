@@ -1,4 +1,4 @@
-"""The marks that tell a unicast from a multicast, and the request for copies (protocol/, "Broken paths").
+"""The marks that tell a unicast from a multicast, and the request for copies (protocol/, "Partial connectivity").
 
 Both use the header's `target_nodeid`, which corosync and older versions ignore on udp.
 """

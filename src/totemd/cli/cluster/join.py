@@ -8,6 +8,7 @@ import os
 import socket
 import ssl
 import subprocess
+import sys
 import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
@@ -320,10 +321,10 @@ class _Attempt:
         except OperatorError as error:
             raise JoinFailed(str(error)) from None
         progress(self._arguments, "testing the network between this host and the members' ring addresses")
-        problems, proofs = cluster_probing.probe(order, address)
+        problems, proofs = cluster_probing.probe(order, address, _warn)
         for further, (number, own) in zip(order.further, links, strict=True):
             progress(self._arguments, f"testing link {number} between this host ({own}) and the members")
-            more, proven = cluster_probing.probe(further, own)
+            more, proven = cluster_probing.probe(further, own, _warn)
             problems, proofs = problems + more, proofs + proven
         return problems[:TEXTS_MAX], proofs, links
 
@@ -481,3 +482,7 @@ def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:
                 else ""
             )
     return "the configuration no longer lists this node"
+
+
+def _warn(text: str) -> None:
+    print(f"totemctl: warning: {text}", file=sys.stderr)

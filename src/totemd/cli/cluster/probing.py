@@ -2,6 +2,7 @@
 
 import select
 import time
+from collections.abc import Callable
 
 from totemd.config.model import TransportKind, TransportSettings
 from totemd.config.transport import BROADCAST_ADDRESS
@@ -17,11 +18,12 @@ BATCH_MAX = 1000
 """The maximum number of datagrams that the network test of `totemctl cluster join` reads from a socket in one go."""
 
 
-def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
+def probe(order: ProbeOrder, address: str, warn: Callable[[str], None] | None = None) -> tuple[tuple[str, ...], Proofs]:
     """Test the network between this host's `address` and the cluster that this host is about to join.
 
     `order` lists the nodes to test. Return (problems, proofs). A proof is a secret value from a node's reply. This host
-    later shows the proofs to the cluster, as evidence that the replies arrived.
+    later shows the proofs to the cluster, as evidence that the replies arrived. If `warn` is given and only
+    multicast fails, that is passed to `warn` and is no problem.
     """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,
@@ -40,6 +42,12 @@ def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
     try:
         prober = Prober(order, address)
         _run(prober, sockets, order)
+        if warn is not None and prober.has_unicast and not prober.complete:
+            warn(
+                f"{prober.problems()[0]}. Until then the ring uses unicast, which is slower. "
+                "A cluster with members that run an older totemd cannot do that, and refuses the join"
+            )
+            return (), prober.proofs()
         return tuple(problem[:TEXT_MAX] for problem in prober.problems()[:TEXTS_MAX]), prober.proofs()
     finally:
         sockets.close()

@@ -194,6 +194,9 @@ def check_network(
         yield ok("network", "this is the only node, so there are no connections to test")
         return
     in_ring = {member.nodeid for member in status.members} if status is not None else set()
+    warned: dict[str, set[int]] = {}
+    for warning in () if status is None else status.warnings:
+        warned.setdefault(warning.kind, set()).update(warning.nodes)
     exchange = Exchange(
         configuration.local.nodeid,
         {nodeid: node.address for nodeid, node in others.items()},
@@ -226,6 +229,9 @@ def check_network(
             yield _check_size(echoes[peer.address], names[peer.nodeid])
         if peer.here:
             yield from _check_peer(peer, names[peer.nodeid], multicast=multicast, port=where)
+        elif peer.nodeid in warned.get("unicast", ()):
+            # The daemon's warning has named the path.
+            continue
         elif peer.nodeid in in_ring:
             yield ok("network", f"{names[peer.nodeid]} is in the ring: packets pass in both directions")
         else:
@@ -248,7 +254,7 @@ def check_network(
     if multicast and not configuration.transport.broadcast and not is_loopback(configuration.local.address):
         peers = [peer for peer in exchange.peers.values() if peer.here]
         # A peer whose multicast stopped has been reported above, and a stable ring must not contradict that.
-        if all(_multicast_stopped_at(peer) is None for peer in peers):
+        if "multicast" not in warned and all(_multicast_stopped_at(peer) is None for peer in peers):
             yield _check_snooping(status, in_ring & others.keys(), peers, lasted_s, ipv6=configuration.transport.ipv6)
 
 

@@ -36,6 +36,7 @@ from totemd.managed.editing.witness import drop_witness
 from totemd.managed.join.issued_tickets import IssuedTicket, Tickets
 from totemd.managed.join.joiner import SponsorAction
 from totemd.managed.join.probe import (
+    ASK_UNICAST,
     MAGIC,
     PROBE_ID_SIZE,
     ProbeOrder,
@@ -415,7 +416,8 @@ class ClusterFront:
         )
         secret = next(of_order, b"")
         proving = [target.nodeid for target in order.members if self._sends_probe_proof(target.nodeid)]
-        ways = [(nodeid, asked) for nodeid in proving for asked in order.kinds]
+        needs_multicast = not self._node.paths.fallback.is_supported_by([target.nodeid for target in order.members])
+        ways = [(nodeid, asked) for nodeid in proving for asked in (order.kinds if needs_multicast else (ASK_UNICAST,))]
         wanted = (answer_proof(secret, self._cluster_id, order.probe_id, way, address) for way in ways)
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 

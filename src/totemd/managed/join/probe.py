@@ -227,6 +227,11 @@ class Prober:
         """Whether every member has answered all of the joining node's test datagrams."""
         return not self._missing
 
+    @property
+    def has_unicast(self) -> bool:
+        """Whether every member has answered by unicast, which is all that the ring needs."""
+        return all(kind != ASK_UNICAST for _, kind in self._missing)
+
     def due(self) -> list[tuple[str | None, bytes]]:
         """Return the connectivity probes that are still unanswered, as (address, datagram) pairs to send.
 

@@ -1,4 +1,4 @@
-"""Keeps a udp ring running by unicast where multicast fails (protocol/, chapter "Broken paths").
+"""Keeps a udp ring running by unicast where multicast fails (protocol/, chapter "Partial connectivity").
 
 A node that misses another's multicasts asks it for unicast copies, and repeats the request for as long as it needs
 them. Broadcasts are still multicast too, so the receiver sees when it can stop asking.
@@ -147,7 +147,7 @@ class UnicastFallback:
         reception = peer.reception
         before = reception.wanted
         if mark == COPY:
-            reception.copy_arrived(now)
+            reception.copy_arrived(now, self._step_s / 4)
         else:
             reception.multicast_arrived(now)
         if reception.wanted is not before:

@@ -8,6 +8,8 @@ from totemd.wire.routes import Wanted
 # One copy proves nothing, because it may have overtaken its multicast.
 LOST_COPIES: Final = 2
 """After this many copies in a row without a multicast, this node needs copies of everything."""
+FAILING_COPIES: Final = 3
+"""This many restart the probation, which a single lost multicast must not do."""
 
 # Random loss does not hit that many multicasts in a row and spare their copies.
 BROKEN_COPIES: Final = 6
@@ -30,6 +32,7 @@ class Reception:
         """When the last multicast or copy arrived."""
         self._lone_copies = 0
         self._lone_since = inf
+        self._counted_at = -inf
         self._works_since = inf
         self._probation_s = PROBATION_S
         self._returned_at = -inf
@@ -49,14 +52,17 @@ class Reception:
             self._returned_at = now
         self.wanted = Wanted.CONTROL
 
-    def copy_arrived(self, now: float) -> None:
+    def copy_arrived(self, now: float, apart_s: float) -> None:
+        """Note a copy. One that follows a multicast or a counted copy within `apart_s` is no evidence of loss."""
         self.heard_at = now
+        if now - max(self.multicast_at, self._counted_at) < apart_s:
+            return
+        self._counted_at = now
         self._lone_copies += 1
         self._lone_since = min(self._lone_since, now)
-        if self._lone_copies < LOST_COPIES:
-            return
-        self._works_since = inf
-        if self.wanted is Wanted.BROKEN:
+        if self._lone_copies >= FAILING_COPIES:
+            self._works_since = inf
+        if self._lone_copies < LOST_COPIES or self.wanted is Wanted.BROKEN:
             return
         self.wanted = Wanted.EVERYTHING
         if self._lone_copies >= BROKEN_COPIES and now - self._lone_since >= BROKEN_S:

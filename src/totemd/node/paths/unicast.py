@@ -1,4 +1,4 @@
-"""Finds the members that this node cannot reach by unicast (protocol/, chapter "Broken paths").
+"""Finds the members that this node cannot reach by unicast (protocol/, chapter "Partial connectivity").
 
 The token tests only the path to the successor, and heartbeats are multicast. Loans of the token and whispers take any
 path, so the paths in use get an echo now and then, and are avoided while it goes unanswered.

@@ -150,9 +150,12 @@ def _evidence_text(nodeid: NodeId, case: Case) -> str:
     if case.reason is Reason.DELAY:
         round_trip_s = max((path.round_trip_s for path in paths), default=0.0)
         return f"a round trip{between} takes {round_trip_s:.1f} s"
+    lost = sorted(cut for cut, path in case.evidence.items() if path.condition is Condition.NO_UNICAST)
+    way = f" (from node {lost[0][0]} to node {lost[0][1]})" if len(lost) == 1 else ""
+    causes = "check for a wrong route, a duplicate address or a firewall"
     return {
         Reason.MTU: f"small packets{between} arrive and full-size ones do not: check the MTU on the path",
-        Reason.UNICAST: f"multicast{between} works and unicast does not: check for a duplicate address or a firewall",
+        Reason.UNICAST: f"multicast{between} works and unicast does not{way}: {causes}",
         Reason.CUT: f"no packets get through{between}, in at least one direction",
         Reason.FLAPPING: "the node repeatedly became unreachable and came back",
         Reason.SILENT: "the node was unreachable for longer than the failure timeout",

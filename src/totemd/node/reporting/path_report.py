@@ -41,6 +41,6 @@ def unicast_warning(configuration: Configuration, other: NodeId, *, inbound_work
         look = f"{look}, and `ip route get {local.address}` on node {other}"
     text = (
         f"unicast {way}. The ring avoids this path, but may exclude one of the two nodes at a membership change; "
-        f"check the route ({look}), and the firewalls of both nodes"
+        f"check the route with {look}, and the firewalls of both nodes"
     )
     return RingWarning(UNICAST, (me, other), text)
