@@ -304,6 +304,7 @@ def _add_leave(commands: Commands) -> None:
         "ticket.",
         f"""\
 This node's highly available services are moved to other nodes first. If a service cannot move, the node is not removed.
+The command is refused if the shared files would become read-only. If it is interrupted, run it again.
 To leave temporarily, just stop the daemon. If the other nodes are unreachable, use totemctl cluster separate.
 {CHANGE_EXIT_HELP}""",
     )
