@@ -155,7 +155,8 @@ RULES: Final = (
         "multicast",
         lambda path: path.unicast and path.multicast is False,
         "multicast does not work between this node and {who}, although unicast does",
-        "enable an IGMP querier or turn off IGMP snooping on the switch, allow multicast, or use transport udpu",
+        "enable the switch's IGMP querier (for a Linux bridge, `ip link set BRIDGE type bridge mcast_querier 1` on its "
+        "host), or allow multicast in the firewalls",
         members=True,
     ),
     Rule(
