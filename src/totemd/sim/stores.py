@@ -36,7 +36,7 @@ from totemd.files.core.reads.committed import CommittedView, Overlay, Scope
 from totemd.files.core.reads.waiting import PLAIN_WAIT_S
 from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.rights import targets_of
-from totemd.files.core.state import EPOCH_BITS, State, Stored
+from totemd.files.core.state import State, Stored
 from totemd.files.core.steps import CheckLock, MakeDirectory, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import bucket_of
 from totemd.files.core.witness import PEER_STUCK_S, WITNESS_KEYS, WitnessVote
@@ -52,6 +52,7 @@ from totemd.sim.simulation import Daemon, Simulation
 from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
+from totemd.wire.epochs import epoch_of
 from totemd.wire.witness import Action, StoreReport, StoreView, WitnessRecord
 
 PID: Final = 2_000_000
@@ -669,7 +670,7 @@ class SimulatedStore:
             if not self._writing:
                 self._write()
         elif isinstance(effect, Committed):
-            if effect.changes.version >> EPOCH_BITS <= self._disk.version >> EPOCH_BITS:
+            if epoch_of(effect.changes.version) <= self._disk.version:
                 self._disk.committed = effect.changes.version
             self.readers.published(effect.changes)
         elif isinstance(effect, ReadReady):

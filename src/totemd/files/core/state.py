@@ -552,12 +552,3 @@ def _limits_from(data: bytes) -> Limits:
                 "files item",
                 text="the stored limits on file size, total size and number of entries are not all positive integers",
             )
-
-
-EPOCH_BITS: Final = 20
-"""The size of a narrow epoch, for the simulator."""
-
-
-def first_version(epoch: int) -> int:
-    """Return the first version of the narrow epoch with this number, for the simulator."""
-    return epoch << EPOCH_BITS

@@ -6,8 +6,9 @@ from typing import Final, TypeAlias
 from totemd.files.core.entry import ROOT
 from totemd.files.core.locks import Lock
 from totemd.files.core.reads.committed import CommittedView
-from totemd.files.core.state import EPOCH_BITS, State, Stored, first_version
+from totemd.files.core.state import State, Stored
 from totemd.files.core.tree import TreeQueries
+from totemd.wire.epochs import epoch_of
 
 LEASED_PREFIX: Final = b"lease "
 """Simulated clients write this and the token into a leased file."""
@@ -75,7 +76,7 @@ class ReadChecker:
         for version, nodeid in self._shown.items():
             # The replicas do not remember an epoch without operations.
             last = version
-            while last and last == first_version(last >> EPOCH_BITS):
+            while last and last == epoch_of(last):
                 last = self._predecessors[last]
             if not has_survived(last):
                 self.not_committed(f"node {nodeid} showed version {version}, which was undone")

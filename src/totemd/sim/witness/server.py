@@ -95,7 +95,7 @@ class SimulatedWitness:
         if not self._lasts(self._down_until):
             before = self.records.get(request.witness)
             active = before is not None and sim.now - self._heard_at.get(before.holder, -inf) < HOLDER_ACTIVE_S
-            decide_on = partial(decide, sender=sender, request=request, holder_is_active=active)
+            decide_on = partial(decide, sender=sender, request=request, holder_is_active=active, time_ns=sim.wall_ns)
             daemons = self._daemons.setdefault(request.witness, Daemons(before, min(self._down_until, sim.now)))
             reply = daemons.answer(before, sender, request, life, sim.now, decide_on)
             if reply.record is not None and not reply.result.refuses_sender:
