@@ -1263,6 +1263,17 @@ MUTATIONS = (
         nodes=(3, 3),
     ),
     Mutation(
+        "a recovery skips no versions",
+        totemd.files.core.replica.Replica,
+        "_skip_lost_versions",
+        "beyond_lost(known, wall_ns, last_write_ns)",
+        "known",
+        TWO_HOLDERS,
+        faults=PRESETS["admin"],
+        schedule="planted/recovery-from-an-older-state.txt",
+        seeds=5,
+    ),
+    Mutation(
         "a lock is extended after its node was cut off",
         totemd.files.core.extensions.Extensions,
         "may_extend",
