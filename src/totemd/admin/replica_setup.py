@@ -33,6 +33,9 @@ REPLY_TIMEOUT_S: Final = 2.0
 
 NAMED_MAX: Final = 20
 
+COUNTED_TIMEOUT_S: Final = 30.0
+POLL_S: Final = 0.1
+
 
 def start_hint(config: str | Path) -> str:
     """Return the shell command for starting totemd-files by hand, or "" if systemd starts it."""
@@ -94,6 +97,26 @@ def put_aside(state: Path) -> None:
 def connect_store() -> Files:
     """Connect to this node's totemd-files process with a short timeout. Raise TotemdClientError on failure."""
     return open_files(name="totemctl", timeout_s=REPLY_TIMEOUT_S)
+
+
+def wait_until_counted(config: str | Path, timeout_s: float = COUNTED_TIMEOUT_S) -> bool:
+    """Wait until the replica of a node that has just got its vote counts. Return False if it is still catching up.
+
+    Until then, the files cannot do without another node as quorum can. Without a store there is nothing to wait for.
+    """
+    if start_hint(config) or not is_enabled(FILES_UNIT):
+        return True
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline:
+        with suppress(TotemdClientError), connect_store() as store:
+            status = store.status()
+            if status["reason"] not in ("", "apart", "comparing", "no_quorum"):
+                return True
+            counts = any(copy["nodeid"] == status["nodeid"] and copy["here"] for copy in status["copies"])
+            if counts and status["writable"]:
+                return True
+        time.sleep(POLL_S)
+    return False
 
 
 def secrets() -> list[str]:

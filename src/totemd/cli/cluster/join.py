@@ -134,8 +134,19 @@ def _finish(
     files.end_joining()
     facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": cluster, "put_aside": aside}
     text = f"This host is node {finish.nodeid} ({name}) of {cluster}.{_replica_hint(files)}"
+    if _has_votes(arguments) and not replica_setup.wait_until_counted(files.config):
+        text += "\nIts replica of the shared files is still catching up. Before you stop another node, check: "
+        text += "totemctl files status"
     print_result(arguments, text, **facts, counted=True, changed=True)
     return 0
+
+
+def _has_votes(arguments: Namespace) -> bool:
+    try:
+        with blocking.connect(arguments.socket, name="totemctl") as client:
+            return any(node.local and node.votes for node in client.nodes())
+    except TotemdClientError:
+        return False
 
 
 def _replica_hint(files: NodeFiles) -> str:

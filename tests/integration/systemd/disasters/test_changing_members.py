@@ -27,6 +27,20 @@ def test_two_of_four_nodes_leave_in_quick_succession(make_site):
     site.assert_healthy(["n2", "n3"])
 
 
+def test_two_of_three_nodes_are_replaced_in_quick_succession(make_site):
+    site = make_site(3)
+    for old in "n3", "n2":
+        site.power_off(old)
+        site.members.remove(old)
+        site.wait(
+            "the node is missed", lambda: "2 of 3 votes" in site.shell("n1", "totemctl cluster status", check=False)
+        )
+        new = site.spare()
+        site.join(new, via="n1", invite_options=f"--replace {old}")
+        assert '"writable": true' in site.shell(new, "totemctl files status --json")
+    site.assert_healthy()
+
+
 @pytest.mark.parametrize("count", [2, 3, 5])
 def test_two_nodes_get_each_others_address(make_site, count):
     """Only the five nodes keep quorum."""
