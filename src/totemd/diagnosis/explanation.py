@@ -31,7 +31,7 @@ from totemd.diagnosis.detector_messages import (
     quorum_blocker,
 )
 from totemd.diagnosis.event_order import in_ring_order, ring_seq_of
-from totemd.diagnosis.remedies import IF_LOST, is_managed
+from totemd.diagnosis.remedies import IF_LOST, failed_write_repair, is_managed
 from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
@@ -511,7 +511,7 @@ def _unexplained(symptom: Explanation, status: Status) -> Explanation:
 
 def _disk_failures(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
     for event in _latest_of_each(events, ("disk_failed", "disk_works"), ("disk_failed",)):
-        remedy = f"free up disk space on node {event.node}; to see which disk is full: df -h; df -i"
+        remedy = failed_write_repair(event.text, f"node {event.node}")
         yield Explanation("disk", event.text, remedy, "", (event.node,), (event,))
 
 

@@ -97,7 +97,7 @@ def _find_configuration(host: HostFiles) -> None:
 
 def _load_identity(host: HostFiles) -> None:
     if host.configuration is not None and host.configuration.local.uuid and load_identity(host.state_dir) is None:
-        raise OperatorError(f"this host has no identity (node uuid and key pair): {host.state_dir / IDENTITY_FILE}")
+        raise OperatorError(f"{host.state_dir / IDENTITY_FILE} is missing")
 
 
 def _load_key(host: HostFiles) -> None:

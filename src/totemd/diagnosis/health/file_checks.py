@@ -76,6 +76,8 @@ def accepts_writes(store: StoreStatus, state: Measured | None = None) -> Observa
         if store.reason in _LACKS_DATA:
             absent, advice = store.offline, _absent_replicas_advice(store, store.offline, state)
         reason = store.text or store.reason or "this node's replica is catching up"
+        # The store's own advice follows its first sentence. It knows less than this check.
+        reason = reason.partition(". ")[0] if store.reason in _LACKS_DATA else reason
         reason += f" (offline: {listed(absent)})" if absent else ""
         return Observation(Outcome.FAILED, f"the shared files are read-only: {reason}", advice, absent)
     stuck = _ids(each for each in store.reports if each.is_unresponsive or each.disk_error)
