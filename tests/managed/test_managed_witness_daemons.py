@@ -8,11 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.managed.witness import decide
-from totemd.managed.witness_daemons import IN_CONTACT_S, Daemons
+from totemd.managed.witness_daemons import IN_CONTACT_S, MOVED_S, Daemons
 from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 
 A, B, C = (bytes([n]) * 32 for n in (1, 2, 3))
-FIRST, SECOND, THIRD, PEER = (bytes([n]) * 8 for n in (1, 2, 3, 4))
+FIRST, SECOND, THIRD, PEER = (b"hostrun" + bytes([n]) for n in (1, 2, 3, 4))
+OTHER_HOST = b"copyrun1"
 ID = bytes(16)
 
 
@@ -61,6 +62,19 @@ def test_a_restarted_holder_regains_the_vote(closes):
         witness.now += IN_CONTACT_S
     assert (witness.ask(A, SECOND, Action.CLAIM), witness.record.daemon) == (Result.OK, SECOND)
     assert witness.ask(A, FIRST) is Result.DUPLICATE
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_another_host_waits_for_a_holder_that_it_may_have_cut_off(returns):
+    witness = Witness()
+    witness.ask(A, FIRST, Action.CLAIM)
+    witness.daemons.disconnected(FIRST)
+    witness.now += MOVED_S - 1
+    assert witness.ask(A, OTHER_HOST, Action.CLAIM) is Result.MOVED
+    if returns:
+        witness.ask(A, FIRST)
+    witness.now += 2 * IN_CONTACT_S
+    assert witness.ask(A, OTHER_HOST, Action.CLAIM) is (Result.DUPLICATE if returns else Result.OK)
 
 
 def test_a_restarted_witness_waits_for_the_holder():

@@ -26,7 +26,7 @@ from totemd.daemon.net.host_prober import HostProber, endpoints_of
 from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
 from totemd.errors import MachineError, TotemdError
-from totemd.host.addresses import AddressMonitor, address_is_up, hardware_addresses, interface_of
+from totemd.host.addresses import AddressMonitor, address_is_up, hardware_addresses, interface_of, own_hardware_address
 from totemd.host.allocator import keep_memory
 from totemd.host.listener import Listener
 from totemd.host.logs import Logger
@@ -302,6 +302,7 @@ class Daemon:
             stored_changes=self._stored_changes,
             open_box=None if self._managed is None else self._managed.open_box,
             boot=read_boot_id(),
+            machine=own_hardware_address(self._configuration.local.address),
         )
         self._emitter.node = self._node
         clock = trio.lowlevel.current_clock().current_time

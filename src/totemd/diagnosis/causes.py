@@ -68,7 +68,7 @@ def _is_slow(path: PathEvidence) -> bool:
 _SAME_ENCRYPTION: Final = "set the same secauth, crypto_cipher and crypto_hash on all nodes; restart those you change"
 _OPEN_PORT: Final = "allow the ring's UDP port in both directions (nft list ruleset; firewall-cmd --list-all)"
 _STOP_CLONE: Final = (
-    "on the copy, or on the old host after a replacement, run `systemctl stop totemd` and "
+    "on the copy (the host that should not have this node id), run `systemctl stop totemd` and "
     "`totemctl cluster separate --yes`; that host can then join as a new node"
 )
 

@@ -52,9 +52,11 @@ NOTICES_MAX: Final = 1000
 
 SIOCGIFFLAGS: Final = 0x8913
 SIOCGIFMTU: Final = 0x8921
+SIOCGIFHWADDR: Final = 0x8927
 IFF_UP: Final = 1
 _IFREQ_FLAGS: Final = struct.Struct("16sH22x")
 """The layout of struct ifreq for reading an interface's flags (netdevice(7))."""
+_IFREQ_HARDWARE: Final = struct.Struct("16s2x6s16x")
 _IFREQ_MTU: Final = struct.Struct("16si20x")
 """The layout of struct ifreq for reading an interface's MTU (netdevice(7))."""
 
@@ -196,6 +198,17 @@ def interface_of(address: str) -> Interface | None:
         _, flags = _IFREQ_FLAGS.unpack(fcntl.ioctl(probe, SIOCGIFFLAGS, _IFREQ_FLAGS.pack(name.encode(), 0)))
         _, mtu = _IFREQ_MTU.unpack(fcntl.ioctl(probe, SIOCGIFMTU, _IFREQ_MTU.pack(name.encode(), 0)))
     return Interface(name, flags, mtu)
+
+
+def own_hardware_address(address: str) -> str:
+    """Return the MAC address of the interface that has the numeric `address`; empty if it is unknown or has none."""
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+            request = _IFREQ_HARDWARE.pack(socket.if_indextoname(interface_index(address)).encode(), b"")
+            found: bytes = _IFREQ_HARDWARE.unpack(fcntl.ioctl(probe, SIOCGIFHWADDR, request))[1]
+    except OSError:
+        return ""
+    return found.hex(":") if any(found) else ""
 
 
 def address_is_up(settings: TransportSettings) -> bool:

@@ -7,10 +7,17 @@ from collections.abc import Callable
 from typing import Final
 
 from totemd.record import record, replace
-from totemd.wire.witness import REMOVED_KEYS_MAX, Action, Reply, Request, Result, WitnessRecord
+from totemd.wire.witness import HOST_SIZE, REMOVED_KEYS_MAX, Action, Reply, Request, Result, WitnessRecord
 
 IN_CONTACT_S: Final = 3.0
 """A daemon is in contact for this long after its latest request, unless its connection closes."""
+MOVED_S: Final = 120.0
+"""For this long after the holder's latest request, no other host can act for the holder.
+
+A copy with the same IP address cuts the holder off until the neighbours have renewed their ARP entries, which Linux
+does within a minute.
+"""
+COPIES_MAX: Final = 16
 
 
 @record
@@ -27,6 +34,9 @@ class Daemons:
 
     def __init__(self, stored: WitnessRecord | None, now: float) -> None:
         self._contacts: dict[bytes, _Contact] = {}
+        self._holder_heard_at = now
+        self._waiting: dict[bytes, bool] = {}
+        """The daemons on other hosts that want to act for the holder, and whether the holder has been heard since."""
         if stored is not None and stored.daemon:
             # The holder needs time to notice that the witness has restarted.
             self._contacts[stored.holder] = _Contact(stored.daemon, b"", now + IN_CONTACT_S, None)
@@ -48,7 +58,7 @@ class Daemons:
         self._contacts = {key: each for key, each in self._contacts.items() if now < each.until}
         if before is None or sender not in (*before.nodes, *before.removed):
             return decide(before)
-        refusal = self._refusal(before, sender, request)
+        refusal = self._refusal(before, sender, request, now)
         if refusal is not None:
             # Earlier releases do not know these results.
             known = bool(request.daemon)
@@ -58,10 +68,20 @@ class Daemons:
         reply = decide(_with_removal(before, sender, request))
         assert reply.record is not None
         after = _with_origins(before, reply.record, request, reply.result)
+        if after.daemon and after.daemon == request.daemon:
+            self._holder_heard_at, self._waiting = now, dict.fromkeys(self._waiting, True)
+        if after.daemon != before.daemon:
+            self._waiting = {}
         holder = self._contacts.get(after.holder)
-        return Reply(reply.serial, reply.result, after, holder is not None and holder.daemon == after.daemon)
+        is_in_contact = holder is not None and holder.daemon == after.daemon
+        return Reply(reply.serial, reply.result, after, after.daemon if is_in_contact else self._host(after, now))
 
-    def _refusal(self, stored: WitnessRecord, sender: bytes, request: Request) -> Result | None:
+    def _host(self, stored: WitnessRecord, now: float) -> bytes:
+        """Return the host to which the holder is bound; empty if there is none."""
+        host = stored.daemon[:HOST_SIZE]
+        return host if any(host) and now < self._holder_heard_at + MOVED_S else b""
+
+    def _refusal(self, stored: WitnessRecord, sender: bytes, request: Request, now: float) -> Result | None:
         # If two nodes have removed each other, the holder wins.
         if sender in stored.removed and not (sender == stored.holder and _removes(stored, sender, request)):
             return Result.REMOVED
@@ -71,6 +91,10 @@ class Daemons:
         holding = stored.daemon if sender == stored.holder else b""
         if holding and request.daemon == holding:
             return None
+        if holding and (host := self._host(stored, now)) and not request.daemon.startswith(host):
+            if len(self._waiting) < COPIES_MAX:
+                self._waiting.setdefault(request.daemon, False)
+            return Result.DUPLICATE if self._waiting.get(request.daemon) else Result.MOVED
         others = (each.peer_daemon for key, each in self._contacts.items() if key != sender and key in stored.nodes)
         member, known = next(others, b""), self._contacts.get(sender)
         is_member = bool(member) and member == request.daemon

@@ -145,6 +145,7 @@ class Node:
         ring_seq_margin: int = RING_SEQ_MARGIN,
         boot: str | None = None,
         tracked_expected_votes: int | None = None,
+        machine: str = "",
     ) -> None:
         """Create a node.
 
@@ -163,6 +164,7 @@ class Node:
         - `open_box` decrypts the cluster keys that arrive with a change to corosync.conf.
         - `boot` identifies the current boot of the host. Without it, the node keeps no history of cluster events.
         - `tracked_expected_votes`, if given, overrides the vote count that expected_votes_tracking saved on disk.
+        - `machine` identifies the host across boots, but differs on a clone of its disk. Empty means unknown.
         """
         context = NodeContext(configuration, emit, now)
         self.context = context
@@ -197,7 +199,7 @@ class Node:
         self.standing: Standing | None = None
         """Decides whether this daemon may act for its node. None unless totemd replicates corosync.conf."""
         if managed:
-            self._make_managed_services(stored_changes, open_box)
+            self._make_managed_services(stored_changes, open_box, machine)
         for make in FURTHER_SERVICES:
             self._registry.add(make(self.service_host(make.name.upper())))
         self._make_internal_services()
@@ -301,7 +303,9 @@ class Node:
         )
         self.ring.use_voting(self.voting)
 
-    def _make_managed_services(self, stored_changes: Mapping[str, bytes], open_box: "OpenBox | None") -> None:
+    def _make_managed_services(
+        self, stored_changes: Mapping[str, bytes], open_box: "OpenBox | None", machine: str
+    ) -> None:
         # Imported lazily, because only managed clusters need them.
         from totemd.node.replication import Replication
         from totemd.node.standing import standing
@@ -309,7 +313,7 @@ class Node:
         from totemd.services import link_trials
 
         self.standing = standing.Standing(
-            self.context, self.files, self.ring, self.gate, self.sealing, self.voting, self.incarnation
+            self.context, self.files, self.ring, self.gate, self.sealing, self.voting, self.incarnation, machine
         )
         self.changes = Replication(
             self.context,
@@ -958,7 +962,7 @@ class Node:
             self.beats.ring_formed(change)
             self.membership_at = self.context.now
             if self.standing is not None:
-                self.standing.review()
+                self.standing.ring_formed()
         self.paths.membership_changed(change)
         if self.reporter is not None:
             self.reporter.membership_changed(change)

@@ -88,6 +88,7 @@ class Handshake:
         self.peers = Peers()
         self.on_refused: Callable[[NodeId, Verdict], None] = _ignore_refusal
         self.on_judged: Callable[[NodeId, Credentials, Verdict], None] = _ignore_judgement
+        self.may_enter: Callable[[Credentials], bool] = _always
         self._environment = environment
         self._session = session
         self._cluster_id = cluster_id
@@ -288,6 +289,9 @@ class Handshake:
 
     def _accept(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
         assert peer.full is None
+        if not self.may_enter(session.credentials):
+            # The daemon's next packet starts another handshake.
+            return
         peer.full = peer.talking = session
         peer.dealings[False].limited = None
         peer.dealings[False].refused = b""
@@ -444,6 +448,10 @@ def _with_configuration(credentials: Credentials, other: Credentials) -> Credent
         credentials.cluster_id, credentials.uuid, credentials.nodeid, credentials.name,
         other.config_version, other.config_digest, credentials.features, credentials.run,
     )  # fmt: skip
+
+
+def _always(credentials: Credentials) -> bool:
+    return True
 
 
 def _ignore_refusal(nodeid: NodeId, verdict: Verdict) -> None:

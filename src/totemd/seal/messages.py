@@ -24,7 +24,7 @@ It is small enough for any network's MTU.
 """
 
 _CREDENTIALS: Final = Struct("<16s16sIQ16sIB")
-_RUN: Final = Struct("<B8sQQ")
+_RUN: Final = Struct("<B8sQQQ")
 _EXTENDED: Final = 1
 """The first byte of the fields that earlier releases ignore, at the end of credentials and of a ruling."""
 _RULING: Final = Struct("<16s16sBH")
@@ -47,6 +47,8 @@ class Run:
     daemon: bytes
     uptime_ms: int
     quorate_ms: int
+    stored_ring_seq: int = 0
+    """The ring number that the daemon found on its disk. All its rings have higher numbers."""
 
 
 @record
@@ -125,7 +127,7 @@ def encode_credentials(credentials: Credentials) -> bytes:
             credentials.config_digest, credentials.features, len(name),
         )
         + name
-        + (b"" if run is None else _RUN.pack(_EXTENDED, run.daemon, run.uptime_ms, run.quorate_ms))
+        + (b"" if run is None else _RUN.pack(_EXTENDED, run.daemon, run.uptime_ms, run.quorate_ms, run.stored_ring_seq))
     )  # fmt: skip
 
 

@@ -245,7 +245,7 @@ class Seal:
         )
         self.counters["own node id"] += 1
         for reply in self.twins.hear(decode_message(plain) if header.kind.is_control else None, now):
-            self.send_message(self._nodeid, reply, key.ident)
+            self.send_message(None if self.twins.share_address() else self._nodeid, reply, key.ident)
 
     def _opener(self, header: Header, key: Key, session: Session | None) -> Aead:
         to_one = header.kind.to_one
@@ -391,6 +391,10 @@ class Seal:
     @on_judged.setter
     def on_judged(self, call: Callable[[NodeId, Credentials, Verdict], None]) -> None:
         self._handshake.on_judged = call
+
+    def delay_admission(self, may_enter: Callable[[Credentials], bool]) -> None:
+        """Admit an acceptable daemon only once `may_enter` agrees. By then its node has no other session."""
+        self._handshake.may_enter = may_enter
 
     def sending_key(self) -> bytes:
         """Return the id of the cluster key with which this node currently encrypts Totem packets."""

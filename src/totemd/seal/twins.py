@@ -20,6 +20,8 @@ class Twins:
     def __init__(self, credentials: Callable[[], Credentials], random_bytes: Callable[[int], bytes]) -> None:
         self.on_proven: Callable[[Credentials], None] | None = None
         """Called with the credentials of a twin that has answered. If this is None, twins are ignored."""
+        self.share_address: Callable[[], bool] = bool
+        """Returns whether the datagram being read has this host's own address, so replies must be broadcast."""
         self.heard = 0
         """The number of authentic datagrams with this node's id and another session. They may be replays."""
         self._credentials = credentials

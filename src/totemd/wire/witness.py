@@ -17,6 +17,8 @@ MESSAGE_BYTES_MAX: Final = 1024
 IDENT_SIZE: Final = 16
 KEY_SIZE: Final = 32
 DAEMON_SIZE: Final = 8
+HOST_SIZE: Final = 4
+"""The first bytes of a daemon id stand for its host, and are zero if that is unknown. The others are random."""
 NUMBER_MAX: Final = 2**63 - 1
 REMOVED_KEYS_MAX: Final = 8
 """The number of removed nodes that a record remembers. Earlier ones are unknown to the witness."""
@@ -69,6 +71,9 @@ class Result(IntEnum):
     """Another daemon with the sender's key is in contact with the witness."""
     ELSEWHERE = 8
     """The other node shares a ring with another daemon that has the sender's key."""
+
+    MOVED = 9
+    """The sender's node got the vote on another host, whose daemon may still be running."""
 
     @property
     def refuses_sender(self) -> bool:
@@ -194,21 +199,21 @@ class Reply:
     serial: int
     result: Result
     record: WitnessRecord | None
-    holder_runs: bool = False
-    """Whether the daemon that has got the vote is in contact with the witness."""
+    reserved: bytes = b""
+    """The bytes with which the id of a daemon must begin if it is to act for the holder."""
 
     def encode(self) -> bytes:
         """Serialize the reply."""
         inner = b"" if self.record is None else self.record.encode()
-        return _pack(self.serial, self.result, inner, *_added(self.holder_runs))
+        return _pack(self.serial, self.result, inner, *_added(self.reserved))
 
     @staticmethod
     def decode(data: bytes) -> "Reply":
         """Parse a reply. Raise BadPacket if `data` is invalid."""
         fields = _Fields(data, "reply")
         serial, result, inner = fields.number(), fields.code(Result), fields.blob()
-        holder_runs = fields.enter_added() and fields.flag()
-        return Reply(serial, result, None if result is Result.UNKNOWN else WitnessRecord.decode(inner), holder_runs)
+        reserved = fields.blob(0, HOST_SIZE, DAEMON_SIZE) if fields.enter_added() else b""
+        return Reply(serial, result, None if result is Result.UNKNOWN else WitnessRecord.decode(inner), reserved)
 
 
 @record

@@ -5,6 +5,7 @@ available and the real host is not modified. systemd gets only the units it need
 interpreter and packages are under /lab, where an unprivileged user can read them.
 """
 
+import hashlib
 import os
 import shutil
 import site
@@ -271,7 +272,9 @@ class BootedMachine:
             },
         )
         self.pid = self._first_process()
-        self.port = bridge.attach(self, address if with_address else OTHER_ADDRESS)
+        # As on real hosts, the MAC address outlasts a reboot, and a clone has another.
+        mac = (b"\x02" + hashlib.sha256(str(self._directory).encode()).digest()[:5]).hex(":")
+        self.port = bridge.attach(self, address if with_address else OTHER_ADDRESS, mac)
         if not wait_until(lambda: self.systemctl("is-system-running")[1].strip() in SERVING, PATIENCE_S):
             raise LabError(f"does not boot:\n{self.journal()}")
 

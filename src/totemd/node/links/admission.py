@@ -62,7 +62,7 @@ class Admission:
         """Hash of the settings that must be equal on all nodes; all zeros if unknown."""
         self.run: Callable[[], Run | None] = lambda: None
         self.holder: tuple[int, bytes] | None = None
-        """The node id and daemon id of the holder of the witness's vote, if it runs outside this node's ring."""
+        """The holder of the witness's vote outside this node's ring, and how its daemon id must begin."""
         self.notice: Notice | None = None
         """The notice of this node's own removal, which it passes on to the other nodes that the notice names."""
 
@@ -101,7 +101,8 @@ class Admission:
             return self._unlisted(shown)
         if entry.uuid is not None and shown.uuid != bytes.fromhex(entry.uuid):
             return self._reject_other_host(shown)
-        if self.holder and self.holder[0] == shown.nodeid and (shown.run is None or shown.run.daemon != self.holder[1]):
+        daemon = b"" if shown.run is None else shown.run.daemon
+        if self.holder and self.holder[0] == shown.nodeid and not daemon.startswith(self.holder[1]):
             return refused(
                 Reason.DUPLICATE,
                 "has the same node id as the daemon that holds the witness's vote",

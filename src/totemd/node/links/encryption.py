@@ -121,6 +121,8 @@ class EncryptedEnvelope(Envelope):
         self.is_deaf = False
         """Whether all datagrams are ignored, so that this daemon answers no challenge and rejects no node."""
         self._twins_heard = 0
+        self._source = ""
+        self.seal.twins.share_address = self._is_from_own_address
         self.seal.on_refused = self._was_refused
         self.seal.on_second_session = self._saw_second_session
         self._reply_addresses: dict[NodeId, str] = {}
@@ -174,7 +176,7 @@ class EncryptedEnvelope(Envelope):
         # first from another address: the copy would fail the check, and the original would be dropped as a replay.
         if self.is_deaf:
             return None
-        self.opened_at = now
+        self.opened_at, self._source = now, source
         several = self.networks.several
         if several and self.networks.is_copy(data, now):
             return None
@@ -247,6 +249,10 @@ class EncryptedEnvelope(Envelope):
     def statistics(self) -> Mapping[str, int]:
         """Return datagram counts, keyed by outcome: accepted, or the reason for dropping or rejecting them."""
         return {**self.seal.counters, **self.dropped}
+
+    def _is_from_own_address(self) -> bool:
+        local = self._context.configuration.local
+        return self._source in (local.address, *dict(local.links).values())
 
     def _renew_last_will(self) -> None:
         # Defer this, because encryption or decryption of a datagram may be in progress.

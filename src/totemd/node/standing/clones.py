@@ -4,11 +4,12 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from totemd.managed.witness_daemons import IN_CONTACT_S
+from totemd.managed.witness_daemons import IN_CONTACT_S, MOVED_S
 from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.standing.removal import GONE_S, RETIRE_HOST
 from totemd.seal.messages import Run
+from totemd.wire.witness import Result
 
 TIE_MS: Final = 250
 """Smaller differences between two daemons' ages may come from the network's delay."""
@@ -16,6 +17,8 @@ PROOF_S: Final = 2 * IN_CONTACT_S
 """If the witness names another daemon for this long, that one runs. A dead one would have been forgotten."""
 LASTING_S: Final = 3.0
 """How long another daemon with this node's id must be heard before it is reported."""
+
+_DOUBT_S: Final = {Result.DUPLICATE: IN_CONTACT_S, Result.MOVED: MOVED_S}
 
 
 def yields_to(own: Run, other: Run) -> bool:
@@ -46,12 +49,12 @@ class Clones:
         if own.daemon != other.daemon and yields_to(own, other):
             self.evidence = self.evidence or evidence
 
-    def witness_says(self, *, is_duplicate: bool | None) -> None:
-        """Record whether the witness is in contact with another daemon of this node. None means no answer."""
+    def witness_says(self, result: Result | None) -> None:
+        """Record the result of a request to the witness. None means no answer."""
         now = self._context.now
-        self._doubted_since = min(self._doubted_since, now) if is_duplicate else inf
-        if is_duplicate is not None:
-            self.doubted_until = now + IN_CONTACT_S if is_duplicate else -inf
+        self._doubted_since = min(self._doubted_since, now) if result is Result.DUPLICATE else inf
+        if result is not None:
+            self.doubted_until = now + _DOUBT_S.get(result, -inf)
         if now - self._doubted_since >= PROOF_S:
             self.evidence = self.evidence or "as the witness has reported"
 
@@ -66,6 +69,15 @@ class Clones:
         text = (
             f"another daemon already runs as node {me}, {self.evidence}, so this host is a copy and stays out of the "
             f"cluster until its daemon is restarted; on this host, {RETIRE_HOST}"
+        )
+        return RingWarning("clone", (me,), text)
+
+    def doubt(self) -> RingWarning:
+        """Describe why this daemon waits."""
+        me = self._context.nodeid
+        text = (
+            f"another daemon of node {me} was recently in contact with the witness, so this one waits, for up to "
+            f"{MOVED_S:g} s after that contact; if this host is a copy, {RETIRE_HOST}"
         )
         return RingWarning("clone", (me,), text)
 

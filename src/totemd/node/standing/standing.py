@@ -28,7 +28,7 @@ from totemd.seal.notice import Notice
 from totemd.seal.verdict import Reason, Verdict
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.ring import Ring
-from totemd.wire.witness import DAEMON_SIZE, Result
+from totemd.wire.witness import DAEMON_SIZE, HOST_SIZE, Result
 
 HELLOS: Final = 4
 """How often a starting node greets the absent nodes within one failure timeout."""
@@ -36,7 +36,6 @@ ANNOUNCE_S: Final = 2.0
 """Interval between the hellos of a daemon that has given up, by which the others know that it still runs."""
 
 _ASKING: Final = "this node has just started, and is asking the absent nodes whether it still belongs to the cluster"
-_DOUBTED: Final = "the witness is in contact with another daemon of this node, or was until a moment ago"
 _REVIEW: Final = "standing"
 _HELLO: Final = "standing hello"
 
@@ -53,13 +52,15 @@ class Standing:
         sealing: EncryptedEnvelope | None,
         voting: NodeVoting,
         incarnation: str,
+        machine: str,
     ) -> None:
         self._context = context
         self._ring = ring
         self._gate = gate
         self._sealing = sealing
         self._voting = voting
-        self.daemon = blake2b(incarnation.encode(), digest_size=DAEMON_SIZE).digest()
+        host = blake2b(machine.encode(), digest_size=HOST_SIZE).digest() if machine else bytes(HOST_SIZE)
+        self.daemon = host + blake2b(incarnation.encode(), digest_size=DAEMON_SIZE - HOST_SIZE).digest()
         """The id of this run of the daemon."""
         configuration = context.configuration
         admission = Admission(configuration, cluster_id_of(configuration)) if sealing is None else sealing.admission
@@ -74,11 +75,14 @@ class Standing:
         self._asks_until = self._awaits_witness_until = -inf
         self._quorate_since = inf
         self._is_aside = False
+        self._stored_ring_seq = ring.core.membership.stored.durable
+        self._member_daemons: dict[NodeId, bytes] = {}
         if sealing is not None:
             admission.run = self._run
             self._next_refused, self._next_judged = sealing.seal.on_refused, sealing.seal.on_judged
             sealing.seal.on_refused, sealing.seal.on_judged = self._refused, self._judged
             sealing.seal.twins.on_proven = lambda shown: self._met_twin(shown, "and has answered this one")
+            sealing.seal.delay_admission(self._may_enter)
             sealing.on_twin_heard = lambda source: self._clones.heard(source, self._now)
 
     # Inputs
@@ -104,7 +108,7 @@ class Standing:
         """Handle the witness's reply to the latest request, or the failure of that request."""
         result, record, context = exchange.result, exchange.record, self._context
         self._awaits_witness_until = -inf
-        self._clones.witness_says(is_duplicate=None if result is None else result is Result.DUPLICATE)
+        self._clones.witness_says(result)
         if result is Result.REMOVED and record is not None:
             for node in context.configuration.nodes:
                 if node.public_key in record.nodes and node.nodeid != context.nodeid:
@@ -116,6 +120,22 @@ class Standing:
         if self._sealing is not None and holder != self._admission.holder:
             self._admission.holder = holder
             self._sealing.seal.recheck()
+
+    def ring_formed(self) -> None:
+        if self._sealing is not None:
+            shown = filter(None, map(self._sealing.seal.shown_by, self._context.members))
+            self._member_daemons = {each.nodeid: each.run.daemon for each in shown if each.run is not None}
+        self.review()
+
+    def _may_enter(self, shown: Credentials) -> bool:
+        """Keep a member's successor out until the ring has ended, if its disk is older than the ring.
+
+        It could form a ring with the same id, and its messages would be taken for its predecessor's.
+        """
+        membership, run = self._context.membership, shown.run
+        if run is None or membership is None or self._member_daemons.get(shown.nodeid, run.daemon) == run.daemon:
+            return True
+        return run.stored_ring_seq >= membership.ring.seq
 
     def quorum_changed(self, *, quorate: bool) -> None:
         self._quorate_since = min(self._quorate_since, self._context.now) if quorate else inf
@@ -174,7 +194,9 @@ class Standing:
     def _run(self) -> Run:
         now = self._now
         quorate_s = max(0.001, now - self._quorate_since) if self._quorate_since < inf else 0.0
-        return Run(self.daemon, round((now - self._context.started_at) * 1000), round(quorate_s * 1000))
+        return Run(
+            self.daemon, round((now - self._context.started_at) * 1000), round(quorate_s * 1000), self._stored_ring_seq
+        )
 
     def _has_answers(self) -> bool:
         """Return whether every listed node is a member, or one member has finished asking for itself."""
@@ -192,6 +214,8 @@ class Standing:
             yield self._removal.warning()
         elif self._clones.evidence:
             yield self._clones.warning()
+        elif self._clones.doubted_until > self._context.now:
+            yield self._clones.doubt()
         else:
             yield from self._removed_peers.warnings()
             yield from self._clones.warnings()
@@ -203,7 +227,7 @@ class Standing:
         self._context.timers.set(_REVIEW, self._context.now, self.review)
 
     def review(self) -> None:
-        """Apply what is known. Call this when a ring has formed, and when the configuration has changed."""
+        """Apply what is known."""
         context = self._context
         self._admission.configuration = context.configuration
         if context.now >= self._asks_until or self._has_answers():
@@ -215,7 +239,7 @@ class Standing:
         if self.has_given_up:
             reason = next(self.warnings()).text
         else:
-            reason = _DOUBTED if is_doubted else _ASKING if asks or awaits_witness else ""
+            reason = self._clones.doubt().text if is_doubted else _ASKING if asks or awaits_witness else ""
         if reason != context.barred:
             self._voting.bar(reason)
             if self.has_given_up:

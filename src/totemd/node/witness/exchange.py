@@ -16,8 +16,8 @@ class Exchange:
         self._own_key = own_key
         self._serials = serials
         self._daemon = daemon
-        self.holder_runs = False
-        """Whether the witness's latest reply said that the holder's daemon is in contact with it."""
+        self.reserved = b""
+        """The bytes with which the id of the holder's daemon must begin, according to the latest reply."""
         self.holds = False
         """Whether this node has obtained the witness's vote and has not asked to give it back since."""
         self.record: WitnessRecord | None = None
@@ -120,7 +120,7 @@ class Exchange:
         won = reply.result is Result.OK and action in (Action.CLAIM, Action.TAKEOVER)
         is_superseded = self.record is not None and self.record.daemon not in (b"", self._daemon)
         self.holds = (self.holds or won) and self.is_recorded_holder and not is_superseded
-        self.holder_runs = reply.holder_runs
+        self.reserved = reply.reserved
         return action
 
     def failed(self, reason: str, now: float) -> None:
@@ -128,4 +128,4 @@ class Exchange:
         # After a broken connection, try a new one at once: the witness may only have restarted.
         self.deadline = now + POLL_INTERVAL_S if self.error else now
         self.pending, self.result, self.error = None, None, reason
-        self.holder_runs = False
+        self.reserved = b""

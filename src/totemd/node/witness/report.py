@@ -19,6 +19,7 @@ HOLDER_IS_RUNNING: Final = (
 _REFUSED: Final = {
     Result.REMOVED: "the witness refuses this node, because the other node has removed or replaced it",
     Result.DUPLICATE: "the witness refuses this daemon, because another daemon of this node is in contact with it",
+    Result.MOVED: "the witness refuses this daemon for now, because this node got its vote on another host",
     Result.ELSEWHERE: "the witness refuses this daemon, because another daemon of this node is in the peer's ring",
 }
 _RETIRING: Final = (

@@ -43,6 +43,6 @@ class Retirement:
 
     def answered(self, reply: Reply) -> None:
         """Stop resending the removal notice to the witness if `reply` acknowledges it."""
-        if reply.serial == self._serial and reply.result not in (Result.DUPLICATE, Result.ELSEWHERE):
+        if reply.serial == self._serial and (reply.result is Result.REMOVED or not reply.result.refuses_sender):
             self.is_pending = False
             self._context.timers.cancel(_TIMER)

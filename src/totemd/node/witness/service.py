@@ -128,8 +128,8 @@ class WitnessService:
     def _tell_standing(self) -> None:
         exchange, record = self.exchange, self.exchange.record
         self._standing.witness_answered(exchange)
-        if record is not None and exchange.peer_holds and exchange.holder_runs and record.daemon != self._peer_daemon:
-            self._standing.holder_is_elsewhere((self._peer, record.daemon))
+        if record is not None and exchange.peer_holds and exchange.reserved and record.daemon != self._peer_daemon:
+            self._standing.holder_is_elsewhere((self._peer, exchange.reserved))
         else:
             self._standing.holder_is_elsewhere(None)
 

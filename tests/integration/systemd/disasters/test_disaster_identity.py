@@ -86,6 +86,7 @@ def test_a_clone_with_the_same_address_gets_no_vote(make_site):
     booted = time.monotonic()
     clone = site.clone(site.copy_disk("n1"), 1)
     steps = site.advice(clone, saying=COPY)
+    time.sleep(8)
     assert_idle(site, [clone], booted)
     site.follow(steps)
     site.power_off(clone)

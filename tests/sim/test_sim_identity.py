@@ -1,0 +1,236 @@
+"""Removed nodes and clones in the simulator (chapter "Identity"). The tests play the hosts that must not serve."""
+
+from functools import partial
+
+import pytest
+
+from mutations import Mutation, planted
+from totemd.managed.editing.provisional import ProvisionalAddress
+from totemd.managed.witness_daemons import IN_CONTACT_S, Daemons
+from totemd.node.links.admission import Admission
+from totemd.node.standing.removal import REMOVED_FILE, Removal
+from totemd.node.standing.standing import Standing
+from totemd.sim.administrator.outsiders import Outsider
+from totemd.sim.administrator.world import AdministeredWorld
+from totemd.sim.history import End, QuorumChanged
+from totemd.sim.schedules.schedule import decode_schedule
+
+TIMEOUT_S = 1.0
+TOTEM = f"cluster_id {1:032x}", "secauth on", "silence 1000", "seqno_unchanged_const 2"
+
+
+def cluster(nodes, *actions, witness=0, votes="", started=None, until=4.0):
+    lines = ["seed 1", f"nodes {nodes}", f"founders {nodes}", f"quorum witness {witness}", "calm 100"]
+    lines += [f"votes {votes or ' '.join('1' * nodes)}", *(f"totem {setting}" for setting in TOTEM)]
+    lines += [f"at 0 start {nodeid + 1}" for nodeid in range(started or nodes)] + [f"at {each}" for each in actions]
+    world = AdministeredWorld(decode_schedule("\n".join(lines)))
+    run(world, until)
+    return world
+
+
+def run(world, seconds):
+    world.run_until(world.now + seconds)
+    assert world.violations == []
+
+
+def boot(world, host):
+    """Start a daemon on a host outside the cluster. `was_quorate` records whether it has ever claimed quorum."""
+    world._outsiders.boot_former(host)
+    daemon = world._outsiders.running[-1]
+    daemon.was_quorate = False
+
+    def note(event):
+        Outsider.note(daemon, event)
+        daemon.was_quorate |= daemon.is_quorate
+
+    daemon.note = note
+    return daemon
+
+
+def clones_of(world, nodes, *, moved=True):
+    """Return copies of the nodes' hosts. If `moved`, they have addresses of their own and know each other's."""
+    hosts = [world._site.image(nodeid) for nodeid in nodes]
+    changes = tuple(ProvisionalAddress(nodeid, 0, f"10.0.0.{nodeid}", f"10.9.0.{nodeid}") for nodeid in nodes)
+    for host in hosts if moved else ():
+        host.addresses, host.provisional = (f"10.9.0.{host.nodeid}",), changes
+    return hosts
+
+
+def kinds(daemon):
+    return {warning["kind"] for warning in daemon.node.status()["warnings"]}
+
+
+def quorum_events(world, since):
+    return [event for event in world.history if isinstance(event, QuorumChanged) and event.time >= since]
+
+
+@pytest.mark.parametrize(("started", "earliest_s"), [(3, 0), (2, TIMEOUT_S)])
+def test_a_cold_start_waits_only_for_absent_nodes(started, earliest_s):
+    """[IDENT-3]"""
+    first = min(event.time for event in quorum_events(cluster(3, started=started, until=2), 0) if event.quorate)
+    assert earliest_s <= first < earliest_s + 0.3
+
+
+def test_a_node_that_joins_a_quorate_ring_does_not_wait():
+    assert cluster(5, "3 start 4", started=3, until=3.4).lives[4].node.has_quorum
+
+
+def test_removed_nodes_tell_each_other_and_stay_out():
+    """[IDENT-2], [IDENT-4], [IDENT-5], [IDENT-7]"""
+    world = cluster(4, "4 recover 1 0 0", until=16)
+    survivor, hosts = world.lives[1], list(world._site.former.values())
+    assert survivor.node.configuration.votes == {1: 1}
+    # The survivor hears only node 2.
+    arrive = survivor.arrive
+    survivor.arrive = lambda data, at, **how: at == "10.0.0.2" and arrive(data, at, **how)
+    daemons = [boot(world, host) for host in hosts]
+    run(world, 5)
+    assert [(daemon.was_quorate, "removed" in kinds(daemon)) for daemon in daemons] == [(False, True)] * 3
+    assert "removed node" in kinds(survivor)
+
+    world._site.power_off(1)
+    for daemon in daemons:
+        daemon.end(End.CRASH, "restarted")
+    hosts[0].files[REMOVED_FILE] = b""
+    daemons = [boot(world, host) for host in hosts]
+    run(world, 3)
+    for daemon in daemons:
+        daemon.call(partial(daemon.node.votequorum.force_expected, 1, 60, yes=True))
+    run(world, 3)
+    assert [(daemon.was_quorate, daemon.node.context.members) for daemon in daemons] == [
+        (False, (n,)) for n in (2, 3, 4)
+    ]
+
+
+def test_a_stale_node_returns_if_its_notice_came_from_a_removed_node():
+    """[IDENT-6]"""
+    world = cluster(5, "4 split 1,2,3,4|5", "7 remove 1 0", "14 heal", until=13)
+    stale = world.lives[5]
+    removal = stale.node.standing._removal
+    stale.call(lambda: (removal.take(removal.notice_from(1)), stale.node.standing.review()))
+    assert "removed" in kinds(stale)
+    run(world, 8)
+    assert (stale.node.has_quorum, stale.node.context.members) == (True, (2, 3, 4, 5))
+
+
+def test_the_witness_tells_a_removed_holder():
+    """[IDENT-13]"""
+    world = cluster(2, "4 off 1 1", "8 off 2 1", "8.1 start 1", "12 recover 1 0 0", witness=1, until=25)
+    assert world.lives[1].node.configuration.votes == {1: 1}
+    world._site.power_off(1)
+    daemon = boot(world, world._site.former[2])
+    run(world, 4)
+    assert (daemon.was_quorate, "removed" in kinds(daemon)) == (False, True)
+
+
+CLONED = [(1, 0, [1]), (2, 0, [1, 2]), (2, 1, [2]), (2, 1, [1, 2]), (3, 0, [1, 3]), (3, 0, [1, 2, 3])]
+
+
+@pytest.mark.parametrize(("nodes", "witness", "cloned"), CLONED)
+def test_clones_are_refused_and_disturb_nothing(nodes, witness, cloned):
+    """[IDENT-8], [IDENT-9], [IDENT-10]"""
+    world = cluster(nodes, witness=witness)
+    began, daemons = world.now, [boot(world, host) for host in clones_of(world, cloned)]
+    run(world, 8)
+    assert [(daemon.was_quorate, "clone" in kinds(daemon)) for daemon in daemons] == [(False, True)] * len(cloned)
+    assert quorum_events(world, began) == []
+
+    for nodeid in cloned:
+        world._site.power_off(nodeid)
+    run(world, 5)
+    assert not any(daemon.was_quorate for daemon in daemons)
+
+
+def test_a_cloned_cluster_gives_up_when_it_meets_the_original():
+    world = cluster(3)
+    began, daemons = world.now, [boot(world, host) for host in clones_of(world, [1, 2, 3])]
+    carry = world._carry
+    world._carry = lambda host, to, data, **how: carry(
+        host, [each for each in to if bool(each.host.provisional) == bool(host.provisional)], data, **how
+    )
+    run(world, 4)
+    assert all(daemon.is_quorate for daemon in daemons)
+    world._carry = carry
+    run(world, 4)
+    assert not any(daemon.is_quorate for daemon in daemons)
+    assert quorum_events(world, began) == []
+
+
+@pytest.mark.parametrize("votes", ["1", "3 1 1"])
+def test_a_clone_that_gets_no_unicasts_is_refused(votes):
+    world = cluster(len(votes.split()), votes=votes)
+    daemon = boot(world, *clones_of(world, [1], moved=False))
+    run(world, 3)
+    assert (daemon.was_quorate, "clone" in kinds(daemon)) == (False, True)
+
+
+@pytest.mark.parametrize("fault", ["5 work 1 1", "4 off 2 1", "4 witness_cut 1 50 0"])
+def test_a_clone_that_reaches_only_the_witness_gets_no_vote(fault):
+    """[IDENT-12]"""
+    world = cluster(2, fault, witness=1, until=9)
+    arrivals = world.witness_server._arrivals
+    daemon = boot(world, *clones_of(world, [1]))
+    daemon.is_on_network = False
+    world.witness_server._arrivals = lambda life, reply: (
+        [world.now + 0.01] if life is daemon else arrivals(life, reply=reply)
+    )
+    run(world, 8)
+    assert (daemon.was_quorate, world.lives[1].node.has_quorum) == (False, True)
+
+
+@pytest.mark.parametrize(("ending", "within_s"), [("crash 1 1", 2), ("off 1 1", IN_CONTACT_S + 2)])
+def test_a_restarted_holder_regains_the_vote(ending, within_s):
+    world = cluster(2, "4 off 2 1", f"8 {ending}", "8.1 start 1", witness=1, until=8.1 + within_s)
+    assert world.lives[1].node.has_quorum
+
+
+def test_a_member_with_an_older_disk_enters_only_a_later_ring():
+    """[IDENT-14]"""
+    world = cluster(2)
+    member, ring = world.lives[2], world.lives[2].node.ring.ring
+    world._site.power_off(1)
+    world.hosts[1].ring_seq = ring.seq - 4
+    world._site.omissions.forget_ring_number(world.hosts[1])
+    world._site.power_on(1)
+    shown_by, successor = member.node.sealing.seal.shown_by, world.lives[1].node.standing.daemon
+    assert world.run_until(world.now + 20, lambda: shown_by(1) is not None and shown_by(1).run.daemon == successor)
+    assert member.node.context.membership.ring != ring
+
+
+PLANTED = [
+    (
+        Mutation("IDENT-3: no asking", Standing, "start", "self._asks_until = until", "pass", ()),
+        partial(test_a_cold_start_waits_only_for_absent_nodes, 2, TIMEOUT_S),
+    ),
+    (
+        Mutation("IDENT-5: not passed on", Admission, "_reject_removed", "notice.covers(shown)", "False", ()),
+        test_removed_nodes_tell_each_other_and_stay_out,
+    ),
+    (
+        Mutation(
+            "IDENT-6: any origin", Removal, "_is_valid", "not self._admission.has_removed(notice.origin)", "True", ()
+        ),
+        test_a_stale_node_returns_if_its_notice_came_from_a_removed_node,
+    ),
+    (
+        Mutation("IDENT-10: twins ignored", Standing, "_met_twin", "shown.run is not None", "False", ()),
+        partial(test_clones_are_refused_and_disturb_nothing, 1, 0, [1]),
+    ),
+    (
+        Mutation("IDENT-12: keys only", Daemons, "answer", "refusal is not None", "False", ()),
+        partial(test_a_clone_that_reaches_only_the_witness_gets_no_vote, "4 off 2 1"),
+    ),
+    (
+        Mutation(
+            "IDENT-14: same ring id", Standing, "_may_enter", "run.stored_ring_seq >= membership.ring.seq", "True", ()
+        ),
+        test_a_member_with_an_older_disk_enters_only_a_later_ring,
+    ),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("fault", "scenario"), PLANTED, ids=[fault.name for fault, _ in PLANTED])
+def test_a_planted_fault_fails_its_scenario(fault, scenario):
+    with planted(fault), pytest.raises(AssertionError):
+        scenario()
