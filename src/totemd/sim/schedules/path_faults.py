@@ -10,7 +10,8 @@ from totemd.sim.schedules.timeouts import timeouts_of
 
 def with_path_faults(schedule: Schedule) -> Schedule:
     """Return `schedule` with path faults added. knet has no multicast, and the fault set `links` cuts its paths."""
-    if schedule.links or schedule.nodes < 2:
+    # The deadlines of a timed failover allow for no further fault.
+    if schedule.links or schedule.nodes < 2 or schedule.locks:
         return schedule
     random = Random(f"paths {schedule.seed}")
     kinds = random.choice(((_multicast,), (_multicast,), (_unicast,), (_unicast,), (_multicast, _unicast)))
