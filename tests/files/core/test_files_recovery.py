@@ -66,7 +66,8 @@ class Decades:
         self.lock()
         group.wall_s += seconds
         version = max(member.replica.state.version for member in group.members.values())
-        begin_round_above(group, version + int(seconds * self.random.choice((0, 0.01, 1))) * NARROW)
+        version += int(seconds * self.random.choice((0, 0.01, 1))) * NARROW
+        begin_round_above(group, version if is_narrow(version) else version + BLOCK // 16)
         self.lock()
         self.backups.append((self.tokens[-1], round((group.wall_s + group.now) * 1e9)))
         if len(group.members) == len(group.listed):
