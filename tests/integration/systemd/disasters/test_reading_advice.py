@@ -9,9 +9,9 @@ from totemd_lab.disasters.advice import steps_in
     ("text", "steps"),
     [
         ("To do: see `journalctl -u totemd`; to start it, run: systemctl start totemd.", ["n1 systemctl start totemd"]),
-        ("run `systemctl start x` on n2, n3", ["n2 systemctl start x", "n3 systemctl start x"]),
-        ("On node 2 (n2), run totemctl a --b 1.5 first, then totemctl c", ["n2 totemctl a --b 1.5", "n1 totemctl c"]),
-        ("node 3 (n3) is off (totemctl a).\nTo do: run totemctl why there.", ["n3 totemctl why"]),
+        ("run `systemctl start x` on n2 (2), n3 (3)", ["n2 systemctl start x", "n3 systemctl start x"]),
+        ("On node 2, run totemctl a --b 1.5 first, then totemctl c", ["n2 totemctl a --b 1.5", "n1 totemctl c"]),
+        ("n3 (3) is off (totemctl a).\n  2030-01-01 n1: left\nTo do: run totemctl why there.", ["n3 totemctl why"]),
         ("run `totemctl a` on another node, then `totemctl b` on the new host", ["n2 totemctl a", "n4 totemctl b"]),
         ("On each other node, run:\n  totemctl a", ["n2 totemctl a", "n3 totemctl a"]),
         ("run `totemctl a && totemctl b; rm c`", ["n1 totemctl a && totemctl b; rm c"]),

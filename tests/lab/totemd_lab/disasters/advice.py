@@ -1,7 +1,7 @@
 """Reads advice as an administrator would: which commands to type, and on which hosts.
 
 A command stands in backticks, or ends at punctuation or at an English word such as "on". Its host is named in the same
-clause: "on n2", "on node 2 (n2)", "on n2, n3", "there", "on another node", "on all nodes" or "on the new host".
+clause: "on n2", "on n2 (2)", "on node 2", "on n2, n3", "there", "on another node", "on all nodes" or "on the new host".
 Otherwise it is the host that printed the advice.
 """
 
@@ -9,13 +9,13 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-_PROGRAMS = r"(?:totemctl|systemctl|systemd-tmpfiles|chown|chmod|chattr|mount|mv|rm|cp|ip) "
+_PROGRAMS = r"(?:totemctl|systemctl|systemd-tmpfiles|chown|chmod|chattr|mount|mv|rm|cp|touch|ip) "
 _PROSE = "on|and|or|here|there|first|then|to|as|with|if|instead|again|once|while|when|in|for|from|shows|lets|now"
 _END = rf"(?= (?:{_PROSE})\b|[,.:]? *$|[,.:] |\)| \(|  )"
 _COMMAND = re.compile(rf"`({_PROGRAMS}[^`]+)`|(?<![\w`/-])((?:totemctl|systemctl) .+?){_END}")
 _CLAUSE_END = re.compile(r"(?:;|\.(?= )|,? (?:and )?then\b|, or\b|, and\b)(?=(?:[^`]*`[^`]*`)*[^`]*$)")
 _LOOKS = re.compile(r"systemctl status|ip -|totemctl (history|status|(cluster|files|service) (status|nodes))|.* --help")
-_NODE = r"(?:nodes? )?(?:\d+ \(n\d+\)|n?\d+)\b\)?"
+_NODE = r"(?:nodes? )?(?:n\d+ \(\d+\)|n?\d+\b)"
 _NODES = rf"{_NODE}(?:(?:,| and) {_NODE})*"
 
 
@@ -34,7 +34,8 @@ def steps_in(text: str, here: str, members: Sequence[str], roles: Mapping[str, s
     """
     steps: list[Step] = []
     mentioned, carried = [here], ""
-    for line in text.splitlines():
+    # The events that `why` quotes name their reporter.
+    for line in re.sub(r"(?m)^  \d{4}-.*", "", text).splitlines():
         # "On n2, run:" also applies to the indented lines below it.
         carried = carried if line.startswith(" ") else ""
         for clause in _CLAUSE_END.split(line):
@@ -50,7 +51,7 @@ def steps_in(text: str, here: str, members: Sequence[str], roles: Mapping[str, s
 
 def _named(prose: str, before: str) -> list[str]:
     found = re.search(rf"{before}({_NODES})", prose, re.IGNORECASE)
-    names = re.findall(r"(?:\d+ \()?n?(\d+)", found[1]) if found else []
+    names = re.findall(r"n?(\d+)(?: \(\d+\))?", found[1]) if found else []
     return [f"n{number}" for number in names]
 
 
