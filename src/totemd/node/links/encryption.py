@@ -364,7 +364,8 @@ class EncryptedEnvelope(Envelope):
 
     def _drop_summary(self, new_drops: Counter[str]) -> str:
         others = [node for node in self._addresses if node != self._context.nodeid]
-        if not any(map(self.seal.admitted, others)):
+        # A removed node lacks the key on purpose.
+        if not any(map(self.seal.admitted, others)) and self.admission.notice is None:
             if count := new_drops[UNKNOWN_KEY]:
                 settings = self._context.configuration.seal
                 file = "the key file" if settings is None else settings.keyfile
