@@ -2,13 +2,12 @@
 
 import errno
 import os
-import time
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
 
 import pytest
 
 from totemd.errors import MachineError, OperatorError
+from totemd.host.clock import clock
 from totemd.limits import WITNESS_CLUSTERS_MAX
 from totemd.wire.witness import Action, Request, Result, WitnessRecord
 from totemd.witness.storage import REWRITE_S, Storage
@@ -71,7 +70,7 @@ def test_replies_match_the_disk_after_a_failed_write(storage, tmp_path, monkeypa
 
 def test_a_takeover_is_refused_until_the_holder_has_been_silent(storage, tmp_path, monkeypatch):
     now = 1e9
-    monkeypatch.setattr("totemd.witness.storage.time", SimpleNamespace(monotonic=lambda: now, time_ns=time.time_ns))
+    monkeypatch.setattr("totemd.witness.storage.clock", lambda: now)
     ask(storage, A, Action.CLAIM)
     assert ask(storage, B, Action.TAKEOVER, 1).result is Result.HELD
     now += 60
@@ -93,7 +92,7 @@ def test_an_idle_cluster_notices_a_failed_disk(storage, tmp_path, monkeypatch):
     (file,) = tmp_path.iterdir()
     file.with_name(f".{file.name}.new").mkdir()
     assert ask(storage, A).result is Result.OK
-    later = time.monotonic() + REWRITE_S
-    monkeypatch.setattr("totemd.witness.storage.time", SimpleNamespace(monotonic=lambda: later, time_ns=time.time_ns))
+    later = clock() + REWRITE_S
+    monkeypatch.setattr("totemd.witness.storage.clock", lambda: later)
     with pytest.raises(MachineError):
         ask(storage, A)

@@ -15,6 +15,7 @@ from typing import Final
 import msgpack
 
 from totemd.errors import BadPacket, MachineError, OperatorError
+from totemd.host.clock import clock
 from totemd.host.state import read_file, replace_file, sync_directory
 from totemd.limits import WITNESS_CLUSTERS_MAX
 from totemd.managed.witness import HOLDER_ACTIVE_S, decide
@@ -48,7 +49,7 @@ class _Cluster:
         self.problem = ""
         """The error from reading the file or from the last write."""
         # After a restart, assume that the holder is running until it has had time to reconnect.
-        self.holder_seen = time.monotonic()
+        self.holder_seen = clock()
         self.daemons = Daemons(None, 0.0)
         self.rewrite_at = 0.0
         """After this time, the next request rewrites the state file even if nothing has changed, to test the disk."""
@@ -65,7 +66,7 @@ class _Cluster:
                 return
             self.name, self.ticket, self.node_names, record = fields
             self.record = WitnessRecord.decode(record)
-            self.daemons = Daemons(self.record, time.monotonic())
+            self.daemons = Daemons(self.record, clock())
         except MachineError as error:
             self.problem = f"the cluster's record is unavailable: {error}; fix the cause, then restart the witness"
         except (ValueError, TypeError, BadPacket) as error:
@@ -80,7 +81,7 @@ class _Cluster:
             self.problem, self.rewrite_at = str(error), 0.0
             raise
         self.record, self.node_names, self.problem = record, node_names, ""
-        self.rewrite_at = time.monotonic() + REWRITE_S
+        self.rewrite_at = clock() + REWRITE_S
 
     def describe(self, sources: Sources) -> dict[str, object]:
         record = self.record or WitnessRecord(())
@@ -170,16 +171,16 @@ class Storage:
             return decide(None, sender, request)
         with cluster.lock:
             before = cluster.record
-            active = time.monotonic() - cluster.holder_seen < HOLDER_ACTIVE_S
+            active = clock() - cluster.holder_seen < HOLDER_ACTIVE_S
             decide_on = partial(decide, sender=sender, request=request, holder_is_active=active, time_ns=time.time_ns())
-            reply = cluster.daemons.answer(before, sender, request, connection, time.monotonic(), decide_on)
+            reply = cluster.daemons.answer(before, sender, request, connection, clock(), decide_on)
             after = reply.record
             if before is None or after is None or reply.result.refuses_sender:
                 return reply
             if sender in (before.holder, after.holder):
-                cluster.holder_seen = time.monotonic()
+                cluster.holder_seen = clock()
             names = {key: node_name if key == sender else cluster.node_names.get(key, "") for key in after.nodes}
-            if after != before or names != cluster.node_names or time.monotonic() >= cluster.rewrite_at:
+            if after != before or names != cluster.node_names or clock() >= cluster.rewrite_at:
                 cluster.save(after, names)
         if after.holder != before.holder:
             verb = "released" if not after.holder else "forcibly took" if before.holder else "holds"
