@@ -53,7 +53,7 @@ from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
 from totemd.wire.epochs import epoch_of
-from totemd.wire.witness import Action, StoreReport, StoreView, WitnessRecord
+from totemd.wire.witness import StoreReport, StoreView, WitnessRecord
 
 PID: Final = 2_000_000
 """Simulated file stores get pids from this number upwards, so that they do not collide with other simulated clients."""
@@ -935,10 +935,6 @@ class SimulatedStore:
             return False
         if replica.reason == "no_quorum" and self.life.node.ring.core.detector.lease.withheld:
             # Quorum may come when a restarted node stops withholding its vote.
-            return False
-        request = None if self.life.node.witness is None else self.life.node.witness.exchange.pending
-        if replica.reason == "no_quorum" and request is not None and request.action is Action.CLAIM:
-            # Or with the witness's reply.
             return False
         return replica.reason != "" or (replica.committed == replica.state.version and not len(replica.state.locks))
 
