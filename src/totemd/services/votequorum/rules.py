@@ -43,11 +43,15 @@ def enter_configuration(
     """Return the quorum state at the start of a new ring. Nodes outside `members` are marked as dead.
 
     `stayed` lists the members that were also in this node's previous ring; None means all members. With
-    auto_tie_breaker, members outside `stayed` also count as dead until they announce their votes.
+    auto_tie_breaker, members outside `stayed` also count as dead until they announce their votes, unless the
+    members are a majority.
     """
     here = {electorate.own_nodeid, *members}
-    if stayed is not None and electorate.settings.tie_breaker is not TieBreaker.NONE:
-        # The other members may come from a ring that has split meanwhile, with the absent half winning the tie.
+    votes = sum(voter.votes for voter in electorate.present() if voter.nodeid in here)
+    is_majority = votes >= electorate.quorum and 2 * votes > electorate.own.expected_votes
+    if stayed is not None and electorate.settings.tie_breaker is not TieBreaker.NONE and not is_majority:
+        # The other members may come from a ring that has split meanwhile, with the absent half winning the tie. A
+        # majority leaves no such half, and a moment without quorum would make it wait for all nodes.
         here.intersection_update((electorate.own_nodeid, *stayed))
     voters = Voters(
         voter if voter.nodeid in here or voter.state is VoterState.DEAD else replace(voter, state=VoterState.DEAD)
