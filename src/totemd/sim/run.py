@@ -1,5 +1,6 @@
 """Execution of one simulation from a random seed, followed by checks of the protocol's guarantees on its history."""
 
+from collections import Counter
 from typing import Final
 
 from totemd.record import record
@@ -167,10 +168,22 @@ def settle_bound_s(schedule: Schedule) -> float:
     return (
         SETTLE_TOKENS * token_s
         + SETTLE_PER_NODE_S * schedule.nodes
+        + _sending_s(schedule)
         + forced_s
         + (SETTLE_QUARANTINE_S if long_run else 0.0)
         + (SETTLE_CHANGES_S if schedule.managed else 0.0)
     )
+
+
+def _sending_s(schedule: Schedule) -> float:
+    """Return the time that flow control needs for the messages of the busiest sender, all of which may be queued."""
+    sent_bytes: Counter[int] = Counter()
+    for action in schedule.actions:
+        if action.verb == "send":
+            sent_bytes[action.node] += int(float(action.arguments[0]) * float(action.arguments[1]))
+    totem = dict(schedule.totem)
+    visit_bytes = int(totem.get("max_messages", 17)) * int(totem.get("netmtu", 1500))
+    return max(sent_bytes.values(), default=0) // visit_bytes * schedule.nodes * schedule.path.delay_s
 
 
 def constant_votes(schedule: Schedule) -> tuple[int, ...]:
