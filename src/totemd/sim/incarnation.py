@@ -29,7 +29,7 @@ from totemd.node.effects import (
     WriteConfiguration,
 )
 from totemd.node.held_effects import HeldEffects
-from totemd.node.links.arrival import ReadOrder
+from totemd.node.links.arrival import ReadOrder, is_copy
 from totemd.node.links.envelope import Datagram, OneLink, Plain
 from totemd.node.links.knet_links import KnetMaker
 from totemd.services.changes.ledger import COMMITTED_FILE
@@ -343,7 +343,7 @@ class Incarnation(Daemon):
         """
         # The message socket is skipped if the node already has all messages up to the token's sequence number.
         datagrams: list[Datagram] = []
-        while self._tokens and not datagrams:
+        while self._tokens and (not datagrams or is_copy(datagrams[-1])):
             self._open(*self._tokens.popleft(), datagrams)
         if self._reading.is_token_enough(datagrams[0] if datagrams else None, self.node.has_all_up_to):
             return datagrams, False

@@ -32,7 +32,7 @@ class Wanted(IntEnum):
 
     NOTHING = 0
     CONTROL = 1
-    """All but messages and beats, briefly, to tell lost multicast from a silent sender."""
+    """A few joins, heartbeats or merge detects, to tell lost multicast from a silent sender."""
     EVERYTHING = 2
     BROKEN = 3
     """Everything, and multicast has been lost for long enough to warn."""

@@ -70,8 +70,7 @@ def test_a_cold_start_needs_no_multicast(count, deaf, cipher):
     """[CUT-32] [CUT-33] [CUT-36]"""
     ring = Ring(count, ("crypto_cipher", cipher))
     ring.stop_multicast(deaf)
-    ring.form().run(8)
-    assert ring.warned("multicast") == set(ring.hosts)
+    assert ring.form().run(12, lambda: ring.warned("multicast") == set(ring.hosts))
     assert max(ring.delivery_s(nodeid, ring.hosts) for nodeid in ring.hosts) < 0.02
 
 

@@ -19,7 +19,7 @@ from totemd.daemon.net.sender import SendSocket, send_over
 from totemd.daemon.net.sockets import RingSockets
 from totemd.errors import MachineError
 from totemd.ids import NodeId
-from totemd.node.links.arrival import ReadOrder
+from totemd.node.links.arrival import ReadOrder, is_copy
 from totemd.node.links.envelope import Datagram
 
 if TYPE_CHECKING:
@@ -256,8 +256,14 @@ class Transport:
             return [token], False
         if token is None:
             return self.receive_messages(BATCH_MAX)
-        datagrams, exhausted = self.receive_messages(BATCH_MAX - 1)
-        return [token, *datagrams], exhausted
+        unicasts = [token]
+        # Where multicast fails, the broadcasts queue up in the token socket.
+        while token is not None and is_copy(token) and len(unicasts) < BATCH_MAX // 2:
+            token = self.receive_token()
+            if token is not None:
+                unicasts.append(token)
+        datagrams, exhausted = self.receive_messages(BATCH_MAX - len(unicasts))
+        return unicasts + datagrams, exhausted
 
     def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
         """Read up to about `limit` ring messages. Return them, and whether the message sockets are now empty."""

@@ -20,6 +20,7 @@ from typing import Final
 
 from totemd.node.links.envelope import Datagram
 from totemd.wire.packets import PacketType
+from totemd.wire.routes import MARKED_TYPES
 
 _TYPE_OFFSET: Final = 3
 """Byte offset of the packet type in a Totem packet."""
@@ -49,6 +50,12 @@ def arrange(datagrams: list[Datagram]) -> list[Datagram]:
         if len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] != _MCAST:
             return sorted(datagrams, key=_rank)
     return datagrams
+
+
+def is_copy(datagram: Datagram) -> bool:
+    """Return whether a datagram from the token socket is a broadcast. Reading goes on behind it, up to a token."""
+    data = datagram[0]
+    return len(data) > _TYPE_OFFSET and (data[_TYPE_OFFSET] == _MCAST or data[_TYPE_OFFSET] in MARKED_TYPES)
 
 
 def _rank(datagram: Datagram) -> int:

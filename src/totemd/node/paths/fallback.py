@@ -27,6 +27,9 @@ RENEW_TIMEOUTS: Final = 5
 """The same in failure timeouts, if that is shorter, so that rings merge in time."""
 _HOLD_S: Final = {Wanted.NOTHING: 0.0, Wanted.CONTROL: 1.0, Wanted.EVERYTHING: 16.0, Wanted.BROKEN: 16.0}
 """How long a request is served. Two renewals in a row may be lost."""
+# Overloaded nodes are silent too, and copies of all their joins and heartbeats would multiply the load.
+SAMPLES: Final = 3
+"""The number of copies that a node gets for one request while it cannot tell whether multicast is lost."""
 
 # Offsets in the packet header.
 _TYPE: Final = 3
@@ -51,7 +54,8 @@ class _Peer:
         self.inquired_at = -inf
         # The peer's last request
         self.wanted = Wanted.NOTHING
-        self.wanted_until = -inf
+        self.wanted_until = self.sampled_at = -inf
+        self.samples = 0
 
 
 class UnicastFallback:
@@ -64,7 +68,7 @@ class UnicastFallback:
         self._core = core
         self._enabled = context.configuration.transport.kind is TransportKind.UDP
         self._peers: dict[NodeId, _Peer] = {}
-        self._control_to: list[NodeId] = []
+        self._samples_to: list[NodeId] = []
         self._everything_to: list[NodeId] = []
         """The nodes that get copies of messages too, if they are members."""
         self._first_question_at = self._last_question_at = self._shown_at = -inf
@@ -104,21 +108,33 @@ class UnicastFallback:
                 if nodeid in core.membership.new_memb:
                     core.unicast(nodeid, packet)
             return
-        # Beats measure the loss of messages, so they take the same routes.
-        receivers = self._everything_to if kind == PacketType.BEAT else self._control_to
+        receivers = self._everything_to
         if _is_leave(packet):
             if self._has_sent_leave and self._enabled:
                 # The first leave went unanswered, and this node will be gone before anyone asks.
                 receivers = sorted({*receivers, *last_will.totemd_peers(core)})
             self._has_sent_leave = True
-        elif kind == PacketType.JOIN or (kind == PacketType.HEARTBEAT and packet[_FLAGS] & heartbeat.ASKS):
-            self._expect_answers()
+        elif kind in (PacketType.JOIN, PacketType.HEARTBEAT, PacketType.MERGE_DETECT):
+            receivers = receivers + self._take_samples()
+            if kind == PacketType.JOIN or (kind == PacketType.HEARTBEAT and packet[_FLAGS] & heartbeat.ASKS):
+                self._expect_answers()
         for nodeid in receivers:
             core.unicast(nodeid, marked(packet, COPY))
+
+    def _take_samples(self) -> list[NodeId]:
+        """Return the nodes that are due one of the few copies that they have asked for."""
+        now, due = self._context.now, []
+        for nodeid in self._samples_to:
+            peer = self._peers[nodeid]
+            if peer.samples and now - peer.sampled_at >= self._step_s / 4:
+                peer.samples, peer.sampled_at = peer.samples - 1, now
+                due.append(nodeid)
+        return due
 
     def _serve(self, peer: _Peer, request: CopyRequest) -> None:
         core, now = self._core, self._context.now
         peer.wanted, peer.wanted_until = request.wanted, now + _HOLD_S[request.wanted]
+        peer.samples = SAMPLES
         if not request.reciprocal and request.wanted and self._misses(peer):
             # Multicast usually fails in both directions, and a restarted node has forgotten earlier requests.
             peer.ask_at, peer.wait_s = now, 0.0
@@ -233,7 +249,7 @@ class UnicastFallback:
             for nodeid in (context.members if self._broken else ())
             if nodeid in peers and peers[nodeid].supports is False and core.membership.features.get(nodeid)
         ]
-        self._control_to = [*served, *older]
+        self._samples_to = [nodeid for nodeid, peer in served.items() if peer.wanted is Wanted.CONTROL]
         self._everything_to = [nodeid for nodeid, peer in served.items() if peer.wanted >= Wanted.EVERYTHING] + older
         core.copies_messages = bool(self._everything_to)
         self.on_copying(self._everything_to)
