@@ -5,9 +5,11 @@ import sqlite3
 from pathlib import Path
 
 import pytest
+import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from totemd.diagnosis.store_startup import store_fault
 from totemd.errors import MachineError
 from totemd.files.core.effects import Promise, Store
 from totemd.files.core.operations import Change
@@ -15,6 +17,7 @@ from totemd.files.core.state import State, Stored
 from totemd.files.core.steps import Put, Remove
 from totemd.files.store import database as module
 from totemd.files.store.database import OLD_S, Database
+from totemd.files.store.reads.restart import CommitPointFile
 from totemd.files.store.unwritten import Unwritten
 from totemd.wire.epochs import BLOCK
 from worlds.file_steps import facts, operations
@@ -231,5 +234,15 @@ def test_pruning_computes_the_total_size_once(tmp_path, monkeypatch):
 
 def test_the_advice_for_a_corrupt_database_covers_a_single_replica(tmp_path):
     (tmp_path / "corrupt").write_bytes(b"x" * 10000)
-    with pytest.raises(MachineError, match="If no other replica exists, import a backup"):
+    with pytest.raises(MachineError, match="corrupt is damaged") as caught:
         Database(tmp_path / "corrupt")
+    assert "Otherwise see `totemctl cluster restore --help`" in store_fault(tmp_path, caught.value)[1]
+
+
+def test_a_commit_point_file_that_cannot_be_opened_is_ignored(tmp_path):
+    (tmp_path / "db-committed").mkdir()
+    file = CommitPointFile(tmp_path / "db", bytes(16))
+    file.raise_to(1)
+    trio.run(file.sync)
+    file.close()
+    assert file.version == 1

@@ -105,13 +105,15 @@ class CommitPointFile:
 
     async def sync(self) -> None:
         """Make the commit point outlast a power cut."""
-        if self._synced != self.version:
+        if self._synced != self.version and self._file >= 0:
             self._synced = self.version
             with suppress(OSError):
                 await trio.to_thread.run_sync(os.fdatasync, self._file, abandon_on_cancel=True)
 
     def close(self) -> None:
         """Sync and close the file."""
+        if self._file < 0:
+            return
         with suppress(OSError):
             try:
                 os.fdatasync(self._file)
