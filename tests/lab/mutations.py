@@ -36,6 +36,7 @@ import totemd.groups.reassembly
 import totemd.knet.choice
 import totemd.knet.link
 import totemd.knet.peer
+import totemd.managed.departure
 import totemd.managed.witness
 import totemd.node.host
 import totemd.node.nodelist.in_force
@@ -1272,6 +1273,16 @@ MUTATIONS = (
         faults=PRESETS["admin"],
         schedule="planted/recovery-from-an-older-state.txt",
         seeds=5,
+    ),
+    Mutation(
+        "an absent node is removed while the files need its replica",
+        totemd.managed.departure,
+        "loss_obstacle",
+        "if is_forced or",
+        "if True or",
+        ("the files are writable",),
+        faults=PRESETS["admin"],
+        schedule="planted/removal-of-a-needed-replica.txt",
     ),
     Mutation(
         "a lock is extended after its node was cut off",

@@ -75,13 +75,28 @@ def test_a_node_that_stops_too_early_stays_listed():
     assert planner.decide(100).kind == "leave"
 
 
+def test_an_absent_node_stays_listed_while_the_files_may_need_it():
+    def reason(text, members, known, **options):
+        return next_step(loaded(text), members, known, 2, **options).reason
+
+    leaving, three = mark_leaving(cluster(nodes=2), 2), cluster(nodes=3)
+    assert "cluster recover" in reason(leaving, [1], stores([1, 2], [1]))
+    assert "on n3, run" in reason(three, [1, 3], stores([1, 2, 3], [1]))
+    assert reason(three, [1, 3], stores([1, 2, 3], [1, 3])) == ""
+    assert "cluster recover" in reason(three, [1, 3], stores([], [1, 3]))
+    assert reason(three, [1, 3], stores([], [1, 3], is_uninitialized=True)) == ""
+    # Forced quorum, and two_node.
+    assert reason(leaving, [1], stores([1, 2], [1]), is_forced=True) == ""
+    assert reason(cluster(nodes=2), [1], stores([1, 2], [1])) == ""
+
+
 def test_the_advice_fits_the_missing_replicas():
     three = cluster(nodes=3)
     assert vote_obstacle(loaded(three), stores([1, 2, 3], [1, 2]), 2).endswith(
         "on n3, run: systemctl start totemd-files"
     )
     assert "on n2, run" in read_only_advice(loaded(remove_node(three, 3, 9)), stores([1, 2, 3], [1]))
-    assert "forget --lost" in read_only_advice(loaded(cluster()), stores([1, 2], [1]))
+    assert "cluster recover" in read_only_advice(loaded(cluster()), stores([1, 2], [1]))
     alone = stores([1, 2], [1], ready=(1,), is_blocked=False)
     assert "on n2, run" in witness_obstacle(loaded(cluster(nodes=2)), alone)
 

@@ -42,7 +42,10 @@ class Stores:
 
     def are_waiting_for(self, nodeid: NodeId) -> bool:
         """Return whether the files may need the replica of the absent node `nodeid` to become writable."""
-        return nodeid in self.report.counted and not self.ready
+        if self.is_current:
+            # A store that accepts no writes may be new or behind, so its list of replicas proves nothing.
+            return not self.ready and not self.report.is_uninitialized
+        return nodeid in self.report.counted and not self.running
 
 
 NO_STORES: Final = Stores()
@@ -79,15 +82,25 @@ class Step:
         return remove_node(text, self.nodeid, version)
 
 
-def next_step(configuration: Configuration, members: Collection[NodeId], stores: Stores, nodeid: NodeId) -> Step:
-    """Return the next step in the departure of node `nodeid`, as seen by the node that has `configuration`."""
+def next_step(
+    configuration: Configuration,
+    members: Collection[NodeId],
+    stores: Stores,
+    nodeid: NodeId,
+    *,
+    is_forced: bool = False,
+) -> Step:
+    """Return the next step in the departure of node `nodeid`. `is_forced` says whether quorum is forced."""
     node = configuration.node(nodeid)
     if node is None:
         reason = disagreement(configuration, stores, nodeid)
         return Step(Action.WAIT if reason else Action.DONE, nodeid, reason=reason)
-    # An absent node's replica is absent already, so unlisting it takes nothing from the files.
     runs = nodeid in members
-    if runs and (reason := _departure_obstacle(configuration, stores, nodeid)):
+    if runs:
+        reason = _departure_obstacle(configuration, stores, nodeid)
+    else:
+        reason = loss_obstacle(configuration, members, stores, nodeid, is_forced=is_forced)
+    if reason:
         return Step(Action.WAIT, nodeid, reason=reason)
     if node.quorum_votes > 1:
         return Step(Action.LOWER_VOTES, nodeid, node.quorum_votes - 1)
@@ -137,6 +150,31 @@ def vote_obstacle(configuration: Configuration, stores: Stores, nodeid: NodeId) 
         f"without the replica on {_names(configuration, [nodeid])}, too few replicas of the shared files would be "
         f"running, and the files would be read-only; {_start(configuration, stores, missing)}"
     )
+
+
+def loss_obstacle(
+    configuration: Configuration, members: Collection[NodeId], stores: Stores, nodeid: NodeId, *, is_forced: bool
+) -> str:
+    """Return why the absent node `nodeid` must not be removed or replaced; "" if it may.
+
+    While the files are read-only, its replica may be the only way back, or hold the only copy of some writes.
+    """
+    votes, counted = configuration.votes, stores.report.counted
+    seems_needed = not stores.is_current and nodeid in counted and not _is_majority(stores.running, counted)
+    if not (stores.are_waiting_for(nodeid) or seems_needed):
+        return ""
+    # With forced quorum or an option such as two_node, an operator may remove nodes first and forget replicas later.
+    is_minority = 2 * sum(votes.get(member, 0) for member in members) <= sum(votes.values())
+    if is_forced or (is_minority and configuration.quorum.witness is None):
+        return ""
+    if stores.are_writable:
+        return CHANGING
+    name = _names(configuration, [nodeid])
+    if stopped := set(counted).intersection(members) - stores.running:
+        advice = _start(configuration, stores, stopped)
+    else:
+        advice = f"start {name} or, if it is lost for good, run: totemctl cluster recover"
+    return f"the shared files are read-only, and may need the replica on {name}; {advice}"
 
 
 def witness_obstacle(configuration: Configuration, stores: Stores) -> str:
@@ -194,10 +232,7 @@ def _start(configuration: Configuration, stores: Stores, missing: Collection[Nod
     listed = {nodeid for nodeid in missing if configuration.node(nodeid) is not None}
     counted = stores.report.counted
     if stores.is_current and counted and not _is_majority(stores.running | listed, counted):
-        return (
-            "to go on without the replicas of removed nodes, and lose any writes that only they had, run: "
-            "totemctl files forget --lost --yes"
-        )
+        return "to go on without the replicas of removed nodes, run: totemctl cluster recover"
     if stopped := listed - stores.running:
         return f"on {_names(configuration, stopped)}, run: systemctl start totemd-files"
     return "a replica is catching up, hung or damaged; see: totemctl files status"

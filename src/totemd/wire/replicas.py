@@ -23,6 +23,8 @@ class ReplicaSet:
     """Whether `counted` is committed, and no change to it is due."""
     is_blocked: bool = False
     """Whether the files are read-only until something changes, such as the return of a store."""
+    is_uninitialized: bool = False
+    """Whether no running store has a file system yet."""
 
 
 def pack_nodes(nodeids: tuple[NodeId, ...]) -> bytes:

@@ -95,6 +95,7 @@ def test_a_node_that_crashes_halfway_returns_and_leaves_again(start):
         finally:
             replicas[0].process.send_signal(signal.SIGCONT)
     wait_until(lambda: replicas[0].status()["reason"] == "no_majority", 20, "the replica is missed")
+    assert "may need the replica on n2" in first.run("remove", "n2", status=1)
     second.start()
     assert_writes(replicas[0])
     second.run("leave")
@@ -137,6 +138,12 @@ def test_the_replicas_follow_the_votes(start):
     first = nodes[0]
     replicas[2].close()
     assert "on n3, run: systemctl start totemd-files" in first.run("node", "set", "n2", "--votes", "0", status=1)
+    nodes[1].stop()
+    wait_until(lambda: replicas[0].status()["reason"] == "no_majority", 20, "the files are read-only")
+    assert "may need the replica on n2" in first.run("invite", "--replace", "n2", status=1)
+    nodes[1].start()
+    settled(nodes)
+    assert_writes(replicas[0])
     for name, votes, expected in ("n3", 0, [1, 2]), ("n2", 0, [1]), ("n2", 1, [1, 2]):
         assert first.ask("node", "set", name, "--votes", str(votes))["warnings"] == []
         assert counted(replicas[0]) == expected

@@ -355,7 +355,10 @@ class ClusterFront:
         sealing, cases = self._node.sealing, self._node.ring.core.detector.quarantine.cases
         quarantined = [nodeid for nodeid, case in cases.items() if case.is_present(trio.current_time())]
         outdated = [] if sealing is None else sealing.members_without(REPLACES_NODES)
-        return plan_replacement(self.configuration, node, {*self._members(), *quarantined}, outdated)
+        host = plan_replacement(self.configuration, node, {*self._members(), *quarantined}, outdated)
+        if self.quorate:
+            self._departures.check_replaceable(node.nodeid)
+        return host
 
     def record(self) -> bytes:
         """Serialize the current corosync.conf with its version metadata, to be sent to a joining node."""

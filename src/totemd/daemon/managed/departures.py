@@ -12,7 +12,7 @@ from totemd.errors import OperatorError, ServiceError
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.managed.completion import AlreadyCompleted
-from totemd.managed.departure import Action, Step, next_step, read_only_advice
+from totemd.managed.departure import CHANGING, Action, Step, loss_obstacle, next_step, read_only_advice
 from totemd.managed.node_status import is_leaving
 from totemd.managed.removal import Removal, plan_leaving, plan_removal, removal_advice
 from totemd.node import Node
@@ -78,15 +78,28 @@ class Departures:
             files = read_only_advice(self._node.configuration, self._replicas.stores())
         return self._reply(plan, outcome, files, await self._witness_advice())
 
+    def check_replaceable(self, nodeid: NodeId) -> None:
+        """Raise OperatorError if the shared files may need the replica on the absent node's present disk."""
+        stores = self._replicas.stores()
+        reason = loss_obstacle(self._node.configuration, self._members(), stores, nodeid, is_forced=self._is_forced)
+        # The stores compare their replicas after every failure. A join checks again, when they have finished.
+        if reason not in ("", CHANGING):
+            raise OperatorError(f"{self._name_of(nodeid)} cannot be replaced now: {reason}")
+
+    @property
+    def _is_forced(self) -> bool:
+        return self._node.votequorum is not None and self._node.votequorum.forced.reported is not None
+
     def _members(self) -> Collection[NodeId]:
         return self._node.quorum.membership.members
 
     def _next(self, nodeid: NodeId) -> Step:
-        return next_step(self._node.configuration, self._members(), self._replicas.stores(), nodeid)
+        stores = self._replicas.stores()
+        return next_step(self._node.configuration, self._members(), stores, nodeid, is_forced=self._is_forced)
 
     async def _wait(self, nodeid: NodeId) -> str:
         """Wait for a while until the next step is due. Return why it is not, or ""."""
-        return await self._replicas.wait(lambda now, stores: next_step(now, self._members(), stores, nodeid).reason)
+        return await self._replicas.wait(lambda *_: self._next(nodeid).reason)
 
     async def _release(self, kind: Kind, plan: Removal, who: str) -> Outcome:
         """Take the steps up to the unlisting, after which neither quorum nor the files depend on the node."""

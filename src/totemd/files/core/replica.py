@@ -315,7 +315,8 @@ class Replica:
         """Describe the replicas for the daemon, which lets a node depart only if the files can do without it."""
         state = self.state
         if not self._is_up_to_date:
-            return ReplicaSet(counted_nodes(state), is_blocked=self.reason not in ("", "comparing"))
+            is_blocked = self.reason not in ("", "comparing")
+            return ReplicaSet(counted_nodes(state), is_blocked=is_blocked, is_uninitialized=self.reason == "no_store")
         is_due = next_change(state, self._peers, self._listed, self._without_votes) is not None
         return describe(state, self._peers, is_committed=self.committed >= state.copies_since, is_due=is_due)
 

@@ -88,6 +88,7 @@ _REPLICAS: Final = (
     *(Argument(name, _NODE_IDS) for name in ("counted", "ready", "abstaining", "outdated")),
     Argument("is_settled", BOOLEAN),
     Argument("is_blocked", BOOLEAN),
+    Argument("is_uninitialized", BOOLEAN),
 )
 
 _REPORT: Final = (

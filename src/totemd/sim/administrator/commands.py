@@ -2,7 +2,7 @@
 
 from totemd.errors import OperatorError
 from totemd.ids import NodeId
-from totemd.managed.departure import Action, disagreement, next_step, vote_obstacle, witness_obstacle
+from totemd.managed.departure import Action, disagreement, loss_obstacle, next_step, vote_obstacle, witness_obstacle
 from totemd.managed.editing.node_settings import check_plain_majority, find_changeable
 from totemd.managed.editing.nodelist import (
     ListedNode,
@@ -27,9 +27,14 @@ def _text(life: Incarnation) -> str:
     return changes_of(life).current().text
 
 
+def _is_forced(life: Incarnation) -> bool:
+    return life.node.votequorum is not None and life.node.votequorum.forced.reported is not None
+
+
 def _departure(life: Incarnation, nodeid: NodeId, *wanted: Action) -> str | None:
     """Return the text after the next step of a node's departure, or None if that step is not one of `wanted`."""
-    step = next_step(life.node.configuration, life.node.quorum.membership.members, stores_of(life), nodeid)
+    members = life.node.quorum.membership.members
+    step = next_step(life.node.configuration, members, stores_of(life), nodeid, is_forced=_is_forced(life))
     if step.action is Action.WAIT:
         raise NotYet
     return step.edit(_text(life), changes_of(life).current().version + 1) if step.action in wanted else None
@@ -77,7 +82,10 @@ class Commands:
             dead = find_listed(configuration, str(nodeid))
             if dead.uuid == identity.uuid.hex():
                 return None
-            plan_replacement(configuration, dead, life.node.context.members, ())
+            members = life.node.context.members
+            plan_replacement(configuration, dead, members, ())
+            if loss_obstacle(configuration, members, stores_of(life), nodeid, is_forced=_is_forced(life)):
+                raise NotYet
             entry = ListedNode(
                 nodeid, "", new.address, identity.uuid, identity.public_key, 0, full_votes(configuration, dead)
             )
