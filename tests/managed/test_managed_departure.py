@@ -68,7 +68,8 @@ def test_with_older_stores_the_majority_must_do_without_all_leaving_nodes():
 
 def test_a_node_that_stops_too_early_stays_listed():
     planner, configuration = CompletionPlanner(1), loaded(mark_leaving(cluster(nodes=2), 2))
-    for known in stores([1, 2], [1]), stores([1, 2], []):
+    not_noticed_yet = stores([1, 2], [1], ready=(1, 2), is_blocked=False)
+    for known in stores([1, 2], [1]), stores([1, 2], []), not_noticed_yet:
         planner.update(configuration, [1], True, 0, known)
         assert planner.decide(100) is None
     planner.update(configuration, [1], True, 0, stores([1], [1]))

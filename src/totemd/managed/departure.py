@@ -44,7 +44,8 @@ class Stores:
         """Return whether the files may need the replica of the absent node `nodeid` to become writable."""
         if self.is_current:
             # A store that accepts no writes may be new or behind, so its list of replicas proves nothing.
-            return not self.ready and not self.report.is_uninitialized
+            is_overtaken = not self.running.issuperset(self.report.ready)
+            return (is_overtaken or not self.ready) and not self.report.is_uninitialized
         return nodeid in self.report.counted and not self.running
 
 
