@@ -113,6 +113,15 @@ def test_a_stale_node_returns_if_its_notice_came_from_a_removed_node():
     assert (stale.node.has_quorum, stale.node.context.members) == (True, (2, 3, 4, 5))
 
 
+def test_a_starting_node_ignores_the_notice_of_a_members_copy():
+    world = cluster(3, "4 off 2 1", "8 split 1|2,3", "8 start 2", "8.3 heal", until=8.1)
+    starting = world.lives[2]
+    standing = starting.node.standing
+    starting.call(lambda: (standing._receive(standing._removal.notice_from(1)), standing.review()))
+    run(world, 6)
+    assert (starting.node.has_quorum, starting.node.context.members) == (True, (1, 2, 3))
+
+
 def test_the_witness_tells_a_removed_holder():
     """[IDENT-13]"""
     world = cluster(2, "4 off 1 1", "8 off 2 1", "8.1 start 1", "12 recover 1 0 0", witness=1, until=25)

@@ -132,7 +132,7 @@ def test_two_nodes_and_a_witness(site):
     site.type(section("Two nodes and a witness"))
     wait_until_covered("hake", "spare")
     ling.start()
-    wait_for_state("unknown", ling.socket)
+    wait_for_state("refused", ling.socket)
     ling.run("witness", "takeover", "--yes", status=1)
     site.power_off("hake")
     wait_for_state("holding", spare.socket)

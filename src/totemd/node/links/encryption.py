@@ -252,7 +252,7 @@ class EncryptedEnvelope(Envelope):
 
     def _is_from_own_address(self) -> bool:
         local = self._context.configuration.local
-        return self._source in (local.address, *dict(local.links).values())
+        return self._source == local.address or self._source in dict(local.links).values()
 
     def _renew_last_will(self) -> None:
         # Defer this, because encryption or decryption of a datagram may be in progress.

@@ -63,12 +63,16 @@ class Removal:
         # A removed node that forces quorum can remove others in its own copy of the configuration.
         return not self._admission.has_removed(notice.origin)
 
-    def take(self, notice: Notice) -> None:
-        """Accept an authenticated notice of this node's removal, unless its origin has no right to give one."""
+    def accepts(self, notice: Notice) -> bool:
+        """Return whether an authenticated notice is news, and its origin has the right to give it."""
         origin = notice.origin.nodeid
         # A member has this node's configuration, so a notice in its name comes from a copy of it.
         is_forged = origin != self._context.nodeid and self._context.in_ring(origin)
-        if not self.is_removed and self._is_valid(notice) and not is_forged:
+        return not self.is_removed and self._is_valid(notice) and not is_forged
+
+    def take(self, notice: Notice) -> None:
+        """Mark this node as removed, if it accepts the notice."""
+        if self.accepts(notice):
             self.notice = notice
             self._store()
 

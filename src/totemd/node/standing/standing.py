@@ -68,13 +68,15 @@ class Standing:
         self._removal = Removal(context, files, admission)
         self._removed_peers = RemovedPeers(context)
         self._shown: dict[NodeId, Credentials] = {}
-        """The credentials of the listed nodes that have a different configuration."""
+        """The credentials that each listed node presented last."""
         self._clones = Clones(context)
         self._former_address = ""
         """The address that the cluster lists for this node, if this host uses another one provisionally."""
         self._asks_until = self._awaits_witness_until = -inf
         self._quorate_since = inf
         self._is_aside = False
+        self._held: Notice | None = None
+        """A notice of removal that arrived while this daemon was still asking."""
         self._stored_ring_seq = ring.core.membership.stored.durable
         self._member_daemons: dict[NodeId, bytes] = {}
         if sealing is not None:
@@ -156,11 +158,29 @@ class Standing:
             return
         if verdict.evidence:
             with suppress(BadPacket):
-                self._removal.take(Notice.decode(verdict.evidence))
+                self._receive(Notice.decode(verdict.evidence))
         elif nodeid in self._shown:
             # Earlier releases send no notice. They repeat the ruling until this node has their credentials.
-            self._removal.take(Notice(self._shown[nodeid], 0, ()))
+            self._receive(Notice(self._shown[nodeid], 0, ()))
         self.review_soon()
+
+    def _receive(self, notice: Notice) -> None:
+        if self._asks_until == -inf:
+            self._removal.take(notice)
+        elif self._removal.accepts(notice):
+            # The sender may be a copy of the origin, which this node has not met yet.
+            self._held = notice
+
+    def _review_held(self) -> None:
+        """Drop the held notice if its origin has turned up with this node's configuration, or take it in the end."""
+        held = self._held
+        if held is None or self._sealing is None:
+            return
+        if self._sealing.seal.admitted(held.origin.nodeid):
+            self._held = None
+        elif self._context.now >= self._asks_until:
+            self._held = None
+            self._removal.take(held)
 
     def _met_twin(self, shown: Credentials, evidence: str) -> None:
         if shown.run is not None and shown.uuid == self._admission.credentials().uuid:
@@ -173,6 +193,8 @@ class Standing:
             self._removed_peers.heard(shown, self._now)
         if self._context.configuration.node(nodeid) is not None:
             self._shown[nodeid] = shown
+        if self._held is not None:
+            self.review_soon()
 
     # Facts
 
@@ -230,7 +252,8 @@ class Standing:
         """Apply what is known."""
         context = self._context
         self._admission.configuration = context.configuration
-        if context.now >= self._asks_until or self._has_answers():
+        self._review_held()
+        if context.now >= self._asks_until or (self._held is None and self._has_answers()):
             self._asks_until = -inf
         waits = self._asks_until, self._awaits_witness_until, self._clones.doubted_until
         asks, awaits_witness, is_doubted = (until > context.now for until in waits)
@@ -246,7 +269,7 @@ class Standing:
                 context.log("err", "MAIN", reason)
                 self._plan_hello()
         self._pass_on(self._removal.notice if self._removal.is_removed else None)
-        self._stand_aside(self.has_given_up or awaits_witness or is_doubted)
+        self._stand_aside(self.has_given_up or awaits_witness or is_doubted or self._held is not None)
         if self._sealing is not None:
             self._sealing.is_deaf = bool(self._clones.evidence)
 
