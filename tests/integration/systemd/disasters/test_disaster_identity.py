@@ -24,19 +24,11 @@ def assert_idle(site, names, since):
     site.assert_safe()
 
 
-def keep_alone(site, lost):
-    """Make n1 a cluster without the nodes `lost`, which are off."""
-    site.wait("n1 is alone", lambda: len(status(site, "n1")["members"]) == 1)
-    site.shell("n1", "totemctl cluster expected 1 --yes")
-    site.wait("n1 has quorum", lambda: status(site, "n1")["quorate"])
-    for name in lost:
-        site.shell("n1", f"totemctl cluster remove {name}")
-
-
 def test_removed_nodes_that_boot_together_stay_out(make_site):
     site = make_site(3)
     site.power_off("n2")
     site.power_off("n3")
+    site.wait("n1 is alone", lambda: len(status(site, "n1")["members"]) == 1)
     site.shell("n1", "totemctl cluster recover --yes")
     site.assert_healthy(["n1"])
 
