@@ -361,6 +361,7 @@ MOVED_MODULES = {
     "totem.stored_number": "totem.membership.stored_number",
     "totem.token": "totem.ordering.token",
     "totem.window": "totem.ordering.window",
+    "wire.takeover": "wire.epochs",
 }
 """A map from each moved module's old import path to its current one, both relative to `totemd`."""
 

@@ -129,7 +129,7 @@ def range_warning(before: int, after: int, time_ns: int) -> str:
     )
 
 
-def takeover_floor(floor: int, time_ns: int) -> int:
+def takeover_floor(floor: int, time_ns: int = 0) -> int:
     """Return a witness's floor after a takeover: the last version of an epoch beyond the former holder's."""
     target = beyond_lost(floor, time_ns)
     # A wide floor may come from older stores, which recognize only the end of a block.
