@@ -1,5 +1,6 @@
 """Real daemons and stores go on by unicast when the network stops forwarding multicast."""
 
+import os
 import subprocess
 import threading
 import time
@@ -16,7 +17,8 @@ from totemd_lab.ring import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
 
-FAILURE_TIMEOUT_S = 1.0
+FAILURE_TIMEOUT_S = float(os.environ.get("TOTEMD_FAILURE_TIMEOUT_S", "1"))
+"""Raise this on a busy machine, where 16 daemons and 16 stores cannot keep to one second."""
 WAIT_S = 90.0
 SETTINGS = RingSettings("udp", token_ms=None, totem={"silence": f"{FAILURE_TIMEOUT_S * 1000:.0f}"})
 
@@ -27,6 +29,8 @@ def start_store(stack, node):
     store = subprocess.Popen([node.python, "-m", "totemd.cli.files_daemon", "serve", *options])
     stack.callback(store.wait, WAIT_S)
     stack.callback(store.terminate)
+    # Many interpreters that start at once would starve the daemons.
+    assert wait_until((home / "files.sock").exists, WAIT_S)
     return store
 
 
