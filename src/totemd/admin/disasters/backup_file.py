@@ -31,6 +31,7 @@ from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.api_tokens import decode_table
+from totemd.wire.epochs import REQUESTED_MAX
 
 FORMAT: Final = 1
 MAGIC: Final = b"totemd cluster backup "
@@ -78,6 +79,8 @@ class Manifest:
         """Raise InvalidDocument if a value is out of range."""
         if not self.nodes or not all(0 < node.nodeid < 2**32 for node in self.nodes) or not 0 < self.port < 2**16:
             raise InvalidDocument("invalid nodes or port")
+        if self.files_version > REQUESTED_MAX:
+            raise InvalidDocument("invalid version of the files")
         for name in ("file_bytes", "total_bytes", "entries"):
             if not 0 < getattr(self.limits, name) <= getattr(LIMITS_MAX, name):
                 raise InvalidDocument(f"invalid limit {name}")
