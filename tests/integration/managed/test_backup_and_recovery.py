@@ -1,0 +1,132 @@
+"""Backup, restore, import and recovery on real daemons and file stores on loopback."""
+
+import os
+import signal
+import subprocess
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+
+from store_process import StoreProcess
+from totemd.client import Refused, open_files
+from totemd.client.blocking import connect
+from totemd.ha.core.documents import decode, encode
+from totemd.ha.core.model import DEFINITIONS, ROOT, Definition, Resources
+from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
+
+
+class Site:
+    def __init__(self, machines, opened):
+        self.machines, self.opened, self.stores = machines, opened, {}
+
+    def start_store(self, host):
+        store = self.stores[host] = self.opened.enter_context(closing(StoreProcess(host.socket, host.directory / "f")))
+        return store
+
+    def files(self, host):
+        wait_until(self.stores[host].is_writable, 60, f"the files on {host.name} are writable")
+        return self.opened.enter_context(open_files(self.stores[host].socket))
+
+    def create(self, *names):
+        hosts = cluster_of(self.machines, *names)
+        for host in hosts:
+            self.start_store(host)
+        return hosts
+
+    def power_off(self, host):
+        self.stores[host].process.kill()
+        host.stop(signal.SIGKILL)
+
+
+def store_option(host):
+    return "--files-socket", str(host.directory / "f/run/files.sock")
+
+
+def tree_of(files):
+    return {one.path: (one.kind, one.mode, one.owner, one.mtime_ns, one.to, one.data) for one in files.copy()}
+
+
+@pytest.fixture
+def site(tmp_path_factory):
+    with closing(Machines(tmp_path_factory.mktemp("b"))) as machines, ExitStack() as opened:
+        yield Site(machines, opened)
+        print(machines.log_tails())
+
+
+def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
+    (hake,) = site.create("hake")
+    files, backup = site.files(hake), str(tmp_path / "sea.backup")
+    files.set_limits(entries=5000)
+    files.make_directory("/private", may_exist=True)
+    files.put("/private/key", b"secret", mode=0o600)
+    files.make_link("/link", "0")
+    files.set_rights("/", mode=0o711)
+    for number in range(40):
+        last_version = files.put(f"/{number}", os.urandom(500_000), mode=0o604)
+    tree = tree_of(files)
+    hake.run("backup", backup, *store_option(hake))
+    site.power_off(hake)
+
+    new = site.machines.add("new", 5)
+    restore = "restore", backup, "--node-name", "new", "--address", new.address, *new.files, *store_option(new)
+    assert "Start both daemons" in new.run(*restore, status=3)
+    new.start()
+    site.start_store(new)
+    files = site.files(new)
+
+    def has_begun():
+        with suppress(Refused):
+            return files.stat("/0")
+
+    with subprocess.Popen(new.command(*restore)) as killed:
+        wait_until(has_begun, 60, "the upload has begun")
+        killed.kill()
+    if (new.state / "restoring").exists():
+        new.run(*restore)
+    assert tree_of(files) == tree
+    assert files.stat("/0").version > last_version
+    assert files.status()["limits"]["entries"] == 5000
+    assert "already a node" in new.run(*restore, status=1)
+
+
+def test_import_reserves_an_id_for_a_host_that_has_not_joined_yet(site, tmp_path, monkeypatch):
+    hake, ling = site.create("hake", "ling")
+    files, backup = site.files(hake), str(tmp_path / "sea.backup")
+    files.make_directory(ROOT)
+    files.make_directory(DEFINITIONS)
+    files.put(f"{DEFINITIONS}/web", encode(Definition(Resources(("web.service",)), prefer=(1, 2))))
+    ling.run("backup", backup, *store_option(ling))
+    site.power_off(hake)
+    site.power_off(ling)
+
+    first, stranger, late = (site.machines.add(name, number) for number, name in enumerate(("a", "b", "c"), 5))
+    first.name, late.name = "ling", "hake"
+    site.machines.create(first)
+    monkeypatch.setenv("TOTEMD_SOCKET", str(first.socket))
+    store = site.start_store(first)
+    files = site.files(first)
+    subprocess.run(
+        [first.python, "-m", "totemd.cli.ctl", "files", "--socket", store.socket, "import", backup], check=True
+    )
+    stranger.join(ticket(first))
+    late.join(ticket(first))
+    names = {member["nodeid"]: member["name"] for member in first.members()}
+    assert [names[one] for one in decode(Definition, files.get(f"{DEFINITIONS}/web").data).prefer] == ["hake", "ling"]
+
+
+def test_recovery_overcomes_wait_for_all_and_a_fixed_number_of_expected_votes(site):
+    hake, ling, tope = site.create("hake", "ling", "tope")
+    site.files(hake).put("/before", b"x")
+    with connect(hake.socket) as daemon:
+        text = daemon.config_show().text.replace("quorum {", "quorum {\n    expected_votes: 3\n    wait_for_all: 1")
+        assert daemon.config_propose(text).accepted
+    settled([hake, ling, tope])
+    for host in (ling, tope, hake):
+        site.power_off(host)
+    hake.start()
+    site.start_store(hake)
+    wait_until(lambda: "any writes" in hake.run("recover", *store_option(hake), status=None), 30, "hake has started")
+    assert "its host is up" in hake.run("recover", "--yes", "--powered-off", *store_option(hake))
+    settled([hake])
+    assert hake.status()["forced"] is None
+    assert site.files(hake).get("/before").data == b"x"
