@@ -3,6 +3,7 @@
 import gzip
 import hashlib
 import io
+import os
 import socket
 import tarfile
 import time
@@ -16,7 +17,9 @@ from totemd.admin.disasters.backup_file import Manifest, SavedNode, open_backup,
 from totemd.admin.errors import CommandError
 from totemd.cli.ctl import main
 from totemd.client import FileEntry
+from totemd.daemon.managed.node_files import store_identity
 from totemd.files.core.tree import Limits
+from totemd.managed.identity import new_identity
 from totemd.record import replace
 from totemd_lab.network.reservations import reserve_network
 
@@ -127,6 +130,14 @@ def test_only_the_same_backup_continues_a_restore(file, tmp_path, capsys):
     assert restore(tmp_path, file) == 1
     assert "already a node" in capsys.readouterr().err
     assert written == {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
+
+
+def test_an_abandoned_restore_does_not_overwrite_a_later_cluster(file, tmp_path, capsys):
+    file.write_bytes(GOOD)
+    assert restore(tmp_path, file, "--node-name", "hake") == 3
+    store_identity(tmp_path / "state", new_identity(os.urandom))
+    assert restore(tmp_path, file) == 1
+    assert "already a node" in capsys.readouterr().err
 
 
 def test_a_host_answers_only_while_something_listens_at_the_rings_port(monkeypatch):

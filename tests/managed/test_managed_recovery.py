@@ -72,6 +72,7 @@ def test_any_loss_ends_in_a_working_cluster_despite_interruptions(situation, int
         assert step.action is not Action.WAIT
         if situation.lost and step.action in (Action.TAKE_WITNESS_VOTE, Action.FORCE_QUORUM, Action.ACCEPT_LOSS):
             assert Action.OUTWAIT_LEASES in done
+        assert step.action is not Action.REMOVE_NODE or Action.RAISE_TOKENS in done
         situation = perform(situation, step)
         done.add(step.action)
     assert step == Step(Action.DONE)

@@ -29,14 +29,14 @@ class Action(Enum):
     FORCE_QUORUM = "force_quorum"
     ACCEPT_LOSS = "accept_loss"
     """Make the files writable, without the writes that the present replicas lack."""
+    RAISE_TOKENS = "raise_tokens"
+    """Lift the fencing tokens, because disks that were rolled back together show no sign of it."""
     REMOVE_NODE = "remove_node"
     REMOVE_WITNESS = "remove_witness"
     DROP_QUORUM_OPTIONS = "drop_quorum_options"
     """Delete `expected_votes` and the quorum device, whose votes the survivors cannot do without."""
     END_FORCED_QUORUM = "end_forced_quorum"
     FORGET_REPLICA = "forget_replica"
-    RAISE_TOKENS = "raise_tokens"
-    """Lift the fencing tokens, because disks that were rolled back together show no sign of it."""
     DONE = "done"
 
 
@@ -142,13 +142,16 @@ def next_step(situation: Situation, done: Collection[Action] = ()) -> Step | Ref
     # A store that was never initialized waits for all listed nodes, so it needs their removal first.
     if replicas is not None and replicas.reason and not (lost and replicas.reason == "no_store"):
         return Step(Action.ACCEPT_LOSS if replicas.reason in _LOSS_REASONS else Action.WAIT)
+    # At once, because services and locks keep the tokens that they get from now on.
+    if replicas is not None and not replicas.reason and Action.RAISE_TOKENS not in done:
+        return Step(Action.RAISE_TOKENS)
     if step := _configuration_step(situation):
         return step
     if replicas is None:
         return Step(Action.DONE)
     if gone := [nodeid for nodeid in replicas.missing if nodeid not in situation.votes]:
         return Step(Action.FORGET_REPLICA, gone[0])
-    return Step(Action.DONE if Action.RAISE_TOKENS in done else Action.RAISE_TOKENS)
+    return Step(Action.DONE)
 
 
 def _refusal(situation: Situation) -> Refusal | None:

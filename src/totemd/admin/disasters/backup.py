@@ -4,7 +4,7 @@ import time
 from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Any, Final
 
 from totemd.admin.disasters.backup_file import Manifest, SavedNode, write_backup
 from totemd.admin.errors import CommandError
@@ -55,6 +55,14 @@ def why_not_current(files: Files) -> str:
     return ""
 
 
+def store_status(files: Files) -> dict[str, Any]:
+    """Return the store's status. Raise CommandError if the store is too old for backups and recoveries."""
+    status = files.status()
+    if "applied" not in status:
+        raise CommandError("the running totemd-files is too old for this command: upgrade and restart it")
+    return status
+
+
 class Snapshot:
     """A consistent copy of the cluster, which the store keeps until it has been written.
 
@@ -72,7 +80,7 @@ class Snapshot:
                 break
         else:
             raise CommandError("no backup was written, because the configuration keeps changing: try again")
-        status = files.status()
+        status = store_status(files)
         if status["nodeid"] != daemon.welcome.nodeid or status["reason"] == "other_store" or not status["applied"]:
             raise CommandError(
                 "no backup was written, because this node has no replica of the cluster's files: try another node"

@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
+from totemd.admin.disasters.backup import store_status
 from totemd.admin.disasters.old_hosts import Answers, probe
 from totemd.admin.errors import CommandError
 from totemd.admin.service_units import FILES_UNIT, has_systemd, is_enabled
@@ -159,6 +160,8 @@ class Recovery:
             if step.action is Action.WAIT or is_early:
                 self._pause(deadline)
                 continue
+            if step.action is Action.ACCEPT_LOSS and not preview.loses_writes:
+                raise CommandError("the recovery has stopped, because it would now give up writes too: run it again")
             if step.action is Action.OUTWAIT_LEASES:
                 self._outwait_leases(situation, 0 if powered_off else self._longest_lease_s(situation))
                 done.add(step.action)
@@ -229,7 +232,7 @@ class Recovery:
 
     def _observe_replicas(self) -> Replicas | None:
         try:
-            status, stores = self._files.status(), self._files.survey()["stores"]
+            status, stores = store_status(self._files), self._files.survey()["stores"]
         except CannotConnect:
             return Replicas(STORE_STOPPED) if has_systemd() and is_enabled(FILES_UNIT) else None
         if status["reason"] not in ("", "no_quorum"):

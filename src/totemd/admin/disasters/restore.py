@@ -1,7 +1,8 @@
 """Makes a new cluster of one node from a backup.
 
 The cluster gets a new id, a new key and a new node identity, so no node of the old one can ever be a member. A marker
-file holds the backup's checksum until the restore is complete, and lets the same command go on after an interruption.
+file holds the backup's checksum and that identity until the restore is complete, and lets the same command go on after
+an interruption.
 """
 
 import os
@@ -68,8 +69,8 @@ class Restore:
         """Check the backup's files, and that this host is free. Raise CommandError if not; nothing is changed."""
         self._backup, self._node_files, self._progress = backup, node_files, progress
         self._marker = node_files.state_dir / MARKER
-        self._mark = b"%s\n%s\n%s\n" % (backup.checksum.hex().encode(), bytes(node_files.config), bytes(node_files.key))
-        if read_file(self._marker, STATE_FILE_BYTES_MAX) != self._mark:
+        self._identity = self._interrupted_identity()
+        if self._identity is None:
             node_files.check_unused("restore")
         self.has_node = node_files.config.exists() and not describes_no_cluster(node_files.config)
         """Whether an interrupted restore of this backup has already made this host a node."""
@@ -77,6 +78,16 @@ class Restore:
         ids = {node.nodeid: node.nodeid for node in manifest.nodes}
         self.items = renumbered(without_runtime_state(backup.items, "/"), ids)
         _check_tree(self.items, self._limits())
+
+    def _mark(self, identity: Identity) -> bytes:
+        ids = self._backup.checksum.hex().encode(), identity.uuid.hex().encode()
+        return b"\n".join((*ids, bytes(self._node_files.config), bytes(self._node_files.key)))
+
+    def _interrupted_identity(self) -> Identity | None:
+        """Return this host's identity if an unfinished restore of this backup made it, and not a later join."""
+        mark = read_file(self._marker, STATE_FILE_BYTES_MAX)
+        identity = load_identity(self._node_files.state_dir) if mark else None
+        return identity if identity and mark == self._mark(identity) else None
 
     def _limits(self) -> Limits:
         """Return limits that the files fit in. A limit may have been lowered below a file that existed."""
@@ -94,7 +105,7 @@ class Restore:
         if not addresses and former is not None and set(former.addresses) <= set(machine_addresses()):
             addresses = former.addresses
         first, *further = own_addresses(addresses)
-        identity, cluster_id = new_identity(os.urandom), os.urandom(16)
+        identity, cluster_id = self._identity or new_identity(os.urandom), os.urandom(16)
         nodeid = former.nodeid if former else _unused_id(manifest)
         node = ListedNode(nodeid, name, first, identity.uuid, identity.public_key, links=tuple(enumerate(further, 1)))
         expected = tuple(one for one in manifest.nodes if one is not former)
@@ -131,7 +142,7 @@ class Restore:
     def write_node(self, plan: Plan, *, with_tokens: bool = True) -> None:
         """Write the files that make this host the new cluster's node. Raise CommandError or MachineError."""
         files = self._node_files
-        write_file(self._marker, self._mark, SECRET)
+        write_file(self._marker, self._mark(plan.identity), SECRET)
         if problem := replica_setup.begin(files.config):
             raise CommandError(problem)
         table = bytes.fromhex(self._backup.manifest.api_tokens) if with_tokens else b""
