@@ -381,7 +381,8 @@ class ConfigurationFiles:
 
 def _is_edited(found: bytes, committed: str) -> bool:
     """Return whether corosync.conf differs from the committed text by an edit, and not just by damage."""
-    if found == committed.encode():
+    # A power cut can leave zeros in place of the file's end.
+    if found == committed.encode() or (found.endswith(b"\0") and committed.encode().startswith(found.rstrip(b"\0"))):
         return False
     try:
         Document(_text(found), "configuration")

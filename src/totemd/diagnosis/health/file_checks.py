@@ -1,10 +1,11 @@
 """The health checks of the replicated file system (totemd-files). They evaluate collected data and do no I/O."""
 
+import re
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreReport, StoreStatus
-from totemd.diagnosis.remedies import RECOVER, is_managed
+from totemd.diagnosis.remedies import IMMUTABLE, RECOVER, disk_repair, is_managed
 from totemd.ids import NodeId
 from totemd.services.history.event_texts import listed
 
@@ -150,6 +151,9 @@ def _disk_fault(report: StoreReport) -> Observation | None:
     if report.disk_error:
         text = f"node {report.nodeid} cannot write its replica to disk: {report.disk_error}"
         advice = "check that node for a full disk (df -h) or disk errors (dmesg)"
+        # SQLite reports a file that it may not open as an I/O error.
+        if found := re.match(r"(/.+)/[^/]+: disk I/O error", report.disk_error):
+            advice += f"; if lsattr shows an immutable file, {disk_repair(found[1], IMMUTABLE)} on node {report.nodeid}"
     elif report.disk_free_bytes is not None and report.disk_free_bytes < DISK_LOW_BYTES:
         free_mib = report.disk_free_bytes // 2**20
         text = f"node {report.nodeid} has a nearly full disk: {free_mib} MiB are left for its replica"
