@@ -129,10 +129,10 @@ class Cluster:
             subprocess.run(command, shell=True, check=True)
         return ""
 
-    def assert_healthy(self):
+    def assert_healthy(self, otherwise=lambda: None):
         settled(self.hosts)
         for name in reversed(NAMES):
-            assert ring.wait_until(partial(self.is_healthy, name), 20), self.ctl(name, "health")[1]
+            assert ring.wait_until(lambda name=name: self.is_healthy(name) or otherwise(), 20), self.ctl(name, "health")
         with open_files(self.store.socket) as files:
             assert sum(entry.kind == "file" for entry in files.list("/", consistent=True)) == self.written
             files.put(f"/{self.written}", b"kept")
@@ -169,7 +169,8 @@ def test_any_file_or_directory_can_be_unwritable(cluster):
                 if path.exists():
                     subprocess.run(["chattr", "+i", path], check=True)
             cluster.repair(path)
-            cluster.assert_healthy()
+            # The fault shows only at the first write to that file, which may come late.
+            cluster.assert_healthy(otherwise=partial(cluster.repair, path))
             subprocess.run(["chattr", "-f", "-i", path], check=False)
     finally:
         subprocess.run(["chattr", "-Rf", "-i", cluster.host.directory, cluster.store_state], check=False)
