@@ -60,7 +60,7 @@ def missing_vote(status: Status) -> tuple[str, str] | None:
     if witness.holder not in (None, status.nodeid):
         reason = f"node {witness.holder} continued alone with the witness's vote, and may have newer data"
     remedy = (
-        "only if the other node is powered off and lost for good, run `totemctl cluster witness takeover --yes`. "
-        "This node then continues alone, and the other node's latest writes are discarded"
+        "only if the other node is powered off and lost for good, `totemctl cluster recover` shows how to continue "
+        "without it and its latest writes. To keep that node listed for a replacement, use a witness takeover instead"
     )
     return f"the witness refuses to vote for this node, whose shared files may be stale: {reason}", remedy
