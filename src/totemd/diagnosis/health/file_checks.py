@@ -151,9 +151,12 @@ def _disk_fault(report: StoreReport) -> Observation | None:
     if report.disk_error:
         text = f"node {report.nodeid} cannot write its replica to disk: {report.disk_error}"
         advice = "check that node for a full disk (df -h) or disk errors (dmesg)"
-        # SQLite reports a file that it may not open as an I/O error.
+        # SQLite reports a file that it may not write as an I/O error, and keeps it open read-only.
         if found := re.match(r"(/.+)/[^/]+: disk I/O error", report.disk_error):
-            advice += f"; if lsattr shows an immutable file, {disk_repair(found[1], IMMUTABLE)} on node {report.nodeid}"
+            advice += (
+                f"; if lsattr shows an immutable file, {disk_repair(found[1], IMMUTABLE)} on node {report.nodeid}, "
+                "then `systemctl restart totemd-files` there"
+            )
     elif report.disk_free_bytes is not None and report.disk_free_bytes < DISK_LOW_BYTES:
         free_mib = report.disk_free_bytes // 2**20
         text = f"node {report.nodeid} has a nearly full disk: {free_mib} MiB are left for its replica"
