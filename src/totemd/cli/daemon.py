@@ -276,11 +276,11 @@ def missing_address(path: str, state_dir_option: Path | str | None) -> tuple[str
                 other = next((node for node in known.nodes if node != local and may_bind(node.address)), None)
                 if other is None:
                     return problem, f"restore the address or, {address_advice(local)}"
-                command = f"totemctl cluster node set {local.nodeid} --address {other.address} --without-quorum"
-                return (
-                    f"{problem}; it has {other.address}, the address of node {other.nodeid}",
-                    f"give the hosts their former addresses back, or on every node run `{command}`",
-                )
+                command = f"totemctl cluster node set {local.nodeid} --address {other.address}"
+                # Hosts that start with a provisional address disturb a ring that has quorum without them.
+                remedy = f"on a node that has quorum, run `{command}`; "
+                remedy += f"if none has, on every node run `{command} --without-quorum`"
+                return f"{problem}; it has {other.address}, the address of node {other.nodeid}", remedy
     return None
 
 

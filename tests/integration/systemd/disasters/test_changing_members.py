@@ -50,7 +50,8 @@ def test_two_nodes_get_each_others_address(make_site, count):
         site.power_off(name)
     for name, address in swapped.items():
         site.power_on(name, address)
-    site.follow(site.advice("n2", saying="waits at startup"))
+    site.roles["a node that has quorum"] = "n3"
+    site.follow(site.advice("n2", saying="waits at startup", only=r"\d$" if count == 5 else "--without-quorum"))
     site.assert_healthy()
 
 
