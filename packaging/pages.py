@@ -67,6 +67,8 @@ MEANINGS: Final = {
     "totem.config_version": "version of this file. A managed cluster increments it with each change, and outdated "
     "nodes fetch the newer file. In a ring configured by hand, a daemon that starts with a lower nonzero version than "
     "another member's [exits](corosync.md#change-it)",
+    "totem.files_above": OWN + "a managed cluster's new replica of the shared files numbers its versions and fencing "
+    "tokens above this. `totemctl cluster restore` sets it",
     "totem.clear_node_high_bit": "clear the highest bit of node ids that are derived from IPv4 addresses",
     "totem.crypto_cipher": "cipher that encrypts and authenticates each packet. `chacha20` is totemd only and not "
     "available with knet. knet also needs `crypto_hash`",

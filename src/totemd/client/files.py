@@ -649,13 +649,14 @@ def forget(nodeid: int) -> Request[None]:
     return Request("files_forget", {"nodeid": nodeid}, records.nothing)
 
 
-def go_on(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
+def go_on(*, timeout_s: float = TIMEOUT_S, above: int = 0) -> Request[int]:
     """Force the file system to become writable again after it has lost the majority of its replicas.
 
     Writes that only the offline replicas had are lost. Returns the file system's version (change counter). Raises
-    Refused if a majority is online.
+    Refused if a majority is online. All later versions and fencing tokens are also higher than `above`.
     """
-    return Request("files_go_on", {"timeout_s": timeout_s}, _version)
+    # Older stores do not know the argument.
+    return Request("files_go_on", {"timeout_s": timeout_s, **({"version": above} if above else {})}, _version)
 
 
 def continue_above(version: int = 0, time_ns: int = 0, *, timeout_s: float = TIMEOUT_S) -> Request[int]:

@@ -139,6 +139,7 @@ _TOTEM = (
     _text("totem", "transport", "knet", _TOGETHER, ("udp", "udpu", "knet")),
     _text("totem", "cluster_name", "none", _TOGETHER),
     _integer("totem", "config_version", "0", _EFFECTIVE, CmapType.U64),
+    _integer("totem", "files_above", "0", _EFFECTIVE, CmapType.U64, (0, 2**62)),
     _ignored("totem", "nodeid", "none", "deprecated and has no effect; set nodeid in nodelist.node", CmapType.U32),
     _text("totem", "clear_node_high_bit", "no", _RESTART, _YES_NO, otherwise="no"),
     _knet("totem", "crypto_model", "nss", choices=("nss", "openssl", "gcrypt")),

@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import time
 from contextlib import ExitStack, closing, suppress
 
 import pytest
@@ -65,7 +66,12 @@ def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
         last_version = files.put(f"/{number}", os.urandom(500_000), mode=0o604)
     tree = tree_of(files)
     hake.run("backup", backup, *store_option(hake))
+    files.continue_above()
+    with files.lock("late") as late:
+        old_token = late.token
     site.power_off(hake)
+    # A recovery numbers its tokens by the clock.
+    time.sleep(1)
 
     new = site.machines.add("new", 5)
     restore = "restore", backup, "--node-name", "new", "--address", new.address, *new.files, *store_option(new)
@@ -73,6 +79,9 @@ def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
     new.start()
     site.start_store(new)
     files = site.files(new)
+
+    with files.lock("early") as early:
+        assert early.token > old_token
 
     def has_begun():
         with suppress(Refused):
@@ -126,7 +135,10 @@ def test_recovery_overcomes_wait_for_all_and_a_fixed_number_of_expected_votes(si
     hake.start()
     site.start_store(hake)
     wait_until(lambda: "any writes" in hake.run("recover", *store_option(hake), status=None), 30, "hake has started")
-    assert "its host is up" in hake.run("recover", "--yes", "--powered-off", *store_option(hake))
+    assert "its host is up" in hake.run(
+        "recover", "--yes", "--powered-off", "--tokens-above", str(2**52), *store_option(hake)
+    )
     settled([hake])
     assert hake.status()["forced"] is None
     assert site.files(hake).get("/before").data == b"x"
+    assert site.files(hake).put("/after", b"x") > 2**52

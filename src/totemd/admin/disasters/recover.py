@@ -288,7 +288,7 @@ class Recovery:
                 if (vitals := daemon.status().vitals) and vitals.waiting_for_all:
                     daemon.cancel_wait_for_all()
             case Action.ACCEPT_LOSS:
-                files.go_on()
+                files.go_on(above=tokens_above)
             case Action.REMOVE_NODE:
                 daemon.cluster_remove(str(step.number))
             case Action.REMOVE_WITNESS:

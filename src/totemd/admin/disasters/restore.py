@@ -45,6 +45,7 @@ from totemd.managed.identity import Identity, new_identity
 from totemd.managed.reserved_ids import is_node_name
 from totemd.record import record
 from totemd.services.api_tokens import state_file_content, state_file_name
+from totemd.wire.epochs import REQUESTED_MAX, beyond_lost
 
 MARKER: Final = "restoring"
 POLL_S: Final = 0.1
@@ -95,7 +96,13 @@ class Restore:
         largest = min(max((item.size for item in self.items), default=0), Limits().file_bytes)
         return Limits(max(saved.file_bytes, largest), max(saved.total_bytes, usage.size), saved.entries)
 
-    def plan(self, name: str | None = None, addresses: Sequence[str] = (), ignored: Collection[str] = ()) -> Plan:
+    def plan(
+        self,
+        name: str | None = None,
+        addresses: Sequence[str] = (),
+        ignored: Collection[str] = (),
+        tokens_above: int = 0,
+    ) -> Plan:
         """Choose this node's name, id and addresses. Raise CommandError if an old node answers.
 
         `ignored` are the addresses of old nodes that now belong to other hosts.
@@ -111,6 +118,7 @@ class Restore:
         expected = tuple(one for one in manifest.nodes if one is not former)
         # No host can join under an invalid name, but its id must not go to another one either.
         reserved = {one.nodeid: one.name if is_node_name(one.name) else f"unnamed-{one.nodeid}" for one in expected}
+        floor = beyond_lost(max(manifest.files_version, tokens_above), time.time_ns(), manifest.time_ns)
         try:
             text = restored_text(
                 manifest.configuration,
@@ -119,6 +127,7 @@ class Restore:
                 cluster_id=cluster_id,
                 version=manifest.config_version + 1,
                 keyfile=self._node_files.keyfile_setting,
+                files_above=min(floor, REQUESTED_MAX),
             )
             self._node_files.check_paths(self._node_files.check_text(text, str(nodeid)), state_dir_given=True)
         except OperatorError as error:
@@ -164,7 +173,7 @@ class Restore:
         """Write the shared files into the running new cluster, complete the restore, and return the node's id."""
         manifest, limits = self._backup.manifest, self._limits()
         nodeid = self._wait_until_writable(socket, files, timeout_s)
-        # First, so that no service or lock ever gets a token that the old cluster has used.
+        # The store began above the old tokens, but the old cluster may have run on since an interrupted restore.
         files.continue_above(max(manifest.files_version, tokens_above), manifest.time_ns)
         files.set_limits(file_bytes=limits.file_bytes, total_bytes=limits.total_bytes, entries=limits.entries)
         uploader = Uploader(files, self._progress)

@@ -119,7 +119,9 @@ def restore(arguments: Namespace) -> int:
         operation = Restore(saved, node_files, steps)
         with report_interrupt(arguments, lambda: "run the same command again to complete the restore"):
             if not operation.has_node:
-                plan = operation.plan(arguments.node_name, given_addresses(arguments), arguments.not_a_node)
+                plan = operation.plan(
+                    arguments.node_name, given_addresses(arguments), arguments.not_a_node, arguments.tokens_above
+                )
                 operation.write_node(plan, with_tokens=not arguments.without_tokens)
             if not operation.start() and not operation.has_node:
                 text = (

@@ -509,11 +509,11 @@ class Replica:
         self._send_operations()
         return number
 
-    def go_on(self, now: float) -> None:
+    def go_on(self, now: float, version: int = 0) -> None:
         """Resume writes with only the connected replicas, even without a majority, on the operator's request.
 
         Writes that only the absent replicas had are lost. This is allowed only while missing or damaged replicas block
-        writes; otherwise FileError is raised.
+        writes; otherwise FileError is raised. New versions are also above `version`.
         """
         self.now = now
         if self.reason not in OVERRIDABLE:
@@ -524,7 +524,7 @@ class Replica:
                 f"current state: {current_state}",
             )
         self._accepts_loss = True
-        self._skip_lost_versions(0, 0)
+        self._skip_lost_versions(version, 0)
 
     def continue_above(self, version: int, time_ns: int, now: float) -> None:
         """Begin an epoch above all versions that a lost state of this file system can have reached.

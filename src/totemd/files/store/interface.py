@@ -464,7 +464,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         lost.
         """
         if self._store.replica is not None:
-            self._store.replica.go_on(trio.current_time())
+            self._store.replica.go_on(trio.current_time(), given["version"])
         return await self.barrier(given, ident)
 
     async def continue_above(self, given: Arguments, ident: int) -> Answer:
@@ -579,7 +579,13 @@ REQUESTS: Final = {
             "files_set_value", (Argument("name", TEXT), optional("value", BYTES)), Interface.set_value, for_root=True
         ),
         Request("files_forget", (Argument("nodeid", NUMBER), TIMEOUT), Interface.forget, waits=True, for_root=True),
-        Request("files_go_on", (TIMEOUT,), Interface.go_on, waits=True, for_root=True),
+        Request(
+            "files_go_on",
+            (optional("version", integer(0, REQUESTED_MAX), 0), TIMEOUT),
+            Interface.go_on,
+            waits=True,
+            for_root=True,
+        ),
         Request(
             "files_continue",
             (optional("version", integer(0, REQUESTED_MAX), 0), optional("time_ns", NUMBER, 0), TIMEOUT),

@@ -53,6 +53,7 @@ from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
+from totemd.wire.epochs import REQUESTED_MAX
 from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreReport, StoreView
 
@@ -65,6 +66,8 @@ BARRIERS_MAX: Final = 1000
 """Maximum number of consistent reads that wait for a write, as they must beside older stores."""
 
 JOIN_WAIT_S: Final = 2.0
+
+FLOOR_KEY: Final = "totem.files_above"
 
 REPLICAS_REPORT_S: Final = 0.05
 """The shortest interval between two checks of whether the daemon must be told about the replicas."""
@@ -474,13 +477,18 @@ class FileStore:
     async def _load_nodes(self, daemon: Daemon) -> None:
         status = await daemon.ask(requests.status())
         nodes = await daemon.ask(requests.nodes())
+        floor = 0
+        if self.replica is None and status.configuration and status.configuration.cluster_id and not self.state.version:
+            # A restored cluster must not issue a low fencing token, not even before its files have arrived.
+            found = await daemon.ask(requests.cmap_list(FLOOR_KEY))
+            floor = max([min(one.value, REQUESTED_MAX) for one in found if isinstance(one.value, int)], default=0)
         suite = None if status.configuration is None else status.configuration.sealed
         # A hash without a cipher authenticates, but does not encrypt.
         self.sealed = suite is not None and not suite.endswith(HASH_ONLY_SUFFIX)
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
-            self.replica = self._create_replica()
+            self.replica = self._create_replica(floor)
         self.replica.wants_private = self.sealed
         # The daemon also reports unlisted nodes that it has seen before. Those have no address.
         listed = [node.nodeid for node in nodes if node.address]
@@ -488,7 +496,7 @@ class FileStore:
         self.replica.set_listed(listed, self._clock())
         self._schedule()
 
-    def _create_replica(self) -> Replica:
+    def _create_replica(self, floor: int) -> Replica:
         loaded = self.disk.loaded
         name = self.nodes.get(self.nodeid, f"node {self.nodeid}")
         # A disk that was moved or copied to another node counts as a different replica.
@@ -497,7 +505,7 @@ class FileStore:
             Identity(os.urandom(INCARNATION_BYTES), replica_id, self.nodeid, name[:NODE_NAME_MAX]),
             loaded.state,
             store=loaded.store,
-            promised=loaded.promised,
+            promised=max(loaded.promised, floor),
             emit=self._emit,
             randbytes=os.urandom,
             wall_ns=time.time_ns,

@@ -31,6 +31,7 @@ def restored_text(
     cluster_id: bytes,
     version: int,
     keyfile: str | None,
+    files_above: int = 0,
 ) -> str:
     """Return the managed, encrypted configuration that has the settings of `text` and only `node`.
 
@@ -64,6 +65,7 @@ def restored_text(
         "crypto_cipher": DEFAULT_SUITE if cipher in (None, "none") else None,
         "ip_version": "ipv6" if ":" in node.address else None,
         "keyfile": keyfile,
+        "files_above": str(files_above) if files_above else None,
     }
     for key, value in settings.items():
         if value is not None:
