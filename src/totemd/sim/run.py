@@ -108,7 +108,7 @@ def limits_of(world: World) -> Limits:
         # A ring in which the grants cannot be collected ends at the latest when the token and consensus timeouts do.
         quorum_wait_s=timeouts.lease_s + pause_s + timeouts.stalled_s,
         health=tuple(world.health.changes) if detects and not lies else (),
-        delivery_s=timeouts.slow_delivery_s if delays else timeouts.failure_s,
+        delivery_s=(timeouts.slow_delivery_s if delays else timeouts.failure_s) + _sending_s(schedule),
         refusals=tuple(world.health.refusals),
         impaired=tuple(world.impairments.periods),
         oversize_drops=tuple(world.impairments.oversize_drops),

@@ -112,7 +112,7 @@ class World(Cluster):
             self.run_until(self.now + LINGER_S)
             if self.apart:
                 self._check_rings_stable()
-            if not self.settled():
+            if not self._stays_settled():
                 self.instability = self.unfinished()
             elif not self.apart:
                 self._check_group()
@@ -139,6 +139,15 @@ class World(Cluster):
     def _finish_work(self, settle_s: float) -> float:
         """Complete what must go on after the last fault, and return the time from which the cluster has to settle."""
         return self.schedule.calm_s
+
+    def _stays_settled(self) -> bool:
+        """Return whether the cluster is idle, or soon is in the same ring. A service's timer may just have fired."""
+        rings = [life.node.ring.ring for life in self.living]
+        return (
+            self.whole()
+            and self.run_until(self.now + LINGER_S, self.settled)
+            and rings == [life.node.ring.ring for life in self.living]
+        )
 
     def _check_rings_stable(self) -> None:
         """Run the simulation a little longer, and report a violation if the membership keeps changing.

@@ -41,6 +41,7 @@ def test_hello_identifies_the_daemon() -> None:
                     "node_set",
                     "ticket_uses",
                     "node_replace",
+                    "replicas_report",
                 ],
             }
         }

@@ -85,8 +85,6 @@ class Faults:
     # The distribution has a long tail: one in ten of these packets is delayed about ten times as long, or more.
     late_s: float = 0.01
     """The median extra delay of randomly delayed packets."""
-    reordering: bool = True
-    """Whether a packet may overtake another one on the same path."""
     counts: tuple[int, int] = (0, 0)
     """The minimum and maximum number of faults in a schedule."""
     partitions: int = 0

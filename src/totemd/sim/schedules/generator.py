@@ -193,7 +193,7 @@ class Generator:
             duplication=share(faults.duplication_max),
             late=share(faults.late_max),
             late_s=faults.late_s,
-            reordering=int(faults.reordering and random.random() < 0.8),
+            reordering=int(random.random() < 0.8),
         )
 
     def _boot(self) -> None:
