@@ -145,6 +145,7 @@ def test_recovery_is_refused_while_nodes_answer_and_can_be_killed_and_repeated(m
     assert "forced" not in site.shell("n3", "totemctl cluster status")
 
 
+@pytest.mark.gate
 def test_all_nodes_are_restored_from_disks_copied_seconds_apart(make_site):
     site = make_site(3)
     roll_back_all(site)
