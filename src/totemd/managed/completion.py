@@ -17,7 +17,7 @@ from typing import Final, Literal
 from totemd.config.model import Configuration, NodeEntry
 from totemd.errors import OperatorError
 from totemd.ids import NodeId
-from totemd.managed.departure import NO_STORES, Stores
+from totemd.managed.departure import NO_STORES, Stores, witness_obstacle
 from totemd.managed.editing.nodelist import (
     JOINING_VOTES,
     LEAVING,
@@ -198,4 +198,6 @@ class CompletionPlanner:
             ends = others >= 2 and f"quorum.{TWO_NODE}" in configuration.entries
             total = votes + sum(other.quorum_votes for other in configuration.nodes if other is not node)
             retires = configuration.quorum.witness is not None and total > 2
+            if retires and witness_obstacle(configuration, stores):
+                return
             self._due.append((-inf, Completion("count", nodeid, name, votes, votes < wanted, ends, retires)))

@@ -47,9 +47,14 @@ def next_change(
 def describe(state: State, peers: Mapping[Member, Peer], *, is_committed: bool, is_due: bool) -> ReplicaSet:
     """Return the report of a store that accepts writes. `is_due` says whether `next_change` has found a change."""
     outdated = _nodes([member for member, peer in peers.items() if not peer.hello.features & FEATURE_FOLLOWS_VOTES])
+    counted = counted_nodes(state)
+    # A node's new disk is no help while it is the old one that counts.
+    usable = {
+        member: peer for member, peer in peers.items() if peer.hello.copy in state.copies or member[0] not in counted
+    }
     return ReplicaSet(
-        counted_nodes(state),
-        _nodes([member for member, peer in peers.items() if peer.synced and not peer.slow]),
+        counted,
+        _nodes([member for member, peer in usable.items() if peer.synced and not peer.slow]),
         _nodes([member for member, peer in peers.items() if peer.hello.abstains]),
         outdated,
         # An older store may be in charge of the changes, and never make this one.

@@ -88,7 +88,7 @@ def _simplifications(schedule: Schedule) -> Iterator[Callable[[Schedule], Schedu
         yield lambda best, name=name: replace(best, path=replace(best.path, **{name: 0.0}))  # type: ignore[misc]
     yield lambda best: replace(best, one_socket=0)
     yield lambda best: replace(best, votes=(1,) * best.nodes)
-    for option in () if schedule.founders else schedule.quorum:
+    for option in (each for each in schedule.quorum if each[0] != "witness"):
         yield lambda best, option=option: replace(best, quorum=tuple(o for o in best.quorum if o != option))  # type: ignore[misc]
     for option in schedule.totem:
         if option[0] not in ("token", "token_coefficient", *(("cluster_id", "secauth") if schedule.founders else ())):
