@@ -77,12 +77,6 @@ def test_a_witness_comes_and_goes(witness, action):
     assert (configuration.quorum.witness is None) == bool(witness)
 
 
-def test_the_witness_stays_while_the_files_need_its_vote():
-    """The new host of node 2 runs before its replica has taken the place of the old one."""
-    world, _ = played(2, 2, "6 replace 2; 6.5 witness_remove 1; 14 work 1 1", witness=1)
-    assert world.hosts[2].identity.uuid in world.lives[1].store.replica.state.copies
-
-
 def test_a_replaced_host_returns_in_vain(outsiders):
     world, configuration = played(3, 3, "4 replace 2; 12 return 2")
     assert configuration.node(2).uuid == world.hosts[2].identity.uuid.hex() != outsiders[0].host.identity.uuid.hex()

@@ -99,6 +99,7 @@ class Disk:
         self.items: dict[str, bytes] = {}
         self.overlay: Overlay | None = None
         self.committed = 0
+        self.was_rolled_back = False
 
     def write(self, batch: list[Store | Promise]) -> None:
         """Write a batch of file changes and replication metadata to the simulated database."""
@@ -262,7 +263,7 @@ class FileChecker:
         for nodeid, disk in self.disks.items():
             is_replica = disk.copy in store.replica.state.copies
             # A disk that was rolled back below the floor cannot continue ([FIL-23]).
-            is_behind = record.floor <= disk.version < newest
+            is_behind = (record.floor if disk.was_rolled_back else 0) <= disk.version < newest
             if is_replica and self._sim.hosts[nodeid].identity.public_key in eligible and is_behind:
                 text = (
                     f"an acknowledged write could be lost: the witness would let node {nodeid} continue alone, "

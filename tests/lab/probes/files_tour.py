@@ -29,7 +29,8 @@ def use_entries(files: Files) -> dict[str, Any]:
         files.set_rights("/tour/c", mode=0o600)
         told["changes"] = [watch.next_change(PATIENCE_S) for _ in range(8)]
     told["read"] = [files.stat("/tour/link"), files.get("/tour/a"), files.list("/tour", whole=True)]
-    told["copy"] = [entry for entry in files.copy() if entry.path.startswith("/tour")]
+    # A copy is in the order of a hash of the idents.
+    told["copy"] = sorted((each for each in files.copy() if each.path.startswith("/tour")), key=lambda each: each.path)
     told["old"] = [files.old_versions("/tour/a")[0], files.old_content("/tour/a", first)]
     told["refused"] = [
         refusal(lambda: files.get("/tour/none")),

@@ -115,7 +115,7 @@ class Hosts:
         host = self._world.hosts[image.nodeid]
         self.omissions.forget_ring_number(host.nodeid)
         copy_disk(image, host)
-        self._disks[image.nodeid] = replica
+        self._disks[image.nodeid], replica.was_rolled_back = replica, True
 
     def stored(self, host: Host) -> Configuration:
         """Return the configuration with which a host would start."""
