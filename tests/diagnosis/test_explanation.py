@@ -131,6 +131,12 @@ def test_loss_at_one_node(cluster):
         assert [event.kind for event in found.evidence] == ["warning"]
 
 
+def test_rings_that_break_before_a_node_joins_are_no_sign_of_loss(cluster):
+    events = [event(1, number, "membership", time=8.0, times=2) for number in (1, 2)]
+    events.append(event(1, 3, "membership", time=9.0, nodes=(3,), joined=[3]))
+    assert "loss" not in [found.cause for found in explain(*cluster.seen(1), events, 10.0)]
+
+
 def test_rings_that_break_without_a_reason(cluster):
     events = [event(1, number, "membership", time=9.0, times=2) for number in (1, 2)]
     status, nodes = cluster.seen(1)

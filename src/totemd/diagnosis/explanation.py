@@ -668,7 +668,10 @@ def _crash_loops(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
 
 def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
     """Yield a diagnosis of packet loss if the ring recently re-formed several times with no node joining or leaving."""
-    lost = tuple(event for event in events if event.kind == "membership" and not event.nodes and _is_recent(event, now))
+    rings = [event for event in events if event.kind == "membership" and _is_recent(event, now)]
+    # Before a node joins, its attempts to do so re-form the rings on both sides.
+    since = max((event.time for event in rings if event.details.get("joined")), default=0.0)
+    lost = tuple(event for event in rings if not event.nodes and event.time >= since)
     count = sum(map(times, lost))
     if count >= LOST_RINGS:
         sentence = f"the ring re-formed {count} times in ten minutes with no node joining or leaving: cause unknown"
