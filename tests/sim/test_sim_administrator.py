@@ -71,6 +71,11 @@ def test_an_absent_node_learns_the_new_addresses():
     assert world.hosts[1].addresses == (world.lives[3].node.configuration.node(1).address,)
 
 
+def test_a_node_that_was_cut_off_finds_its_only_peer_at_the_new_address():
+    world, _ = played(2, 2, "4 witness_cut 2 8 0; 4 split 1|2; 7 move 1; 12 heal", witness=1)
+    assert world.lives[2].node.configuration.node(1).address != "10.0.0.1"
+
+
 @pytest.mark.parametrize(("witness", "action"), [(0, "4 witness_add 1"), (1, "4 witness_remove 1")])
 def test_a_witness_comes_and_goes(witness, action):
     _, configuration = played(2, 2, action, witness)

@@ -321,7 +321,7 @@ class EncryptedEnvelope(Envelope):
                 emit(SendNow(source, data))
             elif source is not None:
                 self._reply_addresses.pop(nodeid, None)
-            elif nodeid in self._reply_addresses and not self.seal.admitted(nodeid):
+            elif nodeid in self._reply_addresses and not (self.seal.admitted(nodeid) and self._context.in_ring(nodeid)):
                 # One of the two nodes may have missed a change of address, and must still be able to download it.
                 emit(SendNow(self._reply_addresses[nodeid], data))
 
