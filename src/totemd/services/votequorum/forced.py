@@ -190,7 +190,8 @@ class ForcedExpectation:
             self._end_if_quorate(electorate)
         self.check()
         # This also applies if a different override has just ended here.
-        if self._until is None and announced_left_s is not None and not _is_redundant(electorate, lowered=True):
+        differs = electorate.own.expected_votes != electorate.settings.expected_votes
+        if self._until is None and announced_left_s is not None and differs:
             self._begin(announced_left_s, electorate)
 
     def check(self) -> None:
