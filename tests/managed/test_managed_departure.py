@@ -59,6 +59,12 @@ def test_a_cluster_without_files_is_not_held_up():
     assert action(mark_leaving(cluster(nodes=2), 2), (1, 2), Stores(), 2) is Action.UNLIST
 
 
+def test_a_node_with_an_empty_store_does_not_remove_the_only_copy():
+    text, both = cluster(nodes=2), (1, 2)
+    assert action(text, both, stores([], both), 2) is Action.WAIT
+    assert action(text, both, stores([], both, is_uninitialized=True), 2) is Action.MARK
+
+
 def test_with_older_stores_the_majority_must_do_without_all_leaving_nodes():
     nodes = (1, 2, 3, 4)
     known, text = stores(nodes, nodes, outdated=(2,)), mark_leaving(cluster(nodes=4), 4)

@@ -136,6 +136,13 @@ def disagreement(configuration: Configuration, stores: Stores, nodeid: NodeId) -
 def vote_obstacle(configuration: Configuration, stores: Stores, nodeid: NodeId) -> str:
     """Return why the replica of `nodeid` could not stop counting if the node lost its vote; "" if it could."""
     counted, ready = stores.report.counted, stores.ready
+    is_empty = stores.is_current and stores.report.is_blocked and not counted and not stores.report.is_uninitialized
+    if is_empty and nodeid in stores.running and nodeid != configuration.local.nodeid:
+        # An empty store does not know the replicas, and would start a new file system once the others are gone.
+        return (
+            f"this node has no copy of the shared files, and {_names(configuration, [nodeid])} may have the only one; "
+            "see: totemctl files status"
+        )
     if nodeid not in counted:
         return ""
     voters = configuration.voter_keys.keys() - {nodeid}
