@@ -59,10 +59,14 @@ def test_a_cluster_without_files_is_not_held_up():
     assert action(mark_leaving(cluster(nodes=2), 2), (1, 2), Stores(), 2) is Action.UNLIST
 
 
-def test_a_node_with_an_empty_store_does_not_remove_the_only_copy():
-    text, both = cluster(nodes=2), (1, 2)
-    assert action(text, both, stores([], both), 2) is Action.WAIT
-    assert action(text, both, stores([], both, is_uninitialized=True), 2) is Action.MARK
+@pytest.mark.parametrize("count", [2, 3])
+def test_a_node_with_an_empty_store_removes_only_nodes_whose_stores_are_empty(count):
+    configuration, others = loaded(cluster(nodes=count)), {1, *range(3, count + 1)}
+    for is_member, runs, all_empty, is_forced in product((False, True), repeat=4):
+        members = others | {2} if is_member else others
+        known = stores([], members if runs else others, is_uninitialized=all_empty)
+        step = next_step(configuration, members, known, 2, is_forced=is_forced)
+        assert step.action is (Action.MARK if is_member and runs and all_empty else Action.WAIT)
 
 
 def test_with_older_stores_the_majority_must_do_without_all_leaving_nodes():
@@ -91,7 +95,6 @@ def test_an_absent_node_stays_listed_while_the_files_may_need_it():
     assert "on n3, run" in reason(three, [1, 3], stores([1, 2, 3], [1]))
     assert reason(three, [1, 3], stores([1, 2, 3], [1, 3])) == ""
     assert "cluster recover" in reason(three, [1, 3], stores([], [1, 3]))
-    assert reason(three, [1, 3], stores([], [1, 3], is_uninitialized=True)) == ""
     # Forced quorum, and two_node.
     assert reason(leaving, [1], stores([1, 2], [1]), is_forced=True) == ""
     assert reason(cluster(nodes=2), [1], stores([1, 2], [1])) == ""

@@ -40,6 +40,15 @@ class Stores:
         """Whether the local store runs, and accepts writes or is about to."""
         return self.is_current and not self.report.is_blocked
 
+    def may_have_only_copy(self, nodeid: NodeId) -> bool:
+        """Return whether the local store is empty, and that of `nodeid` is not known to be empty too.
+
+        An empty store does not know the replicas, and starts a new file system once all listed stores are empty.
+        """
+        if self.report.is_uninitialized:
+            return self.is_current and nodeid not in self.running
+        return self.is_current and not self.report.counted
+
     def are_waiting_for(self, nodeid: NodeId) -> bool:
         """Return whether the files may need the replica of the absent node `nodeid` to become writable."""
         if self.is_current:
@@ -136,13 +145,8 @@ def disagreement(configuration: Configuration, stores: Stores, nodeid: NodeId) -
 def vote_obstacle(configuration: Configuration, stores: Stores, nodeid: NodeId) -> str:
     """Return why the replica of `nodeid` could not stop counting if the node lost its vote; "" if it could."""
     counted, ready = stores.report.counted, stores.ready
-    is_empty = stores.is_current and stores.report.is_blocked and not counted and not stores.report.is_uninitialized
-    if is_empty and nodeid in stores.running and nodeid != configuration.local.nodeid:
-        # An empty store does not know the replicas, and would start a new file system once the others are gone.
-        return (
-            f"this node has no copy of the shared files, and {_names(configuration, [nodeid])} may have the only one; "
-            "see: totemctl files status"
-        )
+    if stores.may_have_only_copy(nodeid) and nodeid != configuration.local.nodeid:
+        return _only_copy(configuration, stores, nodeid)
     if nodeid not in counted:
         return ""
     voters = configuration.voter_keys.keys() - {nodeid}
@@ -167,6 +171,8 @@ def loss_obstacle(
 
     While the files are read-only, its replica may be the only way back, or hold the only copy of some writes.
     """
+    if stores.may_have_only_copy(nodeid):
+        return _only_copy(configuration, stores, nodeid)
     votes, counted = configuration.votes, stores.report.counted
     seems_needed = not stores.is_current and nodeid in counted and not _is_majority(stores.running, counted)
     if not (stores.are_waiting_for(nodeid) or seems_needed):
@@ -233,6 +239,18 @@ def _departure_obstacle(configuration: Configuration, stores: Stores, nodeid: No
             f"it in time; upgrade totemd on {older}, and run there: systemctl restart totemd-files"
         )
     return ""
+
+
+def _only_copy(configuration: Configuration, stores: Stores, nodeid: NodeId) -> str:
+    if not stores.report.is_blocked:
+        return CHANGING
+    name = _names(configuration, [nodeid])
+    advice = (
+        "see: totemctl files status"
+        if nodeid in stores.running
+        else f"start totemd-files on {name} or, if that node is lost for good, run: totemctl cluster recover"
+    )
+    return f"this node has no copy of the shared files, and {name} may have the only one; {advice}"
 
 
 def _start(configuration: Configuration, stores: Stores, missing: Collection[NodeId]) -> str:

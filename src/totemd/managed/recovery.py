@@ -29,6 +29,8 @@ class Action(Enum):
     FORCE_QUORUM = "force_quorum"
     ACCEPT_LOSS = "accept_loss"
     """Make the files writable, without the writes that the present replicas lack."""
+    START_EMPTY = "start_empty"
+    """Create a new file system, because no survivor has a replica."""
     RAISE_TOKENS = "raise_tokens"
     """Lift the fencing tokens, because disks that were rolled back together show no sign of it."""
     REMOVE_NODE = "remove_node"
@@ -116,6 +118,11 @@ class Situation:
         return bool(self.witness) and (voters < 2 or self.witness in _USELESS_WITNESS)
 
     @property
+    def starts_empty(self) -> bool:
+        """Whether the running stores are empty, and wait for those of the lost nodes."""
+        return self.replicas is not None and self.replicas.reason == "no_store" and bool(self.lost)
+
+    @property
     def loses_writes(self) -> bool:
         """Whether acknowledged writes may exist on none of the present replicas."""
         if self.replicas is None:
@@ -135,15 +142,16 @@ def next_step(situation: Situation, done: Collection[Action] = ()) -> Step | Ref
         return refusal
     lost, replicas = situation.lost, situation.replicas
     overrides = not situation.quorate or situation.loses_writes or situation.witness == "stale"
-    if lost and overrides and Action.OUTWAIT_LEASES not in done:
+    if lost and (overrides or situation.starts_empty) and Action.OUTWAIT_LEASES not in done:
         return Step(Action.OUTWAIT_LEASES)
     if step := _quorum_step(situation):
         return step
-    # A store that was never initialized waits for all listed nodes, so it needs their removal first.
-    if replicas is not None and replicas.reason and not (lost and replicas.reason == "no_store"):
+    if situation.starts_empty:
+        return Step(Action.START_EMPTY)
+    if replicas is not None and replicas.reason:
         return Step(Action.ACCEPT_LOSS if replicas.reason in _LOSS_REASONS else Action.WAIT)
     # At once, because services and locks keep the tokens that they get from now on.
-    if replicas is not None and not replicas.reason and Action.RAISE_TOKENS not in done:
+    if replicas is not None and Action.RAISE_TOKENS not in done:
         return Step(Action.RAISE_TOKENS)
     if step := _configuration_step(situation):
         return step
@@ -171,8 +179,9 @@ def _refusal(situation: Situation) -> Refusal | None:
     if replicas.reason in ("other_store", "upgrade"):
         return Refusal(Obstacle.STORE_UNUSABLE)
     # A survivor's replica may have the newest writes, which must not be given up just because its store is down.
-    stopped = tuple(one for one in replicas.missing if one in situation.members and one not in replicas.running)
-    return Refusal(Obstacle.STORE_STOPPED, stopped) if stopped and situation.loses_writes else None
+    needed = situation.members if replicas.reason == "no_store" else replicas.missing if situation.loses_writes else ()
+    stopped = tuple(one for one in needed if one in situation.members and one not in replicas.running)
+    return Refusal(Obstacle.STORE_STOPPED, stopped) if stopped else None
 
 
 def _quorum_step(situation: Situation) -> Step | None:

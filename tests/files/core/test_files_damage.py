@@ -72,6 +72,40 @@ def test_the_files_are_writable_only_with_every_acknowledged_write(data, count):
         assert reasons(group) == {"damaged"}
 
 
+@pytest.mark.parametrize("count", [2, 3, 4])
+def test_a_disk_from_before_the_first_write_counts_as_damaged(count):
+    nodes = range(1, count + 1)
+    for emptied in range(1, count):
+        for absent in range(count - emptied):
+            group = Group(count)
+            empty = {nodeid: deepcopy(group[nodeid].disk) for nodeid in nodes[:emptied]}
+            group.settle(1)
+            write(group, count, "acknowledged")
+            group.end(*nodes)
+            present = nodes[: count - absent]
+            for nodeid in present:
+                group.start(nodeid, disk=empty.get(nodeid))
+            group.settle(3)
+            is_safe = 2 * absent < count and 2 * (absent + emptied) <= count
+            assert group.writable == (set(present) if is_safe else set())
+            if not is_safe:
+                group[1].replica.go_on(group.now)
+                group.settle(3)
+            assert group.writable == set(present)
+            assert all(has(group, nodeid, "acknowledged") for nodeid in present)
+
+
+def test_an_operator_can_let_empty_stores_start_anew():
+    group = Group()
+    group.end(3)
+    group.settle(3)
+    assert reasons(group) == {"no_store"}
+    group[2].replica.go_on(group.now, 1 << 45)
+    group.settle(3)
+    group.check_alike(1, 2)
+    assert group[1].replica.state.version > 1 << 45
+
+
 def rolled_back():
     """Node 1's disk is put back to a snapshot from before node 3 left. Node 2, which has everything, is absent."""
     group = formed(3)

@@ -10,11 +10,13 @@ from totemd.admin.disasters.old_hosts import Answers, probe
 from totemd.admin.errors import CommandError
 from totemd.admin.service_units import FILES_UNIT, has_systemd, is_enabled
 from totemd.client import Files
+from totemd.client._plans import LEASE_S
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, Refused
 from totemd.client.records import Status
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE
+from totemd.files.core.leases import GRACE, GRACE_S
 from totemd.ha.admin import Admin
 from totemd.ha.core.ownership import AUTOMATIC, Terms
 from totemd.ha.status import ServiceStatus, View
@@ -39,7 +41,7 @@ SETTLE_S: Final = 3.0
 """How long the files must stay read-only before writes are given up. The witness's vote may be on its way."""
 HEARD_S: Final = 5.0
 """An absent node counts as answering for this long after its last packet."""
-LOCK_LEASE_S: Final = 20.6
+LOCK_LEASE_S: Final = LEASE_S * GRACE + GRACE_S
 """When a lock with the default lease has certainly expired on a node that is cut off."""
 
 _OBSTACLES: Final = {
@@ -60,6 +62,7 @@ _DOING: Final = {
     Action.TAKE_WITNESS_VOTE: "taking the witness's vote",
     Action.FORCE_QUORUM: "forcing quorum",
     Action.ACCEPT_LOSS: "making the shared files writable",
+    Action.START_EMPTY: "creating empty shared files",
     Action.REMOVE_NODE: "removing {node}",
     Action.REMOVE_WITNESS: "removing the witness",
     Action.DROP_QUORUM_OPTIONS: "removing expected_votes and the quorum device from the configuration",
@@ -287,7 +290,7 @@ class Recovery:
                 daemon.force_expected(step.number, FORCED_S, yes=True)
                 if (vitals := daemon.status().vitals) and vitals.waiting_for_all:
                     daemon.cancel_wait_for_all()
-            case Action.ACCEPT_LOSS:
+            case Action.ACCEPT_LOSS | Action.START_EMPTY:
                 files.go_on(above=tokens_above)
             case Action.REMOVE_NODE:
                 daemon.cluster_remove(str(step.number))

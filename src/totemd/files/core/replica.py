@@ -513,10 +513,11 @@ class Replica:
         """Resume writes with only the connected replicas, even without a majority, on the operator's request.
 
         Writes that only the absent replicas had are lost. This is allowed only while missing or damaged replicas block
-        writes; otherwise FileError is raised. New versions are also above `version`.
+        writes; otherwise FileError is raised. New versions are also above `version`. If all connected stores are
+        empty, they start a new file system.
         """
         self.now = now
-        if self.reason not in OVERRIDABLE:
+        if self.reason not in (*OVERRIDABLE, "no_store"):
             current_state = self.reason_text or "no recovery is needed, as a majority of the replicas is present"
             raise FileError(
                 "invalid",
@@ -713,7 +714,7 @@ class Replica:
                 state.digest(),
                 self._promised,
                 len(self._listed),
-                self.founds,
+                self.founds or self._accepts_loss,
                 self._accepts_loss,
                 FEATURES,
                 self.marks.items(),

@@ -4,13 +4,21 @@ All nodes receive the same state reports from the replicas, and so reach the sam
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
 from itertools import islice
 from typing import Final
 
 from totemd.files.core.marks import damaged_among
-from totemd.files.core.messages import FEATURE_MARKS, FEATURE_NARROW_EPOCHS, FEATURE_WITNESS, PROTOCOL, Hello, Member
+from totemd.files.core.messages import (
+    FEATURE_FOLLOWS_VOTES,
+    FEATURE_MARKS,
+    FEATURE_NARROW_EPOCHS,
+    FEATURE_WITNESS,
+    PROTOCOL,
+    Hello,
+    Member,
+)
 from totemd.files.core.state import REPLICAS_MAX, VotingReplica
 from totemd.record import record
 from totemd.wire.epochs import EPOCH_MAX, LEGACY_JUMP, is_takeover, next_epoch
@@ -154,7 +162,8 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
         decision = "upgrade" if min(synced) in outdated else decide(rest, round_)
         return "upgrade" if decision == "no_majority" else decision
     survivors, floor = None, 0
-    obstacle = _blocking_reason(hellos, {hello.copy for hello in known.values()}, replicas)
+    empty = _empty_stores(hellos, store)
+    obstacle = _blocking_reason(hellos, known.values(), empty, replicas)
     if not all(hello.features & FEATURE_WITNESS for hello in hellos.values()):
         if any(hello.witness.covers for hello in known.values()):
             return "upgrade"
@@ -163,7 +172,7 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
         epoch = max(epoch, next_epoch(floor, narrow=narrow))
         obstacle, replicas = _with_witness(known, replicas, floor, obstacle)
     if obstacle:
-        if not any(hello.goes_on for hello in known.values()):
+        if not any(hello.goes_on for hello in (*known.values(), *empty)):
             return obstacle
         if obstacle == "damaged" and not all(hello.features & FEATURE_MARKS for hello in hellos.values()):
             # An older store sees no obstacle, and would begin another epoch than this one.
@@ -179,15 +188,28 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
     return Decision(store, members, epoch, min(synced), synced, replicas, None, survivors, gives_up_writes)
 
 
-def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replicas: frozenset[bytes]) -> str:
-    """Check that the replicas in `present` are sure to hold every acknowledged write between them.
+def _empty_stores(hellos: Mapping[Member, Hello], store: bytes) -> list[Hello]:
+    """Return the reports of the stores that know nothing of the file system `store`, and have no other."""
+    # Older stores take these for absent, and all must reach the same decision.
+    if not all(hello.features & FEATURE_FOLLOWS_VOTES for hello in hellos.values()):
+        return []
+    return [hello for hello in hellos.values() if hello.store != store and not hello.version]
+
+
+def _blocking_reason(
+    hellos: Mapping[Member, Hello], known: Collection[Hello], empty: Collection[Hello], replicas: frozenset[bytes]
+) -> str:
+    """Check that the replicas in `known` are sure to hold every acknowledged write between them.
 
     Return "" if so, meaning that writes can resume. Otherwise return a reason code:
 
     - "no_majority": too few replicas are present.
     - "damaged": a majority is present, but too many replicas have lost data.
     """
-    if not _is_majority(present, replicas):
+    present = {hello.copy for hello in known}
+    # An emptied replica can promise like a damaged one, unless it may have written alone with a witness's vote.
+    emptied = set() if any(hello.witness.covers for hello in known) else {hello.copy for hello in empty}
+    if not _is_majority(present | emptied, replicas):
         return "no_majority"
     # A write is on a majority of the disks, so it is safe unless the absent and damaged replicas together form a
     # majority.

@@ -91,7 +91,7 @@ class Recovery:
                             yield
                 case Action.FORCE_QUORUM | Action.END_FORCED_QUORUM:
                     force_quorum(life, step.number, FORCED_S if step.action is Action.FORCE_QUORUM else 1)
-                case Action.ACCEPT_LOSS:
+                case Action.ACCEPT_LOSS | Action.START_EMPTY:
                     store.go_on()
                 case Action.REMOVE_NODE:
                     yield from self._commands.unlist(step.number, {life.nodeid})
