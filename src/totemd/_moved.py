@@ -10,7 +10,7 @@ from importlib import import_module
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
 from types import ModuleType
 
-FORMER_PACKAGES = frozenset({"cli.alerts", "cli.web", "cluster", "filestore", "qb", "shell"})
+FORMER_PACKAGES = frozenset({"cli.alerts", "cli.web", "cluster", "filestore", "qb", "shell", "totem.lending"})
 """Packages of earlier releases that have been removed. They stay importable, so that old module paths keep working."""
 
 MOVED_MODULES = {
@@ -342,8 +342,8 @@ MOVED_MODULES = {
     "sim.timeouts": "sim.schedules.timeouts",
     "totem.commit": "totem.membership.commit",
     "totem.delivery": "totem.ordering.delivery",
-    "totem.direct": "totem.lending.direct",
-    "totem.direct_state": "totem.lending.state",
+    "totem.direct": "totem.sequencing.events",
+    "totem.direct_state": "totem.sequencing.state",
     "totem.farewell": "totem.membership.farewell",
     "totem.flow": "totem.ordering.flow",
     "totem.gaps": "totem.ordering.gaps",
@@ -354,7 +354,10 @@ MOVED_MODULES = {
     "totem.ordering.plain_messages": "totem.ordering.fast_messages",
     "totem.plain_messages": "totem.ordering.fast_messages",
     "totem.recovery": "totem.membership.recovery",
-    "totem.resting": "totem.lending.resting",
+    "totem.lending.direct": "totem.sequencing.events",
+    "totem.lending.resting": "totem.ordering.hold",
+    "totem.lending.state": "totem.sequencing.state",
+    "totem.resting": "totem.ordering.hold",
     "totem.roll_call": "totem.detector.roll_call",
     "totem.sending": "totem.ordering.sending",
     "totem.sequence": "totem.ordering.sequence",
@@ -729,7 +732,6 @@ RENAMED = {
     "sim.wills": {"SAID_S": "SEND_AFTER_S", "say": "send_will"},
     "sim.world": {"World.ended_unasked": "unexpected_exit", "World.unwell": "instability"},
     "totem.effects": {"AskMachines": "ProbeHosts"},
-    "totem.lending.resting": {"show_aru": "update_token_aru"},
     "totem.membership.gather": {"JOIN_CROWD": "NODES_PER_JOIN_TIMEOUT"},
     "totem.membership.merging": {"SHOW_S": "MERGE_DETECT_INTERVAL_S"},
     "totem.membership.state": {

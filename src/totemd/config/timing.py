@@ -149,7 +149,7 @@ def parameters(
 
     - `netmtu`: the network MTU in bytes; 0 selects the default.
     - `cancel_hold`: the value of totem.cancel_token_hold_on_retransmit.
-    - `direct_token`: whether an idle token may be lent directly to a node that wants to send.
+    - `direct_token`: whether a sequencer may order the messages instead of the token.
     - `silence_s`: how long a node may be unreachable before it is declared failed.
     - `silence_source`: whether that timeout comes from totem.silence, totem.token or a built-in default.
     """

@@ -16,7 +16,7 @@ from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
 from totemd.host.clock import sleep_s
 from totemd.node import Node
-from totemd.totem.lending.resting import in_force
+from totemd.totem.core import State
 
 if TYPE_CHECKING:
     from totemd.daemon.net.knet_transport import KnetTransport
@@ -127,7 +127,7 @@ class Driver:
         Call this after the node has handled a packet, timer or request.
         """
         node = self._node
-        if node.ring.core.lending.wanted:
+        if node.ring.core.sequencing.wanted:
             node.use_token(self._clock())
         self._qb.flush()
         if self._output or self._resumable:
@@ -145,14 +145,15 @@ class Driver:
         Reading them later, in one batch, saves CPU time.
         """
         core = self._node.ring.core
-        if not in_force(core):
+        sequencing = core.sequencing
+        if not sequencing.capable or core.membership.state is not State.OPERATIONAL or core.ordering.waiting_trans_ack:
             return False
         if self._transport.has_token_socket:
             return True
         # The token shares the sockets, so it waits too, possibly at every member. Stop before that makes it late.
-        lending, timing = core.lending, core.detector.timing
-        due_at = lending.visited_at + (core.rest_s if lending.called else 0.0)
-        return not lending.is_involved and now + 2 * BATCH_S < due_at + timing.late_s - timing.rest_s
+        timing = core.detector.timing
+        due_at = sequencing.visited_at + (core.rest_s if core.ordering.held else 0.0)
+        return sequencing.term.sequencer != core.me and now + 2 * BATCH_S < due_at + timing.late_s - timing.rest_s
 
     def _handle(self, ready: list[tuple[int, int]], *, timer_due: bool) -> bool:
         """Run one iteration of the event loop: handle received packets, expired timers and client requests.

@@ -45,7 +45,8 @@ from totemd.knet.packets import (
 from totemd.knet.peer import Peer
 from totemd.knet.watch import LinkMonitor
 from totemd.limits import IP_UDP_HEADERS
-from totemd.wire.packets import DIRECT_LAP, PacketType
+from totemd.wire.packets import PacketType, token_target
+from totemd.wire.sequencing import marks_of
 
 # Unicasts to other nodes also use up numbers, so a peer that receives few packets could miss a wraparound.
 SEQUENCE_PING_INTERVAL: Final = SEQUENCE_MAX // 8
@@ -57,7 +58,6 @@ wraparound.
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
-_LAP: Final = DIRECT_LAP.to_bytes(4, "little")
 _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN)
 
 
@@ -333,7 +333,7 @@ class Knet:
         """
         kind = packet[_TYPE]
         self._watch.sends(packet, nodeid, now)
-        if nodeid is not None and kind in _TOKENS and packet[_TARGET] != _LAP:
+        if nodeid is not None and kind in _TOKENS and not marks_of(token_target(packet)):
             # corosync accepts a token only if the target field holds its node id.
             packet = packet[: _TARGET.start] + nodeid.to_bytes(4, "little") + packet[_TARGET.stop :]
         self._number = number = self._number % SEQUENCE_MAX + 1

@@ -10,23 +10,19 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.knet.link import Link, Wire
+from totemd.limits import MCAST_HEADER_SIZE
 from totemd.wire.heartbeat import STALLED
 from totemd.wire.packets import PacketType
 
 DOUBT_S: Final = 0.5
 """Time for which packets are sent over all links at once after the ring has lost a packet."""
 
-# If the borrower of the token has nothing to send, it acknowledges only the second copy. So one retransmission is
-# normal.
-LOAN_POLLS: Final = 1
-"""How often a lent token may be retransmitted before packet loss is suspected.
-
-A token is lent when it is sent out of ring order, directly to a node that asked for it.
-"""
+SUBMISSION_RETRIES: Final = 3
+"""How often a submission may be repeated before packet loss is suspected. Its timer is tighter than the token's."""
 
 _TYPE: Final = 3
 _FLAGS: Final = 4
-_TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN, PacketType.TOKEN_LOAN)
+_TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN)
 
 
 class LinkMonitor:
@@ -47,8 +43,8 @@ class LinkMonitor:
         self._tested: set[Link] = set()
         self._all_until = -inf
         self._last_token = b""
-        self._retransmits = 0
-        """Number of times that the most recently sent token has been retransmitted."""
+        self._submissions: dict[bytes, int] = {}
+        """How often each submission, by its header, has been sent since the last token."""
 
     @property
     def misses_something(self) -> bool:
@@ -71,9 +67,14 @@ class LinkMonitor:
             if kind == PacketType.HEARTBEAT and packet[_FLAGS] & STALLED:
                 self._suspect_loss(now, None)
         elif kind in _TOKENS:
-            self._retransmits = self._retransmits + 1 if packet is self._last_token else 0
-            self._last_token = packet
-            if self._retransmits > (LOAN_POLLS if kind == PacketType.TOKEN_LOAN else 0):
+            is_repeated, self._last_token = packet is self._last_token, packet
+            self._submissions.clear()
+            if is_repeated:
+                self._suspect_loss(now, nodeid)
+        elif kind == PacketType.SUBMISSION:
+            head = packet[:MCAST_HEADER_SIZE]
+            self._submissions[head] = self._submissions.get(head, 0) + 1
+            if self._submissions[head] > SUBMISSION_RETRIES + 1:
                 self._suspect_loss(now, nodeid)
 
     def _test_links(self, now: float, nodeid: NodeId | None) -> None:

@@ -590,12 +590,8 @@ class Node:
         return True
 
     def use_token(self, now: float) -> None:
-        """Send queued messages as soon as possible if the ring is idle. Call after each batch of inputs.
-
-        On an idle ring, the token rests at one node. A node with messages to send can borrow the token from that node,
-        instead of waiting for a rotation.
-        """
-        if self.ring.core.lending.wanted:
+        """Send queued messages if the ring has a sequencer. Call after each batch of inputs."""
+        if self.ring.core.sequencing.wanted:
             self.context.now = now
             self.ring.use_token(now)
 

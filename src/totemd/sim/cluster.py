@@ -320,7 +320,11 @@ class Cluster(Simulation):
         ):
             # The undelivered message may be a kill request that waits for safe delivery.
             return False
-        if any(life.node.ring.has_queued or life.node.groups.waits_for_token() for life in living):
+        nodes = [life.node for life in living]
+        if any(
+            one.ring.has_queued or one.ring.core.sequencing.term.pending or one.groups.waits_for_token()
+            for one in nodes
+        ):
             # Queued messages may still change the state.
             return False
         return all(

@@ -30,6 +30,7 @@ from totemd.wire.echo import Echo
 from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import (
     ENCAPSULATED,
+    GUARANTEE_APPOINTMENT,
     GUARANTEE_SAFE,
     JOIN_FRESH,
     JOIN_LEASE,
@@ -49,6 +50,7 @@ from totemd.wire.packets import (
     UnorderedUnicast,
     decode_packet,
 )
+from totemd.wire.sequencing import MARK_IDLE, MARK_OBJECTIONS, Progress, Refusal, Submission, marks_of
 
 _UNSET = 0xFFFFFFFF
 
@@ -87,6 +89,13 @@ def packet_line(packet: Packet) -> str:
         return f"loan ring={ring_text(packet.ring)} {numbers} lap={packet.lap.name.lower()}"
     if isinstance(packet, TokenTaken):
         return f"taken ring={ring_text(packet.ring)} visit={packet.token_seq}"
+    if isinstance(packet, Submission):
+        place = f"term={packet.term} index={packet.index} stamp={packet.stamp}"
+        return f"submission ring={ring_text(packet.ring)} from={packet.sender} {place} {len(packet.payload)} bytes"
+    if isinstance(packet, Refusal):
+        return f"refusal ring={ring_text(packet.ring)} term={packet.term} index={packet.index} stamp={packet.stamp}"
+    if isinstance(packet, Progress):
+        return f"progress ring={ring_text(packet.ring)} aru={packet.aru} stable={packet.stable}{' asks' * packet.asks}"
     if isinstance(packet, Gap):
         return f"gap ring={ring_text(packet.ring)} first={packet.first} count={packet.count}"
     if isinstance(packet, Alive):
@@ -177,8 +186,8 @@ def state_line(core: Core) -> str:
             f"proc={nodes_text(sorted(core.membership.proc))} failed={nodes_text(sorted(core.membership.failed))}"
         )
     parts.append(f"aru={core.ordering.aru} high={core.ordering.high} delivered={core.ordering.high_delivered}")
-    if core.lending.holding:
-        parts.append("has the token")
+    if core.sequencing.term.sequencer:
+        parts.append(f"sequencer={core.sequencing.term.sequencer}")
     if core.membership.saved:
         parts.append(f"old={ring_text(core.membership.old_ring)}:{core.ordering.old_aru}/{core.ordering.old_high}")
     return " ".join(parts)
@@ -189,12 +198,12 @@ def timers_line(core: Core) -> str:
     timers = {
         "token": core.ordering.token_deadline,
         "retransmit": core.ordering.retransmit_deadline,
-        "hold": core.lending.hold_deadline,
+        "hold": core.ordering.hold_deadline,
         "merge": core.membership.merge_deadline,
         "join": core.membership.join_deadline,
         "consensus": core.membership.consensus_deadline,
         "heartbeat": core.ordering.heartbeat_deadline,
-        "ask": core.lending.ask_deadline,
+        "sequencing": max(core.now, core.sequencing.deadline),
     }
     parts = [f"{name}={(deadline - core.now) * 1000:.0f}ms" for name, deadline in timers.items() if deadline != inf]
     return " ".join(parts) or "-"
@@ -209,6 +218,10 @@ def _token_line(token: OrfToken) -> str:
         parts.append(f"rtr={','.join(str(seq) for _, seq in token.rtr_list)}")
     if token.retrans_flg:
         parts.append("retrans")
+    if marks_of(token.target) & MARK_IDLE:
+        parts.append("idle")
+    if marks_of(token.target) & MARK_OBJECTIONS:
+        parts.append("objection")
     return " ".join(parts)
 
 
@@ -218,6 +231,8 @@ def _mcast_line(message: Mcast) -> str:
         parts.append(f"resent by={message.sender}")
     if message.encapsulated == ENCAPSULATED:
         parts.append(f"holds [{_old_message_text(message.payload)}]")
+    elif message.guarantee == GUARANTEE_APPOINTMENT:
+        parts.append(f"appoints {int.from_bytes(message.payload[:4], 'little') or 'the token'}")
     else:
         parts.append("safe" if message.guarantee == GUARANTEE_SAFE else "agreed")
         parts.append(f"{len(message.payload)} bytes")
@@ -231,6 +246,8 @@ def _old_message_text(payload: bytes) -> str:
         inner = decode_packet(payload)
     except BadPacket as error:
         return f"no packet ({error.reason})"
+    if isinstance(inner, Submission):
+        return f"submission from={inner.sender} stamp={inner.stamp}"
     if not isinstance(inner, Mcast):
         return "no message"
     return f"ring={ring_text(inner.ring)} seq={inner.seq} from={inner.system_from}"

@@ -4,7 +4,7 @@
 
     membership/   who is in the ring: gather, commit, recovery, install, leave
     ordering/     the token, the total order, retransmission, flow control
-    lending/      the direct token: an idle token is lent to the node that wants to send
+    sequencing/   one member orders all messages, so that no sender waits for the token
     detector/     failure detection, the quorum lease, quarantine
 
 Each part keeps its variables in its `state` module. Any part may read them; only the owning package writes them.

@@ -1,6 +1,4 @@
-"""The state shared by the parts of the ring protocol: membership, ordering, failure detection and token lending.
-
-Token lending sends an idle ring's token directly to a node that wants to send.
+"""The state shared by the parts of the ring protocol: membership, ordering, failure detection and sequencing.
 
 Each part consists of functions that take a `Core`, and `ring.Ring` dispatches to them. No code here reads a clock:
 `Ring` sets `now` from its caller's argument on every input.
@@ -16,10 +14,10 @@ from totemd.limits import MCAST_HEADER_SIZE, SEND_QUEUE_BYTES
 from totemd.totem.api import Upper
 from totemd.totem.detector.state import Detector
 from totemd.totem.effects import Broadcast, Log, RingEffect, Unicast
-from totemd.totem.lending.state import Lending
 from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX, Membership, State
 from totemd.totem.ordering.state import Ordering
 from totemd.totem.recorder import Recorder
+from totemd.totem.sequencing.state import Sequencing
 from totemd.totem.stats import RingStats
 from totemd.wire.packets import PacketType
 
@@ -28,19 +26,12 @@ __all__ = ["RING_SEQ_MARGIN", "RING_SEQ_MAX", "Core", "Random", "State"]
 Random: TypeAlias = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
-LOAN_RETRANSMITS: Final = 10
-"""The retransmit timeout for a lent token is at most totem.token_retransmit divided by this number.
-
-An idle ring lends its token by sending it directly to a node that wants to send.
-"""
-LOAN_ANSWER_S: Final = 0.05
-"""Upper limit on the retransmit timeout for a lent token, that is, one sent directly to a node that asked for it."""
-
 _TYPE_OFFSET: Final = 3
 _MCAST: Final = int(PacketType.MCAST)
+_PROGRESS: Final = int(PacketType.PROGRESS)
 
 
-def _ignore(data: bytes) -> None:
+def _ignore(_: object) -> None:
     """Do nothing (the default callback)."""
 
 
@@ -72,11 +63,13 @@ class Core:
         self.on_broadcast: Callable[[bytes], None] = _ignore
         """Called after each broadcast other than a message, and after messages too if `copies_messages` is set."""
         self.copies_messages = False
+        self.on_unanswered: Callable[[NodeId], None] = _ignore
+        """Called with a sequencer that does not answer this node."""
         self.stats = RingStats()
         self.recorder = Recorder(self.stats)
         self.membership = Membership(nodeid, stored_ring_seq, ring_seq_margin)
         self.ordering = Ordering()
-        self.lending = Lending()
+        self.sequencing = Sequencing()
         self.detector = Detector(nodeid, parameters.silence_s)
         self.set_parameters(parameters)
 
@@ -92,7 +85,6 @@ class Core:
         # A heartbeat timeout longer than the token timeout would never expire first.
         usable = parameters.heartbeat_failures_allowed > 0 and heartbeat < parameters.token_timeout_s
         self.heartbeat_timeout_s = heartbeat if usable else None
-        self.loan_answer_s = min(parameters.token_retransmit_timeout_s / LOAN_RETRANSMITS, LOAN_ANSWER_S)
 
     def check(self) -> None:
         """Assert that the ring's protocol state is consistent. The simulator calls this after every input."""
@@ -102,7 +94,7 @@ class Core:
         operational = membership.state is State.OPERATIONAL and bool(membership.memb)
         membership.check()
         self.ordering.check(operational=operational)
-        self.lending.check(operational=operational, representative=membership.is_representative)
+        self.sequencing.check(self.me, self.ordering.aru, operational=operational)
         self.detector.check(membership.memb, operational=operational)
 
     @property
@@ -122,7 +114,7 @@ class Core:
         """Send a packet to all other nodes. With `to_self`, this node also processes the packet itself."""
         if not self.membership.silent:
             self.emit(Broadcast(data))
-            if self.copies_messages or data[_TYPE_OFFSET] != _MCAST:
+            if self.copies_messages or data[_TYPE_OFFSET] not in (_MCAST, _PROGRESS):
                 self.on_broadcast(data)
         if to_self:
             self.loopback.append(data)

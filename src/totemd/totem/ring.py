@@ -18,12 +18,12 @@ from totemd.totem.core import RING_SEQ_MARGIN, Core, Random, State
 from totemd.totem.detector import grants, heartbeats, rings, watch
 from totemd.totem.detector.state import Voting
 from totemd.totem.effects import RingEffect
-from totemd.totem.lending import direct
 from totemd.totem.membership import commit, gather, last_will, merging, recovery, stored_number, timeouts
 from totemd.totem.membership.farewell import Farewell
-from totemd.totem.ordering import circulation, gaps, receiving
+from totemd.totem.ordering import circulation, gaps, hold, receiving
 from totemd.totem.ordering.fast_messages import take_in_order
 from totemd.totem.ordering.token import handle_token
+from totemd.totem.sequencing import events
 from totemd.totem.stats import RingStats
 from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import (
@@ -36,11 +36,9 @@ from totemd.wire.packets import (
     MergeDetect,
     OrfToken,
     Packet,
-    TokenAsk,
-    TokenLoan,
-    TokenTaken,
     decode_packet,
 )
+from totemd.wire.sequencing import Progress, Refusal, Submission
 
 LOOPBACK_STEPS: Final = 4
 """Maximum number of self-addressed packets that the ring processes per call.
@@ -113,7 +111,7 @@ class Ring:
     @property
     def has_queued(self) -> bool:
         """Whether packets wait to be sent."""
-        return bool(self._core.ordering.current_queue())
+        return bool(self._core.ordering.current_queue()) or bool(self._core.sequencing.term.accepted)
 
     # Inputs
 
@@ -160,7 +158,7 @@ class Ring:
         if len(queue) >= core.queue_max or core.membership.state is State.LEFT:
             return False
         queue.append((payload, safe, goes_on))
-        direct.want_token(core)
+        events.want_to_send(core)
         return True
 
     def restart_unfinished(self, preface: bytes) -> None:
@@ -173,18 +171,18 @@ class Ring:
 
     def request_token(self) -> None:
         """Request the token for this node. This also works on an idle ring, where the token has stopped rotating."""
-        direct.want_token(self._core)
+        events.want_to_send(self._core)
 
     def use_token(self, now: float) -> None:
-        """Send queued packets if this node is holding the token, or else request the token.
+        """Send queued packets if the ring has a sequencer, so that they need not wait for the token.
 
         Call this after handling a batch of packets or client requests. If the call is omitted, a timer with zero delay
         does the same work.
         """
         core = self._core
-        if core.lending.wanted:
+        if core.sequencing.wanted:
             core.now = now
-            direct.use_token(core)
+            events.run(core)
             self._run_loopback()
 
     def synchronized(self) -> None:
@@ -194,8 +192,8 @@ class Ring:
         """
         core = self._core
         core.ordering.synchronized()
-        if core.ordering.queue:
-            direct.want_token(core)
+        if core.ordering.queue or core.sequencing.is_active:
+            events.want_to_send(core)
 
     def leave(self, now: float, gone: Callable[[], None] = lambda: None) -> None:
         """Send a leave message and stop taking part in the ring.
@@ -392,32 +390,30 @@ class Ring:
 
     def set_parameters(self, parameters: TotemParameters) -> None:
         """Apply reloaded timeouts. Each takes effect the next time its timer starts."""
-        core = self._core
-        core.set_parameters(parameters)
-        core.lending.reconsider()
+        self._core.set_parameters(parameters)
 
     def next_deadline(self) -> float:
         """Return when `handle_timer` is due: -inf for immediately, inf for never."""
         core = self._core
-        if core.loopback or core.lending.wanted:
+        if core.loopback:
             return -inf
         # This runs after most inputs, and min() with two arguments compiles to an inline comparison.
         ring = min(
             min(core.ordering.retransmit_deadline, core.ordering.token_deadline),
-            min(core.lending.hold_deadline, core.membership.merge_deadline),
+            min(core.ordering.hold_deadline, core.membership.merge_deadline),
         )
         forming = min(
             min(core.membership.join_deadline, core.membership.consensus_deadline), core.ordering.heartbeat_deadline
         )
         detector = core.detector
-        token = min(detector.deadline, core.lending.ask_deadline)
+        token = min(detector.deadline, core.sequencing.deadline)
         others = min(detector.hosts.survey_deadline, detector.roll_call.deadline)
         return min(min(ring, forming), min(token, others))
 
     def handle_timer(self, now: float) -> None:
         """Run the timers that are due at `now`."""
         core = self._core
-        membership, ordering, lending, detector = core.membership, core.ordering, core.lending, core.detector
+        membership, ordering, detector = core.membership, core.ordering, core.detector
         core.now = now
         if detector.deadline <= now:
             watch.run(core)
@@ -430,10 +426,8 @@ class Ring:
                 self._farewell.handle_timer()
             else:
                 gather.send_join(core)
-        if lending.hold_deadline <= now:
-            direct.rest_ends(core)
-        if lending.ask_deadline <= now:
-            direct.ask_again(core)
+        if ordering.hold_deadline <= now:
+            hold.release(core)
         if ordering.retransmit_deadline <= now:
             circulation.resend_token(core)
         if membership.merge_deadline <= now:
@@ -442,8 +436,7 @@ class Ring:
             rings.survey_hosts(core)
         if detector.roll_call.deadline <= now:
             merging.answer_roll_call(core)
-        if lending.wanted:
-            direct.use_token(core)
+        events.handle_timer(core)
         self._run_loopback()
 
     # Packets
@@ -472,18 +465,14 @@ class Ring:
             core.ordering.window.free()
         elif isinstance(packet, Mcast):
             self._mcast(packet)
+        elif isinstance(packet, (Submission, Progress, Refusal)):
+            events.handle_packet(core, packet)
         elif isinstance(packet, HoldCancel):
-            direct.handle_hold_cancel(core, packet)
+            hold.handle_hold_cancel(core, packet)
         elif isinstance(packet, Join):
             gather.handle_join(core, packet)
         elif isinstance(packet, CommitToken):
             self._commit_token(packet)
-        elif isinstance(packet, TokenLoan):
-            direct.handle_loan(core, packet)
-        elif isinstance(packet, TokenAsk):
-            direct.handle_ask(core, packet)
-        elif isinstance(packet, TokenTaken):
-            direct.handle_taken(core, packet)
         elif isinstance(packet, Gap):
             gaps.handle_gap(core, packet)
         elif isinstance(packet, Heartbeat):
@@ -518,5 +507,5 @@ class Ring:
         core.loopback.clear()
         core.membership.stop()
         core.ordering.suspend()
-        core.lending.suspend()
+        core.sequencing.suspend()
         core.detector.stop()

@@ -45,3 +45,5 @@ class RingStats:
     laps: int = 0
     gather_causes: dict[str, int] = field(default_factory=dict)
     """How many times this node has entered GATHER, by cause (such as token loss or a joining node)."""
+    submissions_refused: int = 0
+    sequencer_timeouts: int = 0

@@ -1,4 +1,4 @@
-"""Encoding and decoding of the ring's packets (protocol/, chapters "Packets" and "The direct token").
+"""Encoding and decoding of the ring's packets (protocol/, chapters "Packets" and "The sequencer").
 
 All fields are little-endian and packed. Trailing bytes are accepted, as in corosync.
 
@@ -19,9 +19,11 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.limits import MCAST_HEADER_SIZE, PROCESSOR_COUNT_MAX, RETRANSMIT_ENTRIES_MAX
 from totemd.record import record
+from totemd.wire import sequencing
 from totemd.wire.echo import Echo, pack_echo, unpack_echo
 from totemd.wire.hearing import heard_size, table_size
 from totemd.wire.heartbeat import Heartbeat, Probe, pack_heartbeat, pack_probe, unpack_heartbeat, unpack_probe
+from totemd.wire.sequencing import Progress, Refusal, Submission
 
 MAGIC: Final = 0xC070
 MAGIC_SWAPPED: Final = 0x70C0
@@ -39,7 +41,7 @@ class PacketType(IntEnum):
     JOIN = 3
     COMMIT_TOKEN = 4
     HOLD_CANCEL = 5
-    # Between totemd nodes only.
+    # Between totemd nodes only. The first four are sent only by older releases.
     TOKEN_ASK = 64
     TOKEN_LOAN = 65
     TOKEN_TAKEN = 66
@@ -50,12 +52,17 @@ class PacketType(IntEnum):
     HEARTBEAT = 71
     PROBE = 72
     ECHO = 73
+    SUBMISSION = 74
+    REFUSAL = 75
+    PROGRESS = 76
 
 
 ENCAPSULATED: Final = 1
 ORDINARY: Final = 2
 GUARANTEE_AGREED: Final = 0
 GUARANTEE_SAFE: Final = 1
+GUARANTEE_APPOINTMENT: Final = 0x0D12EC02
+"""Marks a message that names the next sequencer, and is not delivered."""
 
 _HEADER: Final = Struct("<HbbbII")
 HEADER_SIZE: Final = _HEADER.size
@@ -64,7 +71,7 @@ _RTR_ITEM: Final = Struct("<IQI")
 _MCAST: Final = Struct("<HbbbIIIIiIQIi")
 _MERGE: Final = Struct("<HbbbIIIIQ")
 _HOLD_CANCEL: Final = Struct("<HbbbIIIQ")
-_JOIN: Final = Struct("<HbbbIIIIIQ")
+_JOIN: Final = Struct("<HbbBIIIIIQ")
 _COMMIT: Final = Struct("<HbbbIIIIQIii")
 _COMMIT_ENTRY: Final = Struct("<IQIII")
 _FEATURES: Final = Struct("<IHH")
@@ -85,6 +92,7 @@ FEATURES_MAGIC: Final = 0x3A746F74
 """The magic number ("tot:") that starts the list of supported features that totemd appends to a join message."""
 FEATURES_VERSION: Final = 1
 FEATURE_DIRECT_TOKEN: Final = 1
+"""Feature bit of releases up to 0.2.0: the sender lends the token."""
 # The decoder clears this bit, so decoded packets do not show it.
 FEATURE_NODELIST: Final = 2
 """Feature bit that marks a join or merge detect packet as having the sender's nodelist appended."""
@@ -124,7 +132,9 @@ JOIN_ECHO: Final = 32
 """Join flag: the sender answers `Echo` packets, which test network paths for diagnosis."""
 JOIN_COPIES: Final = 64
 """Join flag: the sender requests and sends unicast copies of broadcasts where multicast fails."""
-JOIN_FLAGS: Final = 127
+JOIN_SEQUENCER: Final = 128
+"""Join flag: the sender lets a sequencer order its messages."""
+JOIN_FLAGS: Final = 255
 
 LEASES_MAGIC: Final = b"tot;"
 """The marker that starts totemd's extension of the commit token. Each member's failure timeout follows it."""
@@ -135,10 +145,7 @@ A node in another partition may still be counting it.
 """
 
 DIRECT_LAP: Final = 0x0D12EC70
-"""A magic value for the token's target_nodeid field, which announces the last rotation (lap) before a pause.
-
-The ring's representative then holds the token, and hands it directly to members that ask to send.
-"""
+"""The target_nodeid with which releases up to 0.2.0 announce that they will lend the token."""
 
 
 @record
@@ -423,6 +430,9 @@ Packet: TypeAlias = (
     | Heartbeat
     | Probe
     | Echo
+    | Submission
+    | Refusal
+    | Progress
 )
 
 
@@ -486,10 +496,16 @@ def pack_plain_token(*fields: int) -> bytes:
     return _TOKEN.pack(MAGIC, VERSION, 0, 0, *fields, 0)
 
 
+def with_retrans_flg(token: bytes, value: int) -> bytes:
+    """Return an encoded token with another `retrans_flg`."""
+    return token[: PLAIN_TOKEN_SIZE - 8] + value.to_bytes(4, "little") + token[PLAIN_TOKEN_SIZE - 4 :]
+
+
 PLAIN_MCAST_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.MCAST, ORDINARY))
 """The bytes with which an ordinary multicast packet starts. Messages encapsulated during recovery start differently."""
 
 _unpack_mcast_fields: Final = Struct("<5xI4xIIiIQ4xi").unpack_from
+_unpack_clock: Final = Struct("<9xI24xI").unpack_from
 
 
 def unpack_plain_mcast(data: bytes) -> tuple[NodeId, NodeId, int, int, NodeId, int, int]:
@@ -509,15 +525,32 @@ def _decode_mcast(data: bytes) -> Mcast:
 
 
 def encode_mcast(
-    sender: NodeId, encapsulated: int, seq: int, this_seqno: int, ring: RingId, guarantee: int, payload: bytes
+    sender: NodeId,
+    encapsulated: int,
+    seq: int,
+    this_seqno: int,
+    ring: RingId,
+    guarantee: int,
+    payload: bytes,
+    clock_us: int = 0,
 ) -> bytes:
-    """Encode a multicast message. `sender` is written to both the header's nodeid and system_from."""
+    """Encode a multicast message. `sender` is written to both the header's nodeid and system_from.
+
+    A sequencer's clock goes into the two fields that corosync does not use.
+    """
+    low, high = clock_us & 0xFFFFFFFF, clock_us >> 32
     return (
         _MCAST.pack(
-            MAGIC, VERSION, 1, encapsulated, sender, 0, sender, seq, this_seqno, ring.rep, ring.seq, 0, guarantee
+            MAGIC, VERSION, 1, encapsulated, sender, low, sender, seq, this_seqno, ring.rep, ring.seq, high, guarantee
         )
         + payload
     )
+
+
+def clock_of(mcast: bytes) -> int:
+    """Return the sequencer's clock from an encoded multicast message."""
+    halves: tuple[int, int] = _unpack_clock(mcast)
+    return halves[0] | halves[1] << 32
 
 
 def _decode_merge_detect(data: bytes) -> MergeDetect:
@@ -853,6 +886,29 @@ def encode_echo(echo: Echo) -> bytes:
     return _HEADER.pack(MAGIC, VERSION, PacketType.ECHO, 0, echo.sender, 0) + pack_echo(echo)
 
 
+def encode_submission(packet: Submission) -> bytes:
+    flags = (sequencing.SAFE if packet.safe else 0) | (sequencing.BACKLOG if packet.has_backlog else 0)
+    head = sequencing.SUBMISSION.pack(
+        MAGIC, VERSION, PacketType.SUBMISSION, flags, packet.sender, packet.term, packet.stamp, packet.this_seqno,
+        packet.ring.rep, packet.ring.seq, packet.index,
+    )  # fmt: skip
+    return head + packet.payload
+
+
+def encode_refusal(packet: Refusal) -> bytes:
+    return sequencing.REFUSAL.pack(
+        MAGIC, VERSION, PacketType.REFUSAL, 0, packet.sender, packet.ring.rep, packet.ring.seq, packet.term,
+        packet.index, packet.stamp,
+    )  # fmt: skip
+
+
+def encode_progress(packet: Progress) -> bytes:
+    ring, flags = packet.ring, sequencing.ASKS if packet.asks else 0
+    return sequencing.PROGRESS.pack(
+        MAGIC, VERSION, PacketType.PROGRESS, flags, packet.sender, ring.rep, ring.seq, packet.aru, packet.stable
+    )
+
+
 _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.ORF_TOKEN: _decode_token,
     PacketType.MCAST: _decode_mcast,
@@ -870,6 +926,9 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.HEARTBEAT: _decode_heartbeat,
     PacketType.PROBE: _decode_probe,
     PacketType.ECHO: _decode_echo,
+    PacketType.SUBMISSION: sequencing.decode_submission,
+    PacketType.REFUSAL: sequencing.decode_refusal,
+    PacketType.PROGRESS: sequencing.decode_progress,
 }
 
 
@@ -887,6 +946,15 @@ def decode_packet(data: bytes) -> Packet:
     if decode is None:
         raise BadPacket("unknown packet type", f"the Totem header has the unsupported type code {data[3]}")
     return decode(data)
+
+
+def unwrap(message: Mcast) -> Mcast | Submission | None:
+    """Extract the old ring's packet from a recovery message. Return None if it is neither message nor submission."""
+    try:
+        inner = decode_packet(message.payload)
+    except BadPacket:
+        return None
+    return inner if isinstance(inner, (Mcast, Submission)) else None
 
 
 def _explain_magic(data: bytes) -> tuple[str, str]:

@@ -7,7 +7,7 @@ If this node already has all messages sent before the token, it forwards the tok
 handling is:
 
 1. Messages. If the token came first, they would look missing and be requested again.
-2. Tokens. This includes the token of an idle ring, which does not rotate but is sent to a node on request.
+2. Progress reports and submissions, for the same reason, and then tokens.
 3. Joins and leaves. These start a membership change, which would discard an unhandled token and its messages.
 4. Commit tokens. A commit token is often valid only after an earlier join has been handled.
 
@@ -28,11 +28,12 @@ _SEQ_END: Final = 17
 """Byte offset at which the `seq` field ends in an encoded token (protocol/, chapter "Packets")."""
 
 _MCAST: Final = int(PacketType.MCAST)
+_NUMEROUS: Final = MARKED_TYPES | {PacketType.MCAST, PacketType.SUBMISSION, PacketType.PROGRESS}
 
 _RANKS: Final[dict[int, int]] = {
-    PacketType.ORF_TOKEN: 1,
-    PacketType.TOKEN_LOAN: 1,
-    PacketType.TOKEN_ASK: 2,
+    PacketType.ORF_TOKEN: 2,
+    PacketType.PROGRESS: 1,
+    PacketType.SUBMISSION: 1,
     PacketType.JOIN: 3,
     PacketType.COMMIT_TOKEN: 4,
 }
@@ -41,7 +42,7 @@ _RANKS: Final[dict[int, int]] = {
 def arrange(datagrams: list[Datagram]) -> list[Datagram]:
     """Sort received datagrams by packet type, into the order in which they must be handled.
 
-    The order is: messages, ORF tokens, requests for the token, joins, commit tokens. The sort is stable.
+    The order is: messages, progress reports and submissions, ORF tokens, joins, commit tokens. The sort is stable.
     """
     if len(datagrams) == 1:
         return datagrams
@@ -53,9 +54,9 @@ def arrange(datagrams: list[Datagram]) -> list[Datagram]:
 
 
 def is_copy(datagram: Datagram) -> bool:
-    """Return whether a datagram from the token socket is a broadcast. Reading goes on behind it, up to a token."""
+    """Return whether a datagram from the token socket is of a kind that comes in numbers. Reading goes on behind it."""
     data = datagram[0]
-    return len(data) > _TYPE_OFFSET and (data[_TYPE_OFFSET] == _MCAST or data[_TYPE_OFFSET] in MARKED_TYPES)
+    return len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] in _NUMEROUS
 
 
 def _rank(datagram: Datagram) -> int:

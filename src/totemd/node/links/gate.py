@@ -152,7 +152,8 @@ class Gate:
             raise
         # These types name their original sender. The others name only the node that last forwarded them.
         claimed = packet.system_from if isinstance(packet, (Mcast, MergeDetect, Join)) else packet.sender
-        if claimed == self._me and node in (self._me, None):
+        # A sequencer multicasts the messages of other nodes, so only the source shows that one has looped back.
+        if node == self._me if isinstance(packet, Mcast) else claimed == self._me and node in (self._me, None):
             return None
         if isinstance(packet, Join) and known == claimed and claimed not in self._may_join:
             self.on_unlisted_join(packet)

@@ -61,9 +61,7 @@ class _Peer:
 class UnicastFallback:
     """Requests and sends the unicast copies of broadcasts. Does nothing unless the transport is udp."""
 
-    def __init__(self, context: NodeContext, core: Core, on_question: Callable[[], None]) -> None:
-        """`on_question` is called when this node sends a join, or a heartbeat that asks for answers."""
-        self._on_question = on_question
+    def __init__(self, context: NodeContext, core: Core) -> None:
         self._context = context
         self._core = core
         self._enabled = context.configuration.transport.kind is TransportKind.UDP
@@ -103,7 +101,7 @@ class UnicastFallback:
     def _broadcast(self, packet: bytes) -> None:
         """Send the copies of a packet that was just multicast."""
         core, kind = self._core, packet[_TYPE]
-        if kind == PacketType.MCAST:
+        if kind in (PacketType.MCAST, PacketType.PROGRESS):
             for nodeid in self._everything_to:
                 if nodeid in core.membership.new_memb:
                     core.unicast(nodeid, packet)
@@ -185,7 +183,6 @@ class UnicastFallback:
         if now - self._last_question_at > 2 * max(self._step_s, gather.join_interval_s(self._core)):
             self._first_question_at = now
         self._last_question_at = now
-        self._on_question()
         if now - self._first_question_at >= self._step_s * 0.9:
             self._inquire(gather.candidates(self._core), 2 * self._step_s)
 

@@ -76,7 +76,7 @@ class PathProber:
         self._stalled_at = -inf
         self._stall_ms = 0
         self.unicast = UnicastPaths(context, core, self._send_single)
-        self.fallback = UnicastFallback(context, core, self.unicast.check_loan)
+        self.fallback = UnicastFallback(context, core)
 
     def enable(self, side_port: int = 0) -> None:
         """Turn on diagnostic pings, and advertise support for them in join messages. Call this before the node starts.

@@ -1,6 +1,6 @@
 """Finds the members that this node cannot reach by unicast (protocol/, chapter "Partial connectivity").
 
-The token tests only the path to the successor, and heartbeats are multicast. Loans of the token and whispers take any
+The token tests only the path to the successor, and heartbeats are multicast. Submissions and whispers take any
 path, so the paths in use get an echo now and then, and are avoided while it goes unanswered.
 """
 
@@ -50,7 +50,7 @@ class _Path:
 
 
 class UnicastPaths:
-    """Tests the unicast paths to the members, and keeps `Lending.detours` up to date."""
+    """Tests the unicast paths to the members, and keeps `Sequencing.detours` up to date."""
 
     def __init__(self, context: NodeContext, core: Core, send: Callable[[NodeId], None]) -> None:
         """`send(nodeid)` sends a small echo request."""
@@ -59,6 +59,7 @@ class UnicastPaths:
         self._send = send
         self._paths: dict[NodeId, _Path] = {}
         self._idle_at = context.now + IDLE_S
+        core.on_unanswered = self.suspect
 
     def use_members(self, members: list[NodeId]) -> None:
         """Set the other members that answer echoes. What is known of a path lasts while its far end is a member."""
@@ -82,11 +83,10 @@ class UnicastPaths:
             me = self._context.nodeid
             self._test(min(self._paths, key=lambda nodeid: (self._paths[nodeid].sent_at, nodeid < me, nodeid)))
 
-    def check_loan(self) -> None:
-        """Test the path of an unacknowledged loan. Call this while the ring is stalled."""
-        lending = self._core.lending
-        if lending.loan_out and lending.given_to in self._paths:
-            self._test(lending.given_to)
+    def suspect(self, nodeid: NodeId) -> None:
+        """Test the path to a member that has not answered the ring's requests."""
+        if nodeid in self._paths:
+            self._test(nodeid)
 
     def heard(self, echo: Echo) -> None:
         """Note a request or reply whose round is SINGLE_ROUND."""
@@ -134,7 +134,7 @@ class UnicastPaths:
         self._publish()
 
     def _publish(self) -> None:
-        self._core.lending.set_detours([nodeid for nodeid, path in self._paths.items() if path.avoided])
+        self._core.sequencing.set_detours([nodeid for nodeid, path in self._paths.items() if path.avoided])
         due_at = min((path.due_at for path in self._paths.values()), default=inf)
         if due_at < inf and not self._context.stopping:
             self._context.timers.set(_TIMER, due_at, self._run)

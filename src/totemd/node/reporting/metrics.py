@@ -127,7 +127,7 @@ def _nodes_without_multicast(node: MetricInputs) -> int:
 
 
 def _avoided_paths(node: MetricInputs) -> int:
-    return len(node.ring.core.lending.detours)
+    return len(node.ring.core.sequencing.detours)
 
 
 def _uptime_s(node: MetricInputs) -> float:
@@ -180,30 +180,16 @@ METRICS: Final = (
     _ring("retransmits_requested", "packets requested for retransmission", mapped=False),
     _ring("duplicate_tokens", "duplicate tokens received", mapped=False),
     _ring("implausible_tokens", "tokens dropped because their contents were implausible", mapped=False),
+    _ring("token_ask_tx", "packets submitted to the sequencer, including repetitions", mapped=False),
+    _ring("token_ask_rx", "submitted packets received", mapped=False),
+    _ring("token_loan_tx", "times this node appointed a sequencer, or left ordering to the token", mapped=False),
+    _ring("token_loan_rx", "times this node became the sequencer", mapped=False),
+    _ring("token_return_rx", "times ordering went back from a sequencer to the token", mapped=False),
+    _ring("direct_mcast_tx", "message packets that this node ordered as the sequencer", mapped=False),
+    _ring("submissions_refused", "times this node submitted packets again because others overtook them", mapped=False),
     _ring(
-        "token_ask_tx",
-        "requests sent to borrow the token, which rests at one node while the ring is idle",
-        mapped=False,
-    ),
-    _ring(
-        "token_ask_rx",
-        "requests received to lend the token, which rests at one node while the ring is idle",
-        mapped=False,
-    ),
-    _ring(
-        "token_loan_tx",
-        "times this node lent the token, or returned it after borrowing it",
-        mapped=False,
-    ),
-    _ring("token_loan_rx", "times this node borrowed the token, or got it back after lending it", mapped=False),
-    _ring(
-        "token_return_rx",
-        "times this node got the token back after lending it to a node with messages to send",
-        mapped=False,
-    ),
-    _ring(
-        "direct_mcast_tx",
-        "message packets multicast while this node held the token between rotations",
+        "sequencer_timeouts",
+        "times this node asked for ordering by the token because the sequencer or a member did not answer",
         mapped=False,
     ),
     _ring("alive_tx", "heartbeats sent to diagnose a stalled ring or to test an excluded node", mapped=False),

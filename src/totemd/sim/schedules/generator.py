@@ -125,7 +125,7 @@ class Generator:
             if random.random() < 0.9:
                 self._add(calm_s - random.uniform(0.0, 0.05), "start", nodeid)
         self._workload(begin_s, calm_s)
-        self._token_loans(calm_s)
+        self._sequencer_settings(calm_s)
         if self.faults.managed:
             self._changes(begin_s, calm_s)
             self._full_disks(begin_s, calm_s)
@@ -744,10 +744,10 @@ class Generator:
             yield Stop(tuple(left[:count]), spread_s, random.choice((0.0, 0.0, 0.3, 1.0)), random.choice((0, 0, 1, 10)))
             left = left[count:]
 
-    def _token_loans(self, calm_s: float) -> None:
+    def _sequencer_settings(self, calm_s: float) -> None:
         """Choose at random which simulated nodes enable `totem.direct_token`.
 
-        The option makes an idle ring pass the token directly to a node that wants to send. It may be enabled on all,
+        The option lets a sequencer order the messages. It may be enabled on all,
         some or no nodes, and may be toggled during the run.
 
         `calm_s` is the simulated time at which fault injection ends.
@@ -762,7 +762,7 @@ class Generator:
 
     def _low_latency(self, path: NetworkPath) -> NetworkPath:
         """Return a copy of the network settings `path` with a very low latency."""
-        # A low latency exercises the holding and lending of idle tokens.
+        # A low latency exercises the sequencer and the resting token.
         random = self.random
         return replace(path, delay_s=random.choice((0.0003, 0.001)), jitter=0.1, reordering=int(random.random() < 0.2))
 

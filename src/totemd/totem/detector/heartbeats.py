@@ -149,7 +149,6 @@ def _take_own_report(core: Core, heartbeat: Heartbeat, link: Link, report: PeerR
         return
     if sent_at > link.answered_at:
         link.answered(sent_at, core.now - sent_at - report.held_ms / 1000)
-        core.lending.note_reachable(heartbeat.sender)
     if report.grant_ms:
         core.detector.lease.receive_grant(heartbeat.sender, heartbeat.ring.seq, sent_at, report.grant_ms / 1000)
         if core.detector.counted is not None:

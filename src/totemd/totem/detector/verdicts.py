@@ -217,8 +217,6 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     detector, now, timing = core.detector, core.now, core.detector.timing
     measured = {} if silent else evidence.paths(core, peers)
     culprits = silent or blame.culprits(_votes(core, peers), measured)
-    if not culprits and _recover_lent_token(core, peers):
-        return
     rest = [nodeid for nodeid in gather.candidates(core) if nodeid not in culprits]
     # A sick node whose vote is needed stays, unless no ring can work with it at all. If most nodes appear sick, they
     # share a cause such as overload, and evicting them does not help.
@@ -239,25 +237,6 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
         reasons = ", ".join([evidence.reason_for(nodeid, measured).value for nodeid in sick])
         core.log("warning", f"node {_listed(sick)} keeps stalling the ring ({reasons}); continuing without it")
         give_up(core, Cause(CauseKind.SICK, tuple(sick)))
-
-
-def _recover_lent_token(core: Core, peers: list[NodeId]) -> bool:
-    """Return whether a lent token has been lost, and if so, start forming a new ring.
-
-    In an idle ring, the token is lent: it goes directly to a member that has something to send.
-    """
-    # The token counts as lost if that member does not respond and the ring has stalled for the failure timeout. In any
-    # case, unresponsive members get no more loans.
-    answering, lending = evidence.responsive(core, peers), core.lending
-    cut_off = [nodeid for nodeid in peers if nodeid not in answering]
-    lending.avoid(cut_off)
-    stalled_s = core.now - core.detector.progress_at
-    is_broken = lending.given_to in cut_off or lending.given_to in lending.detours
-    if not (lending.loan_out and is_broken and stalled_s >= core.detector.timing.timeout_s):
-        return False
-    core.log("warning", f"the token was lost on the broken link to node {lending.given_to}")
-    gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST, (), (round(stalled_s * 1000),)))
-    return True
 
 
 def _count_stall(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:

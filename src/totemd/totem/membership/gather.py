@@ -11,13 +11,15 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector import admission, evidence, grants, heartbeats, rings
 from totemd.totem.membership import commit, stored_number
 from totemd.totem.membership.last_will import counts, renew_will
+from totemd.totem.ordering import old_ring
 from totemd.wire.packets import (
-    FEATURE_DIRECT_TOKEN,
+    FEATURE_GAPS,
     JOIN_COPIES,
     JOIN_ECHO,
     JOIN_FRESH,
     JOIN_LEASE,
     JOIN_QUORATE,
+    JOIN_SEQUENCER,
     JOIN_UNILATERAL,
     JOIN_WAITS,
     Join,
@@ -41,10 +43,11 @@ def enter_gather(core: Core, cause: Cause) -> None:
 
     `cause` is reported as the reason for the membership change, unless a change is already in progress.
     """
-    membership, ordering, lending = core.membership, core.ordering, core.lending
+    membership, ordering = core.membership, core.ordering
     rings.gather_begins(core)
     if membership.state is State.RECOVERY:
-        ordering.restore()
+        if old_ring.abort_recovery(core):
+            membership.recovery.left_behind.update(set(membership.memb).difference(membership.new_memb))
     elif membership.state is State.OPERATIONAL:
         membership.cause = cause
         core.stats.continuous_gather = 0
@@ -57,9 +60,7 @@ def enter_gather(core: Core, cause: Cause) -> None:
     membership.change_state(State.GATHER)
     ordering.suspend()
     membership.recovery.originated = False
-    if lending.loan_out and core.now - ordering.token_seen_at > core.parameters.token_retransmit_timeout_s:
-        lending.avoid([lending.given_to])
-    lending.suspend()
+    core.sequencing.suspend()
     membership.proc.setdefault(core.me)
     membership.consensus = {core.me}
     membership.latest_joins = {}
@@ -92,7 +93,7 @@ def send_join(core: Core) -> None:
     core.stats.memb_join_tx += 1
     renew_will(core)
     membership.waiting = grants.waits_until(core, candidates(core)) > core.now
-    features = membership.announced | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
+    features = membership.announced | (FEATURE_GAPS if core.parameters.direct_token else 0)
     proc, failed = tuple(membership.proc), tuple(membership.failed)
     join = Join(
         core.me,
@@ -111,7 +112,7 @@ def send_join(core: Core) -> None:
 
 def _flags(core: Core) -> int:
     membership = core.membership
-    flags = JOIN_WAITS if membership.waiting else 0
+    flags = (JOIN_WAITS if membership.waiting else 0) | (JOIN_SEQUENCER if core.parameters.direct_token else 0)
     if core.parameters.silence_s:
         flags |= JOIN_LEASE | (JOIN_FRESH if membership.fresh else 0)
         if membership.unilateral:
@@ -168,6 +169,8 @@ def add_candidate(core: Core, nodeid: NodeId) -> None:
     """Add a node to the proc set, if it is not there yet. The failure detector then treats it as just heard from."""
     if nodeid not in core.membership.proc:
         core.membership.proc[nodeid] = None
+        if nodeid in core.membership.recovery.left_behind:
+            core.membership.failed[nodeid] = None
         heartbeats.note_heard(core, nodeid)
 
 
@@ -218,6 +221,7 @@ def handle_join(core: Core, join: Join) -> None:
         return
     if join.system_from in membership.features or len(membership.features) < PROCESSOR_COUNT_MAX:
         membership.features[join.system_from] = join.features
+        membership.with_sequencer[join.system_from] = bool(join.flags & JOIN_SEQUENCER)
     if not membership.is_credible(join.ring_seq) or _is_late_join(core, join):
         return
     membership.token_ring_seq = max(membership.token_ring_seq, join.ring_seq)
@@ -288,8 +292,6 @@ def _note_sender(core: Core, join: Join) -> bool:
         membership.without_lease.discard(sender)
     elif len(membership.without_lease) < PROCESSOR_COUNT_MAX:
         membership.without_lease.add(sender)
-    if len(join.proc_list) == 1:
-        core.lending.note_reachable(sender)
     return not admission.ignores(core, sender, join)
 
 

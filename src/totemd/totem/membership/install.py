@@ -9,7 +9,6 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector import rings
 from totemd.totem.membership import stored_number
 from totemd.totem.ordering import old_ring
-from totemd.wire.packets import FEATURE_DIRECT_TOKEN
 
 
 def install_ring(core: Core) -> None:
@@ -23,7 +22,9 @@ def install_ring(core: Core) -> None:
     membership = core.membership
     membership.consensus = set()
     membership.saved = False
-    last_recovered = old_ring.take_over_recovered(core)
+    last_recovered, pending = old_ring.take_over_recovered(core)
+    for own in core.sequencing.term.pending:
+        core.ordering.note_ordered(own.outgoing)
     contiguous = old_ring.deliver_in_old_configuration(core)
     if membership.has_left:
         # One of the old messages was a shutdown request.
@@ -43,14 +44,15 @@ def install_ring(core: Core) -> None:
         RingMembership(MembershipKind.TRANSITIONAL, membership.ring, membership.trans, (), left, reason, cause, kinds)
     )
     core.ordering.await_synchronization()
-    old_ring.deliver_in_transitional_configuration(core, contiguous)
+    old_ring.deliver_in_transitional_configuration(core, contiguous, pending)
     if membership.has_left:
         return
     upper.switch_reassembly()
     _switch_windows(core, last_recovered)
     membership.change_state(State.OPERATIONAL)
     membership.settled = len(membership.memb) == 1
-    core.lending.reset(in_ring=membership.all_announced(FEATURE_DIRECT_TOKEN, membership.memb))
+    capable = all(membership.with_sequencer.get(nodeid, False) for nodeid in membership.memb)
+    core.sequencing.begin_ring(last_recovered, membership.memb.index(core.me), capable=capable)
     membership.newcomers = {}
     membership.merge_detect_not_before = 0.0
     rings.ring_installed(core)
@@ -78,6 +80,7 @@ def _switch_windows(core: Core, last_recovered: int) -> None:
     core.ordering.begin_ring(last_recovered)
     membership.recovery.queue.clear()
     membership.recovery.resent.clear()
+    membership.recovery.left_behind.clear()
     membership.recovery.set_retrans_flg = False
     membership.proc = dict.fromkeys(membership.new_memb)
     membership.failed = {}

@@ -10,7 +10,7 @@ from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.totem.core import Core, State
 from totemd.totem.effects import LastWill
-from totemd.wire.packets import FEATURE_DIRECT_TOKEN, FEATURE_LAST_WILL, LEAVE_SENDER, Join, encode_join
+from totemd.wire.packets import FEATURE_LAST_WILL, LEAVE_SENDER, Join, encode_join
 
 NO_WILL: Final = LastWill(b"", repeat=False)
 
@@ -42,7 +42,7 @@ def _will(core: Core) -> LastWill:
     if core.me in core.detector.watchdog_nodes:
         # The others would start their fencing timer earlier than with corosync, and the safety margin would shrink.
         return NO_WILL
-    features = FEATURE_LAST_WILL | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
+    features = FEATURE_LAST_WILL
     data = encode_leave(core, membership.join_ring_seq, features)
     # A repeated will would make a corosync node abandon its new ring.
     tolerant = totemd_peers(core)

@@ -3,7 +3,8 @@
 See protocol/, chapter "Recovery".
 """
 
-from totemd.errors import BadPacket
+from collections import deque
+
 from totemd.ids import NodeId, RingId
 from totemd.totem.core import Core, State
 from totemd.totem.detector import grants, rings
@@ -16,8 +17,9 @@ from totemd.wire.packets import (
     CommitToken,
     Mcast,
     OrfToken,
-    decode_packet,
     encode_orf_token,
+    encode_submission,
+    unwrap,
 )
 
 UNSET_ARU = 0xFFFFFFFF
@@ -35,6 +37,7 @@ def enter_recovery(core: Core, token: CommitToken) -> None:
     core.ordering.begin_recovery(core.now)
     recovery.queue.clear()
     recovery.resent.clear()
+    recovery.submissions = deque([encode_submission(each.submission) for each in core.sequencing.term.pending])
     recovery.commit_seq = (token.token_seq + 1) & MASK
     commit.pass_on(
         core,
@@ -89,7 +92,7 @@ def handle_commit_token_in_recovery(core: Core, token: CommitToken) -> None:
         # This is a duplicate from the previous rotation. Other members still need the commit token to enter RECOVERY.
         return
     recovery.originated = True
-    recovery.set_retrans_flg = bool(recovery.queue)
+    recovery.set_retrans_flg = bool(recovery.unsent)
     first = OrfToken(core.me, 0, 0, 0, UNSET_ARU, core.me, membership.ring, 0, 0, int(recovery.set_retrans_flg), ())
     forward_token(core, encode_orf_token(first))
     start_token_timers(core)
@@ -99,12 +102,12 @@ def handle_commit_token_in_recovery(core: Core, token: CommitToken) -> None:
 def note_recovered(core: Core, message: Mcast) -> None:
     """Record that another member has resent a message of the old ring during recovery, so that this node need not."""
     inner = unwrap(message)
-    if inner is not None and inner.ring == core.membership.old_ring:
+    if isinstance(inner, Mcast) and inner.ring == core.membership.old_ring:
         core.membership.recovery.resent.add(inner.seq)
 
 
-def next_to_recover(core: Core) -> Mcast | None:
-    """Return the next message of the old ring that no member has resent during recovery yet, or None."""
+def next_to_recover(core: Core) -> bytes | None:
+    """Return the next packet of the old ring that no member has resent during recovery yet, or None."""
     # If every member resent every message, the duplicates could fill the window of a large, busy ring and block
     # recovery.
     recovery = core.membership.recovery
@@ -112,17 +115,8 @@ def next_to_recover(core: Core) -> Mcast | None:
         message = recovery.queue.popleft()
         if message.seq not in recovery.resent:
             recovery.resent.add(message.seq)
-            return message
-    return None
-
-
-def unwrap(message: Mcast) -> Mcast | None:
-    """Extract the old ring's message from a recovery message. Return None if the payload is not a valid message."""
-    try:
-        inner = decode_packet(message.payload)
-    except BadPacket:
-        return None
-    return inner if isinstance(inner, Mcast) else None
+            return message.raw
+    return recovery.submissions.popleft() if recovery.submissions else None
 
 
 def count_rotations(core: Core, retrans_flg: int, token_seq_high: int, token_aru: int) -> tuple[int, bool]:
@@ -133,7 +127,7 @@ def count_rotations(core: Core, retrans_flg: int, token_seq_high: int, token_aru
     # All members must count identically. One that installed the ring too early would send ordinary messages to others
     # that are not ready for them.
     membership, recovery = core.membership, core.membership.recovery
-    if recovery.queue:
+    if recovery.unsent:
         if not retrans_flg:
             retrans_flg = 1
             recovery.set_retrans_flg = True

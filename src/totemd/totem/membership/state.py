@@ -88,6 +88,10 @@ class Recovery:
         self.deliver_from: frozenset[NodeId] = frozenset()
 
         # The old ring's messages
+        self.submissions: deque[bytes] = deque()
+        """This node's pending submissions of the old ring that it has yet to multicast."""
+        self.left_behind: set[NodeId] = set()
+        """The old members that were absent from an aborted recovery with submissions ([SEQ-19])."""
         self.queue: deque[Mcast] = deque()
         self.resent: set[int] = set()
         """Sequence numbers of the old ring's messages that any member has resent on the new ring."""
@@ -98,6 +102,10 @@ class Recovery:
         self.retrans_flg_count = 0
         self.set_retrans_flg = False
         self.rotation_counter = 0
+
+    @property
+    def unsent(self) -> int:
+        return len(self.queue) + len(self.submissions)
 
 
 class Membership:
@@ -163,6 +171,8 @@ class Membership:
         # Information received from other nodes
         self.features: dict[NodeId, int] = {}
         """For each node, the bit mask of totemd protocol extensions that it announced in its last join message."""
+        self.with_sequencer: dict[NodeId, bool] = {}
+        """For each node in `features`, whether its last join had the flag JOIN_SEQUENCER."""
         self.without_lease: set[NodeId] = set()
         """The nodes that detect failures and count votes as corosync does, without totemd's quorum leases.
 

@@ -50,9 +50,7 @@ def resend_token(core: Core) -> None:
     _warn_of_late_token(core)
     core.unicast(*ordering.token_copy)
     answer_s = core.parameters.token_retransmit_timeout_s
-    if core.lending.loan_out:
-        answer_s = core.loan_answer_s
-    elif membership.commit_answer_s != inf and ordering.token_copy[1][3] == PacketType.COMMIT_TOKEN:
+    if membership.commit_answer_s != inf and ordering.token_copy[1][3] == PacketType.COMMIT_TOKEN:
         answer_s = min(answer_s, membership.back_off_commit())
     elif membership.is_representative and membership.state is not State.COMMIT:
         ordering.searches += 1

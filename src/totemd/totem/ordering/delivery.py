@@ -4,7 +4,7 @@ from typing import Final
 
 from totemd.limits import MCAST_HEADER_SIZE
 from totemd.totem.core import Core, State
-from totemd.wire.packets import GUARANTEE_SAFE
+from totemd.wire.packets import GUARANTEE_APPOINTMENT, GUARANTEE_SAFE
 
 _LEFT: Final = State.LEFT
 
@@ -12,7 +12,7 @@ _LEFT: Final = State.LEFT
 def deliver(core: Core) -> None:
     """Deliver all messages that are next in the total order.
 
-    A SAFE message, and everything after it, waits until two successive token visits show that every member has it.
+    A SAFE message, and everything after it, waits until every member is known to have it.
     """
     ordering = core.ordering
     items = ordering.window.items
@@ -23,6 +23,8 @@ def deliver(core: Core) -> None:
         if message.guarantee == GUARANTEE_SAFE and ordering.high_delivered >= ordering.safe_up_to:
             return
         ordering.high_delivered += 1
+        if message.guarantee == GUARANTEE_APPOINTMENT:
+            continue
         core.upper.packet_delivered(message.sender, message.raw[MCAST_HEADER_SIZE:])
         if core.membership.state is _LEFT:
             # The message was a shutdown request.
@@ -38,6 +40,11 @@ def note_received_by_all(core: Core, token_aru: int) -> None:
     stable = min(ordering.last_aru, token_aru)
     ordering.safe_up_to = max(ordering.safe_up_to, stable)
     ordering.window.advance(min(stable, ordering.high_delivered))
+
+
+def note_stable(core: Core, seq: int) -> None:
+    """Record that all members have acknowledged the messages up to `seq`."""
+    core.ordering.safe_up_to = max(core.ordering.safe_up_to, seq)
 
 
 def advance_aru(core: Core) -> None:

@@ -7,8 +7,7 @@ the same as with `Ring.receive`, which handles all other cases.
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE, SEQUENCE_WINDOW
 from totemd.totem.core import Core, State
-from totemd.totem.lending.direct import note_message
-from totemd.totem.ordering.delivery import deliver
+from totemd.totem.sequencing.events import messages_arrived
 from totemd.wire.packets import (
     GUARANTEE_AGREED,
     ORDINARY,
@@ -26,15 +25,14 @@ def take_in_order(
 ) -> int:
     """Store and deliver in-sequence multicast messages from `datagrams[begin:]`, and return how many were handled.
 
-    Stop at the first datagram that needs full protocol handling, or whose source address does not match its sender's
-    node id. `senders` maps source addresses to node ids.
+    Stop at the first datagram that needs full protocol handling, or that does not come from another listed
+    node. `senders` maps source addresses to node ids.
     """
     membership, ordering = core.membership, core.ordering
     if not datagrams[begin][0].startswith(PLAIN_MCAST_HEAD) or membership.state is not State.OPERATIONAL:
         return 0
-    ring, window, lending, memb = membership.ring, ordering.window, core.lending, membership.memb
+    ring, window, memb = membership.ring, ordering.window, membership.memb
     rep, ring_seq = ring.rep, ring.seq
-    is_rep = rep == core.me
     seq = ordering.aru
     end = min(len(datagrams), begin + window.released + SEQUENCE_WINDOW - 1 - seq)
     if ordering.high != seq:
@@ -51,23 +49,16 @@ def take_in_order(
             or its_rep != rep
             or guarantee != GUARANTEE_AGREED
             or sender != originator
-            or sender == core.me
             or sender not in memb
-            or senders.get(source) != sender
+            or senders.get(source, core.me) == core.me
         ):
             break
         seq = number
         window.add(seq, Mcast(sender, ORDINARY, sender, seq, this_seqno, ring, guarantee, data))
-        if is_rep:
-            lending.note_sender(sender)
-        if lending.loan_out or lending.holding:
-            note_message(core, sender, seq)
-        else:
-            lending.note_holder(sender)
         at += 1
     taken = at - begin
     if taken:
         core.stats.mcast_rx += taken
         ordering.aru = ordering.high = seq
-        deliver(core)
+        messages_arrived(core, window.items[seq])
     return taken

@@ -7,7 +7,7 @@ from totemd.config.model import TotemParameters
 BURST_PACKETS: Final = 44
 """Number of packets sent in one burst: as many Ethernet-sized packets as one system call can send."""
 
-# Members support it if they support token lending. WIDE_WINDOW_BYTES reduces the window if packets are large.
+# Members support it if they support the sequencer. WIDE_WINDOW_BYTES reduces the window if packets are large.
 WIDE_WINDOW_PACKETS: Final = 4 * BURST_PACKETS
 """The size of totemd's enlarged flow control window, in packets per token rotation.
 
@@ -25,7 +25,7 @@ def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
     """Return how many packets a node may send each time it has the token. This is normally totem.max_messages.
 
     `wide` means that all members support totemd's higher flow control limits. The result is then the larger of
-    totem.max_messages and BURST_PACKETS, the number that fits into one system call (protocol rule [DIR-22]).
+    totem.max_messages and BURST_PACKETS, the number that fits into one system call (protocol rule [SEQ-22]).
     """
     return max(parameters.max_messages_packets, BURST_PACKETS) if wide else parameters.max_messages_packets
 

@@ -1,50 +1,46 @@
-"""Direct retransmit requests: a node asks one member for a few missing messages (protocol/, "The direct token").
+"""Direct retransmit requests: a node asks one member for a few missing messages (protocol/, "The sequencer").
 
-This takes one round trip, whereas requests in the token take several rotations and wake all members. The token remains
-the fallback for anything that is not recovered here.
+This takes one round trip, whereas requests in the token take several rotations and wake all members.
 """
 
 from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.core import Core, State
-from totemd.totem.lending.resting import in_force
 from totemd.totem.ordering.flow import BURST_PACKETS
-from totemd.wire.packets import FEATURE_GAPS, Gap, encode_gap
+from totemd.wire.packets import Gap, encode_gap
 
-# Enough for the loss of one whole burst of packets. A node that misses more is overloaded, and must use the token so
-# that flow control slows the senders.
+# Enough for the loss of one whole burst of packets. A node that misses more is overloaded, and must not be flooded.
 PACKETS_MAX: Final = BURST_PACKETS
-"""Maximum number of missing messages that a node requests directly from a member, instead of through the token."""
-
-ANSWER_S: Final = 0.005
-"""Time to wait for a member to answer a unicast retransmit request, before requesting the messages through the
-token.
-"""
+"""Maximum number of missing messages that a node requests at a time."""
 
 
-def ask(core: Core, nodeid: NodeId, up_to: int) -> None:
-    """Ask member `nodeid` by unicast to retransmit the newly missing messages, up to sequence number `up_to`.
+def ask(core: Core, witness: NodeId, up_to: int) -> None:
+    """Request the messages after `high` and through `up_to`, which a packet of `witness` has revealed."""
+    first = core.ordering.high + 1
+    if 0 <= up_to - first < PACKETS_MAX and core.sequencing.capable and core.membership.state is State.OPERATIONAL:
+        _request(core, witness, first, up_to)
 
-    Each message is requested this way only once.
-    """
-    membership, ordering = core.membership, core.ordering
-    first = max(ordering.high, ordering.gap_high) + 1
-    count = up_to + 1 - first
-    if (
-        not 0 < count <= PACKETS_MAX
-        or nodeid == core.me
-        or nodeid not in membership.memb
-        or not membership.features.get(nodeid, 0) & FEATURE_GAPS
-        or not in_force(core)
-    ):
-        return
-    if ordering.aru + 1 == first:
-        # Extend the wait only if no older gap is open: this gap must not delay the recovery of that one.
-        ordering.gap_awaited_until = core.now + ANSWER_S
-    ordering.gap_high = up_to
-    core.stats.retransmits_requested += count
-    core.unicast(nodeid, encode_gap(Gap(core.me, membership.ring, first, count)))
+
+def ask_again(core: Core) -> int:
+    """Request the oldest missing messages, and return the highest number among them."""
+    ordering = core.ordering
+    first = last = ordering.aru + 1
+    for seq in ordering.window.missing(first, min(ordering.high, ordering.aru + PACKETS_MAX)):
+        if seq > last + 1:
+            _request(core, core.membership.ring.rep, first, last)
+            first = seq
+        last = seq
+    _request(core, core.membership.ring.rep, first, last)
+    return last
+
+
+def _request(core: Core, witness: NodeId, first: int, last: int) -> None:
+    # Asking the sequencer also tests the path on which its further messages have to come.
+    nodeid = core.sequencing.term.sequencer or witness
+    if nodeid != core.me and nodeid in core.membership.memb:
+        core.stats.retransmits_requested += last + 1 - first
+        core.unicast(nodeid, encode_gap(Gap(core.me, core.membership.ring, first, last + 1 - first)))
 
 
 def handle_gap(core: Core, gap: Gap) -> None:
@@ -52,7 +48,7 @@ def handle_gap(core: Core, gap: Gap) -> None:
     membership = core.membership
     if gap.ring != membership.ring or membership.state is not State.OPERATIONAL or gap.sender not in membership.memb:
         return
-    core.lending.note_loss(core.now)
+    core.sequencing.note_loss()
     for _, message in core.ordering.window.held(gap.first - 1, gap.first - 1 + min(gap.count, PACKETS_MAX)):
         core.stats.mcast_retx += 1
         core.unicast(gap.sender, message.raw)

@@ -1,25 +1,44 @@
 """Delivery of the previous ring's last messages, when a new ring is installed (protocol/, chapter "Recovery")."""
 
+from totemd.ids import NodeId
 from totemd.totem.core import Core
-from totemd.totem.membership.recovery import unwrap
-from totemd.wire.packets import ENCAPSULATED, GUARANTEE_SAFE
+from totemd.wire.packets import ENCAPSULATED, GUARANTEE_APPOINTMENT, GUARANTEE_SAFE, Mcast, unwrap
+from totemd.wire.sequencing import Submission
 
 
-def take_over_recovered(core: Core) -> int:
+def take_over_recovered(core: Core) -> tuple[int, list[Submission]]:
     """Add the messages received during recovery to the old ring's message buffer.
 
-    They arrive encapsulated in messages of the new ring. Return the `seq` of the last such outer message, or 0.
+    They arrive encapsulated in messages of the new ring. Return the `seq` of the last such outer message, or 0, and the
+    submissions that were pending when the old ring ended.
     """
     ordering = core.ordering
-    last = 0
+    last, pending = 0, []
     for seq, message in ordering.recovery_window.held(0, ordering.aru):
         if message.encapsulated != ENCAPSULATED:
             continue
         last = seq
         inner = unwrap(message)
-        if inner is not None and inner.ring == core.membership.old_ring and ordering.window.add(inner.seq, inner):
-            ordering.old_high = max(ordering.old_high, inner.seq)
-    return last
+        if inner is None or inner.ring != core.membership.old_ring:
+            continue
+        if isinstance(inner, Mcast):
+            if ordering.window.add(inner.seq, inner):
+                ordering.old_high = max(ordering.old_high, inner.seq)
+        elif inner.sender == message.sender and inner.sender in core.membership.recovery.deliver_from:
+            pending.append(inner)
+    return last, pending
+
+
+def abort_recovery(core: Core) -> bool:
+    """Return to the old ring's numbers, keeping the recovered messages. Return whether submissions were among them.
+
+    Another member may have installed the ring, and has then delivered these messages before the submissions.
+    """
+    ordering = core.ordering
+    _, pending = take_over_recovered(core)
+    ordering.old_aru = ordering.window.contiguous_from(ordering.old_aru)
+    ordering.restore()
+    return bool(pending)
 
 
 def deliver_in_old_configuration(core: Core) -> int:
@@ -37,22 +56,37 @@ def deliver_in_old_configuration(core: Core) -> int:
         ):
             break
         ordering.high_delivered += 1
-        core.upper.packet_delivered(message.sender, message.payload)
+        if message.guarantee != GUARANTEE_APPOINTMENT:
+            core.upper.packet_delivered(message.sender, message.payload)
         if core.membership.has_left:
             break
     return contiguous
 
 
-def deliver_in_transitional_configuration(core: Core, contiguous: int) -> None:
+def deliver_in_transitional_configuration(core: Core, contiguous: int, pending: list[Submission]) -> None:
     """Deliver the old ring's remaining messages in the transitional configuration.
 
     No message is missing up to the sequence number `contiguous`. Beyond that, deliver only messages from the
     transitional members, because another node's message might depend on a lost one.
     """
     ordering = core.ordering
-    for seq, message in ordering.window.held(ordering.high_delivered, ordering.old_high):
-        if seq <= contiguous or message.system_from in core.membership.recovery.deliver_from:
-            core.upper.packet_delivered(message.sender, message.payload)
-            if core.membership.has_left:
-                return
+    unplaced = {(each.sender, each.this_seqno): each for each in pending}
+    before_gap: list[tuple[NodeId, bytes]] = []
+    after_gap: list[tuple[NodeId, bytes]] = []
+    for seq, message in ordering.window.held(0, ordering.old_high):
+        if message.guarantee == GUARANTEE_APPOINTMENT:
+            continue
+        ident = message.sender, message.this_seqno
+        if seq <= contiguous:
+            unplaced.pop(ident, None)
+            if seq > ordering.high_delivered:
+                before_gap.append((message.sender, message.payload))
+        elif message.system_from in core.membership.recovery.deliver_from and ident not in unplaced:
+            after_gap.append((message.sender, message.payload))
+    # An absent sequencer may have ordered any of these, but only by ascending stamp.
+    stamped = sorted([(each.stamp, each.sender, each.payload) for each in unplaced.values()])
+    for sender, payload in before_gap + [(each[1], each[2]) for each in stamped] + after_gap:
+        core.upper.packet_delivered(sender, payload)
+        if core.membership.has_left:
+            return
     ordering.high_delivered = ordering.old_high

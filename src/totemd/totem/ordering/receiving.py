@@ -1,10 +1,10 @@
 """Handles received multicasts that carry the current ring id (protocol/, chapter "Ordering")."""
 
 from totemd.totem.core import Core, State
-from totemd.totem.lending import direct
 from totemd.totem.membership.recovery import note_recovered
 from totemd.totem.ordering import delivery, gaps
-from totemd.wire.packets import GUARANTEE_SAFE, Mcast
+from totemd.totem.sequencing.events import messages_arrived
+from totemd.wire.packets import Mcast
 
 
 def handle_message(core: Core, message: Mcast) -> None:
@@ -23,19 +23,11 @@ def handle_message(core: Core, message: Mcast) -> None:
 
 
 def _new_message(core: Core, message: Mcast) -> None:
-    membership, ordering, lending = core.membership, core.ordering, core.lending
+    ordering = core.ordering
     ordering.miss_counts.pop(message.seq, None)
-    if message.guarantee == GUARANTEE_SAFE:
-        lending.note_safe(message.seq)
-    if membership.is_representative:
-        lending.note_sender(message.system_from)
     if message.seq > ordering.high:
         gaps.ask(core, message.system_from, message.seq - 1)
         ordering.high = message.seq
-        direct.note_message(core, message.system_from, message.seq)
     delivery.advance_aru(core)
-    if membership.state is not State.OPERATIONAL:
-        return
-    delivery.deliver(core)
-    if lending.called and ordering.aru < ordering.high and membership.state is State.OPERATIONAL:
-        direct.note_gap(core)
+    if core.membership.state is State.OPERATIONAL:
+        messages_arrived(core, message)

@@ -1,5 +1,6 @@
 """Multicasting packets from the send queue (protocol/, chapter "Ordering", [ORD-11])."""
 
+from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.membership.recovery import next_to_recover
 from totemd.totem.ordering.window import Window
@@ -27,31 +28,32 @@ def send_queued(core: Core, window: Window, seq: int, allowed: int, *, operation
             if not queue:
                 break
             outgoing = queue.popleft()
-            payload, safe, goes_on = outgoing
-            if goes_on:
-                ordering.started.append(outgoing)
-            elif ordering.started:
-                ordering.started = []
+            payload, safe, _ = outgoing
+            ordering.note_ordered(outgoing)
             kind, guarantee = ORDINARY, GUARANTEE_SAFE if safe else GUARANTEE_AGREED
-            if safe:
-                core.lending.note_safe(seq + 1)
         else:
             old = next_to_recover(core)
             if old is None:
                 break
-            payload, kind, guarantee = old.raw, ENCAPSULATED, GUARANTEE_AGREED
+            payload, kind, guarantee = old, ENCAPSULATED, GUARANTEE_AGREED
         seq += 1
-        data = encode_mcast(
-            core.me, kind, seq, ordering.this_seqno & 0x7FFFFFFF, core.membership.ring, guarantee, payload
-        )
-        message = Mcast(core.me, kind, core.me, seq, ordering.this_seqno, core.membership.ring, guarantee, data)
-        ordering.this_seqno += 1
-        window.add(seq, message)
+        number = ordering.take_number()
+        data = encode_mcast(core.me, kind, seq, number, core.membership.ring, guarantee, payload)
+        window.add(seq, Mcast(core.me, kind, core.me, seq, number, core.membership.ring, guarantee, data))
         core.stats.mcast_tx += 1
         core.broadcast(data, to_self=False)
         sent += 1
-    if sent:
-        core.lending.note_sender(core.me)
     ordering.high = max(ordering.high, seq)
     ordering.passed_seq = seq if sent else ordering.passed_seq
     return seq, sent
+
+
+def send_next(core: Core, sender: NodeId, this_seqno: int, guarantee: int, payload: bytes, clock_us: int) -> None:
+    """Multicast a packet of `sender` with the number after `aru`. This node must have the right to order."""
+    ordering, ring = core.ordering, core.membership.ring
+    seq = ordering.aru + 1
+    data = encode_mcast(sender, ORDINARY, seq, this_seqno, ring, guarantee, payload, clock_us)
+    ordering.window.add(seq, Mcast(sender, ORDINARY, sender, seq, this_seqno, ring, guarantee, data))
+    ordering.aru = ordering.window.contiguous_from(ordering.aru)
+    ordering.high = max(ordering.high, seq)
+    core.broadcast(data, to_self=False)

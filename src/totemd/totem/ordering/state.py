@@ -52,12 +52,6 @@ class Ordering:
         """
         self.resent: set[int] = set()
         """The sequence numbers that this node resent in answer to the latest nonempty retransmit list in the token."""
-        self.gap_high = 0
-        """The highest sequence number that this node has asked another node directly to resend.
-
-        Such requests are unicasts, and do not wait for the token's retransmit list.
-        """
-        self.gap_awaited_until = -inf
         # Sending and flow control
         self.queue: deque[Outgoing] = deque()
         self.transitional_queue: deque[Outgoing] = deque()
@@ -85,6 +79,17 @@ class Ordering:
         self.passed_seq = 0
         """The token's seq (highest message number) when this node last forwarded the token."""
         self.aru_count = 0
+        # The resting token
+        self.held = False
+        """Whether the token may be resting, as far as this node knows."""
+        self.hold_cancelled = False
+        """Whether a member has asked for the token since this rotation began."""
+        self.parked = False
+        """Whether the token rests here."""
+        self.parked_at = inf
+        self.reports_rest = False
+        """Whether the token's retrans_flg carries the length of its last rest."""
+        self.hurried_laps = 0
         # Searching for a lost token
         self.lap_begun_at = inf
         """When this node, as the representative, last started a token rotation."""
@@ -103,6 +108,7 @@ class Ordering:
         self.found_at = -inf
         """When an overdue token last came back, after this node had retransmitted it as the ring's representative."""
         # Timers
+        self.hold_deadline = inf
         self.token_deadline = inf
         self.retransmit_deadline = inf
         self.heartbeat_deadline = inf
@@ -115,6 +121,7 @@ class Ordering:
         assert self.aru <= self.high, "aru is above the highest message"
         assert len(self.window) < SEQUENCE_WINDOW, "the window holds too many messages"
         assert self.window.released <= self.high_delivered, "a message was released before its delivery"
+        assert operational or not self.parked, "the token rests while a ring forms"
         if operational:
             assert self.high_delivered <= self.aru, "a message was delivered after a gap"
             assert self.aru + 1 not in self.window, "aru stops before a message that is here"
@@ -126,6 +133,33 @@ class Ordering:
         one.
         """
         return self.transitional_queue if self.waiting_trans_ack else self.queue
+
+    def take_packet(self) -> Outgoing:
+        return self.current_queue().popleft()
+
+    def put_back(self, packets: list[Outgoing]) -> None:
+        """Return packets that were taken but never ordered to the front of the queue."""
+        self.queue.extendleft(reversed(packets))
+
+    def take_number(self) -> int:
+        """Return the `this_seqno` for this node's next packet."""
+        self.this_seqno += 1
+        return (self.this_seqno - 1) & 0x7FFFFFFF
+
+    def note_ordered(self, outgoing: Outgoing) -> None:
+        """Record that this node's packet is certain to be delivered in this ring."""
+        if outgoing[2]:
+            self.started.append(outgoing)
+        elif self.started:
+            self.started = []
+
+    def note_sent(self, seq: int) -> None:
+        """Record that sequence numbers up to `seq` have been assigned."""
+        self.high = max(self.high, seq)
+
+    def release_stable(self) -> None:
+        """Discard the delivered messages that all members have."""
+        self.window.release(min(self.safe_up_to, self.high_delivered))
 
     def restart_unfinished(self, preface: bytes) -> None:
         """Queue a partly sent, fragmented message again from its first fragment, because new members missed its start.
@@ -143,7 +177,8 @@ class Ordering:
         """Stop handling tokens, because this node has entered GATHER or has left the ring."""
         self.discard_tokens = True
         self.token_copy = None
-        self.gap_high, self.gap_awaited_until = 0, -inf
+        self.held = self.parked = False
+        self.hold_deadline = inf
         self.lap_begun_at = self.retransmit_deadline = self.token_deadline = self.heartbeat_deadline = inf
 
     def save(self) -> None:
@@ -211,23 +246,3 @@ class Ordering:
         """
         self.token_copy = successor, data
         self.heartbeat_deadline = inf
-
-    def expect_traffic(self) -> None:
-        """Stop treating the ring as idle, so that the token is forwarded without the totem.hold delay."""
-        self.seq_unchanged = 0
-
-    def take_loan(self, token_seq: int) -> None:
-        """Record the sequence number of a borrowed token, so that duplicates of that token are recognized.
-
-        A node that wants to send can borrow the token directly, instead of waiting for it to travel around the ring.
-        """
-        self.my_token_seq = token_seq
-
-    def count_sent(self, packets: int, seq: int) -> None:
-        """Add the packets that any member sent while the token was not rotating to this node's flow control count.
-
-        On an idle ring, the representative holds the token, lends it to senders, and counts their packets as its own.
-        `packets` is the number of packets, and `seq` is the highest sequence number used so far.
-        """
-        self.trc += packets
-        self.passed_seq = seq

@@ -3,24 +3,27 @@
 Do not reorder the steps of token handling: peers use the forwarded token's fields to infer what this node has done.
 """
 
+from math import inf
 from typing import Final
 
-from totemd.ids import RingId
+from totemd.ids import NodeId, RingId
 from totemd.limits import RETRANSMIT_ENTRIES_MAX, SEQUENCE_WINDOW
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
 from totemd.totem.detector import verdicts
-from totemd.totem.lending.resting import US_PER_S, note_visit, pass_on, update_token_aru
 from totemd.totem.membership.gather import enter_gather, fail_to_receive, settle
 from totemd.totem.membership.install import install_ring
 from totemd.totem.membership.recovery import count_rotations
-from totemd.totem.ordering import delivery, gaps
+from totemd.totem.ordering import delivery, gaps, hold
 from totemd.totem.ordering.circulation import handle_copy
 from totemd.totem.ordering.flow import allowance, visit_packets, window_packets
 from totemd.totem.ordering.sending import send_queued
 from totemd.totem.ordering.sequence import MASK, precedes, precedes_or_equals
 from totemd.totem.ordering.window import Window
+from totemd.totem.sequencing import progress, terms
+from totemd.totem.sequencing.timers import US_PER_S
 from totemd.wire.packets import OrfToken, encode_orf_token
+from totemd.wire.sequencing import MARK_OBJECTIONS, marks_of
 
 RING_SEQ_END: Final = 0x70000000
 """The message sequence number at which a new ring is formed, so that numbering restarts long before it could wrap."""
@@ -64,39 +67,51 @@ def handle_token(core: Core, token: OrfToken) -> None:
         # Senders keep seq within one window of the messages that all members have, and never decrease it.
         core.stats.implausible_tokens += 1
         return
-    note_idleness(core, token.seq)
+    seq = terms.token_arrived(core, token) if operational else token.seq
+    may_send = not operational or not core.sequencing.is_active
+    note_idleness(core, seq)
     retrans_flg = note_rotation(core, token.retrans_flg, token.aru, token.seq)
     if not operational and core.now - ordering.progress_at > 2 * core.parameters.token_timeout_s:
         enter_gather(core, Cause(CauseKind.RECOVERY_STALLED))
         return
     if operational:
+        if terms.is_stuck(core, token):
+            enter_gather(core, Cause(CauseKind.MESSAGES_MISSING))
+            return
         delivery.note_received_by_all(core, token.aru)
     core.upper.token_received()
     previous_last_aru = ordering.last_aru
     ordering.last_aru = token.aru
-    ordering.cbl = len(ordering.current_queue()) if operational else len(membership.recovery.queue)
+    queued = len(ordering.current_queue()) if operational else membership.recovery.unsent
+    ordering.cbl = queued if may_send else 0
     ordering.calm_visits = ordering.calm_visits + 1 if ordering.seq_unchanged and not token.rtr_list else 0
     fcc = _mcasts_of_last_rotation(core, token)
     allowed = share(core, token.backlog, fcc) if ordering.cbl or token.rtr_list else 0
     rtr_list: list[tuple[RingId, int]] = []
-    seq, served, sent = token.seq, 0, 0
+    served = sent = 0
     if token.rtr_list or ordering.unserved or ordering.aru < seq:
         rtr_list, served = _serve_retransmits(core, window, token, allowed)
         if _is_lost_everywhere(core, window, rtr_list):
             enter_gather(core, Cause(CauseKind.MESSAGES_MISSING))
             return
         gaps.ask(core, token.sender, token.seq)
-        _request_retransmits(core, window, rtr_list, token.seq)
+        if not core.sequencing.token_is_idle or marks_of(token.target) & MARK_OBJECTIONS:
+            _request_retransmits(core, window, rtr_list, token.seq)
         if core.parameters.cancel_token_hold_on_retransmit and (rtr_list or served):
-            core.lending.note_idleness(held=False)
+            ordering.held = False
         allowed -= served
     ordering.high = max(ordering.high, seq)
-    if allowed:
-        reserve = allowed + window_packets(core.parameters, wide=core.lending.in_ring)
+    if allowed and may_send:
+        reserve = allowed + window_packets(core.parameters, wide=_is_wide(core))
         # corosync fails an assertion if a token is more than one window ahead of the messages that it has.
-        if not precedes(window.released + SEQUENCE_WINDOW - reserve, token.seq):
-            seq, sent = send_queued(core, window, token.seq, allowed, operational=operational)
+        if not precedes(window.released + SEQUENCE_WINDOW - reserve, seq):
+            seq, sent = send_queued(core, window, seq, allowed, operational=operational)
     ordering.aru = window.contiguous_from(ordering.aru)
+    target = token.target
+    if operational:
+        terms.follow(core)
+        target, seq = terms.token_leaves(core, token, seq, token.backlog - ordering.pbl)
+        progress.set_timers(core)
 
     fcc = (fcc + served + sent - ordering.trc) & MASK
     backlog = (token.backlog + ordering.cbl - ordering.pbl) & MASK
@@ -110,7 +125,6 @@ def handle_token(core: Core, token: OrfToken) -> None:
         return
     ordering.my_token_seq = token.token_seq
 
-    target = note_visit(core, token.target)
     install = False
     if not operational:
         retrans_flg, install = count_rotations(core, retrans_flg, seq, aru)
@@ -118,11 +132,12 @@ def handle_token(core: Core, token: OrfToken) -> None:
             install_ring(core)
             if membership.has_left:
                 return
+            terms.follow(core)
     forwarded = OrfToken(
         core.me, target, seq, (token.token_seq + 1) & MASK, aru, aru_addr, token.ring, backlog, fcc,
         retrans_flg, tuple(rtr_list),
     )  # fmt: skip
-    pass_on(core, encode_orf_token(forwarded), seq, aru, asks_nothing=not rtr_list)
+    hold.pass_on(core, encode_orf_token(forwarded), is_complete=aru == seq)
     if membership.state is State.OPERATIONAL:
         delivery.deliver(core)
         if seq > RING_SEQ_END:
@@ -133,22 +148,37 @@ def handle_token(core: Core, token: OrfToken) -> None:
         settle(core)
 
 
+def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, NodeId]:
+    """Return the token's new (aru, aru_addr), given which messages this node has received ([ORD-13])."""
+    if precedes(core.ordering.aru, aru) or aru_addr in (core.me, 0) or aru_addr not in core.membership.new_memb:
+        aru = core.ordering.aru
+        aru_addr = 0 if aru == seq else core.me
+    return aru, aru_addr
+
+
+def _is_wide(core: Core) -> bool:
+    return core.sequencing.capable and core.membership.state is State.OPERATIONAL
+
+
 def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
     """Tell the failure detector that the token has arrived. Return the `retrans_flg` to forward with the token.
 
     Outside recovery, totemd may use that field to carry timing data for the detector.
     """
-    # Outside recovery, rings that use quorum leases repurpose retrans_flg. It then carries the time, in microseconds,
-    # for which the representative held the token before this rotation.
-    membership, detector = core.membership, core.detector
-    if membership.state is not State.OPERATIONAL or not membership.settled or not detector.guards:
-        detector.lease.token_arrived(core.now, 0.0)
-        return retrans_flg
-    if membership.ring.rep == core.me:
+    # Outside recovery, rings with a quorum lease or a sequencer repurpose retrans_flg. It then carries the time, in
+    # microseconds, for which the representative held the token before this rotation.
+    membership, ordering, detector = core.membership, core.ordering, core.detector
+    is_settled = membership.state is State.OPERATIONAL and membership.settled
+    ordering.reports_rest = is_settled and (detector.guards or core.sequencing.capable)
+    if ordering.reports_rest and membership.is_representative:
         retrans_flg = 0
-    rested_s = max(0, retrans_flg) / US_PER_S
+    rested_s = max(0, retrans_flg) / US_PER_S if ordering.reports_rest else 0.0
     detector.lease.token_arrived(core.now, rested_s)
-    detector.note_progress(core.now, aru, seq, rested_s)
+    if is_settled and detector.guards:
+        detector.note_progress(core.now, aru, seq, rested_s)
+    lap_s = core.now - detector.lease.lap_begun_at - rested_s
+    if 0 < lap_s < inf:
+        core.sequencing.round_trip.note_lap(lap_s, len(membership.new_memb))
     return retrans_flg
 
 
@@ -157,13 +187,12 @@ def note_idleness(core: Core, seq: int) -> None:
 
     After seqno_unchanged_const such rotations, the ring is idle and the representative starts to hold the token.
     """
-    membership, ordering, lending = core.membership, core.ordering, core.lending
+    membership, ordering = core.membership, core.ordering
     if seq == ordering.last_seq:
         membership.ring_is_idle(core.now + core.parameters.merge_timeout_s)
         ordering.seq_unchanged += 1
     else:
         membership.ring_is_busy()
-        lending.note_traffic()
         ordering.seq_unchanged = 0
         ordering.progress_at = core.now
     ordering.last_seq = ordering.passed_seq = seq
@@ -171,9 +200,9 @@ def note_idleness(core: Core, seq: int) -> None:
     if membership.is_representative:
         # The representative waits one more rotation, so that all other members already expect the token to be parked.
         # It never parks the token while a ring forms, because all members are waiting for it.
-        lending.note_idleness(held=ordering.seq_unchanged > limit and membership.state is State.OPERATIONAL)
+        ordering.held = ordering.seq_unchanged > limit and membership.state is State.OPERATIONAL
     else:
-        lending.note_idleness(held=ordering.seq_unchanged >= limit)
+        ordering.held = ordering.seq_unchanged >= limit
 
 
 def share(core: Core, token_backlog: int, fcc: int) -> int:
@@ -182,8 +211,8 @@ def share(core: Core, token_backlog: int, fcc: int) -> int:
     The caller must first update this node's backlog, `ordering.cbl`.
     """
     return allowance(
-        max_messages=visit_packets(core.parameters, wide=core.lending.in_ring),
-        window_size=window_packets(core.parameters, wide=core.lending.in_ring),
+        max_messages=visit_packets(core.parameters, wide=_is_wide(core)),
+        window_size=window_packets(core.parameters, wide=_is_wide(core)),
         fcc=fcc,
         token_backlog=token_backlog,
         own_backlog=core.ordering.cbl,
@@ -195,9 +224,7 @@ def _mcasts_of_last_rotation(core: Core, token: OrfToken) -> int:
     """Return the number of multicasts in the last token rotation, from the token's flow control count (fcc)."""
     # On an idle ring, a count above the flow control window must be corrupt. It is discarded, or it would block all
     # senders forever.
-    calm = core.ordering.calm_visits >= CALM_VISITS and token.fcc > window_packets(
-        core.parameters, wide=core.lending.in_ring
-    )
+    calm = core.ordering.calm_visits >= CALM_VISITS and token.fcc > window_packets(core.parameters, wide=_is_wide(core))
     return core.ordering.trc if calm else token.fcc
 
 

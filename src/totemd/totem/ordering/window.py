@@ -17,7 +17,7 @@ class Window:
     `released < seq < released + SEQUENCE_WINDOW`.
     """
 
-    __slots__ = ("_freed", "added_bytes", "items", "released")
+    __slots__ = ("_freed", "added_bytes", "held_bytes", "items", "released")
 
     def __init__(self) -> None:
         self.items: dict[int, Mcast] = {}
@@ -25,6 +25,7 @@ class Window:
         self.released = self._freed = 0
         self.added_bytes = 0
         """The total size of all messages ever stored in this window."""
+        self.held_bytes = 0
 
     def __len__(self) -> int:
         return len(self.items)
@@ -46,6 +47,7 @@ class Window:
             return False
         self.items[seq] = message
         self.added_bytes += len(message.raw)
+        self.held_bytes += len(message.raw)
         return True
 
     def contiguous_from(self, seq: int) -> int:
@@ -92,8 +94,10 @@ class Window:
         items = self.items
         if self.released - self._freed > len(items):
             for seq in [seq for seq in items if seq <= self.released]:
-                del items[seq]
+                self.held_bytes -= len(items.pop(seq).raw)
         else:
             for seq in range(self._freed + 1, self.released + 1):
-                items.pop(seq, None)
+                message = items.pop(seq, None)
+                if message is not None:
+                    self.held_bytes -= len(message.raw)
         self._freed = self.released

@@ -1,0 +1,32 @@
+"""A member objects to the sequencer, which makes the ring go on as plain Totem.
+
+Plain Totem needs no path but the token's, and shows the failure detector which node stalls the ring.
+"""
+
+from typing import Final
+
+from totemd.totem.core import Core
+from totemd.totem.ordering import hold
+
+OBJECTION_MIN_S: Final = 0.1
+OBJECTION_MAX_S: Final = 30.0
+RELAPSE_S: Final = 5.0
+"""A failure this soon after the end of an objection doubles its length."""
+
+
+def object_once(core: Core) -> None:
+    """End the term, and let the token order for a few rotations."""
+    core.sequencing.objects_once = True
+    hold.demand_rotation(core)
+
+
+def give_up(core: Core) -> None:
+    """Let the token order for a while, because a request has gone unanswered."""
+    state = core.sequencing
+    if core.now >= state.objects_until:
+        is_relapse = core.now < state.objects_until + RELAPSE_S
+        state.objection_s = min(2 * state.objection_s, OBJECTION_MAX_S) if is_relapse else OBJECTION_MIN_S
+        state.objects_until = core.now + state.objection_s
+        core.stats.sequencer_timeouts += 1
+        core.on_unanswered(state.term.sequencer)
+    object_once(core)

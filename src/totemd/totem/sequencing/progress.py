@@ -1,0 +1,167 @@
+"""Acknowledgements and the repair of lost messages while a sequencer orders.
+
+One packet, `Progress`, serves as a member's acknowledgement, as the announcement that all members have a message, and
+to reveal the loss of the last message of a burst.
+"""
+
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.limits import SEQUENCE_WINDOW
+from totemd.totem.core import Core
+from totemd.totem.ordering import delivery, gaps
+from totemd.totem.sequencing import fallback
+from totemd.wire.packets import encode_progress
+from totemd.wire.sequencing import Progress
+
+# The limits on messages that not all members are known to have, so that no receive buffer overflows.
+WINDOW_PACKETS: Final = 512
+WINDOW_BYTES: Final = 1 << 20
+ACKS_PER_WINDOW: Final = 4
+
+# A tail probe wakes every member, so probes are spaced: by one round trip for each CLEAN_DELIVERIES without a loss.
+CLEAN_DELIVERIES: Final = 200
+SPACING_MAX: Final = 64
+TAIL_REPEAT_ROUND_TRIPS: Final = 8
+
+
+def is_window_full(core: Core) -> bool:
+    window = core.ordering.window
+    return core.ordering.aru - window.released >= WINDOW_PACKETS or window.held_bytes >= WINDOW_BYTES
+
+
+def _encoded(core: Core, *, asks: bool = False) -> bytes:
+    ordering = core.ordering
+    return encode_progress(Progress(core.me, core.membership.ring, ordering.aru, ordering.safe_up_to, asks))
+
+
+def report(core: Core, nodeid: NodeId) -> None:
+    core.unicast(nodeid, _encoded(core))
+
+
+def handle_progress(core: Core, packet: Progress) -> None:
+    state = core.sequencing
+    state.arus[packet.sender] = max(packet.aru, state.arus.get(packet.sender, 0))
+    delivery.note_stable(core, min(packet.stable, core.ordering.aru))
+    note_sent(core, packet.sender, packet.aru)
+    if packet.asks:
+        report(core, packet.sender)
+    state.wanted = True
+
+
+# Stability
+
+
+def acknowledge(core: Core) -> None:
+    """Report to the sequencer if it waits for that: for a SAFE message, or because its window is filling."""
+    state, ordering = core.sequencing, core.ordering
+    window, known = ordering.window, max(state.acknowledged, ordering.safe_up_to)
+    if ordering.aru > known and (
+        state.safe_high > known
+        or ordering.aru - known >= WINDOW_PACKETS // ACKS_PER_WINDOW
+        or min(window.held_bytes, window.added_bytes - state.acknowledged_bytes) >= WINDOW_BYTES // ACKS_PER_WINDOW
+    ):
+        state.acknowledged, state.acknowledged_bytes = ordering.aru, window.added_bytes
+        report(core, state.term.sequencer)
+
+
+def collect(core: Core) -> None:
+    """On the sequencer, find how far all members have acknowledged, and tell them if they wait for that."""
+    state, ordering = core.sequencing, core.ordering
+    stable = ordering.aru
+    for nodeid in core.membership.memb:
+        if nodeid != core.me:
+            stable = min(stable, state.arus.get(nodeid, 0))
+            if stable <= ordering.safe_up_to:
+                break
+    is_acknowledged = stable > ordering.safe_up_to
+    delivery.note_stable(core, stable)
+    is_awaited = state.announced < min(state.safe_high, ordering.safe_up_to)
+    if (is_acknowledged or is_awaited) and len(core.membership.memb) > 1:
+        _announce(core)
+        if is_awaited:
+            guard_tail(core, is_urgent=False)
+
+
+def _announce(core: Core) -> None:
+    core.sequencing.announced = core.ordering.safe_up_to
+    core.broadcast(_encoded(core), to_self=False)
+
+
+def retry_stability(core: Core) -> None:
+    """On the sequencer, ask the members whose acknowledgements are overdue."""
+    state = core.sequencing
+    if not state.stability_retry.back_off(core.now):
+        fallback.give_up(core)
+    else:
+        for nodeid in core.membership.memb:
+            if nodeid != core.me and state.arus.get(nodeid, 0) <= core.ordering.safe_up_to:
+                core.unicast(nodeid, _encoded(core, asks=True))
+
+
+def set_timers(core: Core) -> None:
+    """Run a timer for each kind of progress that this node waits for."""
+    state, ordering = core.sequencing, core.ordering
+    if state.is_active and ordering.aru < ordering.high:
+        if 0 < state.requested <= ordering.aru:
+            _request_oldest(core)
+        state.gap_retry.expect(ordering.aru, core.now)
+    else:
+        state.requested = 0
+        state.gap_retry.stop()
+    sequencer = state.term.sequencer
+    if sequencer and (state.safe_high > ordering.safe_up_to or (sequencer == core.me and is_window_full(core))):
+        state.stability_retry.expect(ordering.safe_up_to, core.now, repeats=sequencer == core.me)
+    else:
+        state.stability_retry.stop()
+
+
+# Lost messages
+
+
+def note_sent(core: Core, witness: NodeId, seq: int) -> None:
+    """Note that `witness` knows of the messages up to `seq`, and request those that are news."""
+    ordering = core.ordering
+    if ordering.high < seq < ordering.window.released + SEQUENCE_WINDOW:
+        gaps.ask(core, witness, seq)
+        ordering.note_sent(seq)
+        set_timers(core)
+
+
+def _request_oldest(core: Core) -> None:
+    core.sequencing.requested = gaps.ask_again(core)
+
+
+def retry_gap(core: Core) -> None:
+    if core.sequencing.gap_retry.back_off(core.now):
+        _request_oldest(core)
+    else:
+        fallback.give_up(core)
+
+
+def note_multicast(core: Core, packets: int) -> None:
+    state = core.sequencing
+    copies = packets * (len(core.membership.memb) - 1)
+    state.clean_deliveries = min(state.clean_deliveries + copies, SPACING_MAX * CLEAN_DELIVERIES)
+    guard_tail(core, is_urgent=False)
+
+
+def guard_tail(core: Core, *, is_urgent: bool) -> None:
+    """Plan a tail probe, in case no further multicast reveals the loss of the last one."""
+    state = core.sequencing
+    if len(core.membership.memb) > 1:
+        round_trip_s = state.round_trip.seconds
+        spacing_s = 0.0 if is_urgent else round_trip_s * state.clean_deliveries / CLEAN_DELIVERIES
+        state.tail_deadline = max(core.now + round_trip_s, state.tail_sent_at + spacing_s)
+        state.tail_repeats = state.clean_deliveries < SPACING_MAX * CLEAN_DELIVERIES
+
+
+def probe_tail(core: Core) -> None:
+    state = core.sequencing
+    _announce(core)
+    state.tail_sent_at, state.tail_deadline = core.now, inf
+    if state.tail_repeats:
+        state.tail_repeats = False
+        round_trips = max(TAIL_REPEAT_ROUND_TRIPS, state.clean_deliveries // CLEAN_DELIVERIES)
+        state.tail_deadline = core.now + round_trips * state.round_trip.seconds

@@ -1,0 +1,155 @@
+"""The sequencer numbers and multicasts the members' submissions and its own packets."""
+
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.totem.core import Core
+from totemd.totem.ordering import hold
+from totemd.totem.ordering.flow import BURST_PACKETS
+from totemd.totem.ordering.sending import send_next
+from totemd.totem.sequencing import progress, terms
+from totemd.totem.sequencing.state import PENDING_MAX, RANK_BITS, Term
+from totemd.totem.sequencing.timers import PATIENCE_S, US_PER_S
+from totemd.wire.packets import GUARANTEE_AGREED, GUARANTEE_SAFE, encode_refusal
+from totemd.wire.sequencing import Refusal, Submission
+
+STAMP_AHEAD_MAX_S: Final = 10.0
+"""A stamp further ahead would keep the other members' submissions out."""
+
+# A member is appointed when it leads by DOMINANT_SCORE, where each message of another counts RIVAL_WEIGHT against it.
+DOMINANT_SCORE: Final = 12
+RIVAL_WEIGHT: Final = 4
+
+
+def handle_submission(core: Core, submission: Submission) -> None:
+    """Keep a submission until the current batch of packets has been read."""
+    state = core.sequencing
+    term = state.term
+    core.stats.token_ask_rx += 1
+    if submission.term > core.ordering.high:
+        progress.note_sent(core, submission.sender, submission.term)
+    elif (
+        term.sequencer != core.me
+        or submission.term != term.number
+        or submission.index < term.expected.get(submission.sender, 0)
+    ):
+        # The sender has missed a message.
+        progress.report(core, submission.sender)
+    elif (
+        len(term.arrived) + len(term.accepted) < PENDING_MAX * len(core.membership.memb)
+        and submission.stamp >> RANK_BITS <= term.clock.microseconds(core.now) + STAMP_AHEAD_MAX_S * US_PER_S
+    ):
+        term.arrived[submission.sender, submission.stamp] = submission
+        state.wanted = True
+
+
+def _stamp_of(submission: Submission) -> int:
+    return submission.stamp
+
+
+def _collects(core: Core) -> bool:
+    """Return whether to wait for further members that were refused together, as they would collide again."""
+    term = core.sequencing.term
+    if len(term.refused) < 2 or not {sender for sender, _ in term.arrived} < term.refused:
+        return False
+    term.collect_deadline = min(term.collect_deadline, core.now + core.sequencing.round_trip.seconds / 2)
+    return core.now < term.collect_deadline
+
+
+def accept_arrived(core: Core) -> None:
+    """Accept each submission that is its sender's next, and has a higher stamp than all accepted before."""
+    term = core.sequencing.term
+    if not term.arrived or _collects(core):
+        return
+    term.collect_deadline = inf
+    refused: dict[NodeId, None] = {}
+    for submission in sorted(term.arrived.values(), key=_stamp_of):
+        sender = submission.sender
+        if submission.index == term.expected.get(sender, 0) and submission.stamp > term.last_stamp:
+            term.expected[sender], term.last_stamp = submission.index + 1, submission.stamp
+            term.accepted.append(submission)
+            term.refused.discard(sender)
+        else:
+            refused[sender] = None
+    term.arrived.clear()
+    for sender in refused:
+        term.refused.add(sender)
+        refusal = Refusal(core.me, core.membership.ring, term.number, term.expected.get(sender, 0), term.last_stamp)
+        core.unicast(sender, encode_refusal(refusal))
+
+
+def has_room(core: Core) -> bool:
+    """Return whether the sequencer may order another packet."""
+    state = core.sequencing
+    # Without the token, a sequencer that is cut off would go on delivering to its own clients.
+    is_overdue = core.now > state.visited_at + core.rest_s + state.round_trip.lap_s + PATIENCE_S
+    return not is_overdue and not progress.is_window_full(core)
+
+
+def order(core: Core) -> int:
+    """Multicast the accepted submissions and one burst of this node's own packets. Return the number of packets."""
+    state, ordering = core.sequencing, core.ordering
+    term, first = state.term, ordering.aru
+    clock_us = term.clock.microseconds(core.now)
+    previous, is_contended = 0, False
+    while term.accepted and has_room(core):
+        submission = term.accepted.popleft()
+        guarantee = GUARANTEE_SAFE if submission.safe else GUARANTEE_AGREED
+        send_next(core, submission.sender, submission.this_seqno, guarantee, submission.payload, clock_us)
+        core.stats.mcast_rx += 1
+        if submission.sender != previous:
+            previous = submission.sender
+            _score(term, previous)
+        if submission.has_backlog:
+            is_contended = is_contended or term.backlogged not in (0, previous)
+            term.backlogged = previous
+    _order_own(core, clock_us)
+    sent = ordering.aru - first
+    if sent:
+        core.stats.direct_mcast_tx += sent
+        terms.follow(core)
+        progress.note_multicast(core, sent)
+        _pass_on(core, is_contended)
+    return sent
+
+
+def _order_own(core: Core, clock_us: int) -> None:
+    state, ordering = core.sequencing, core.ordering
+    if not ordering.queue or ordering.waiting_trans_ack:
+        return
+    if len(ordering.queue) >= BURST_PACKETS:
+        state.term.own_backlog_at = core.now
+        # The token would wait behind a full window of messages at every member.
+        if not ordering.parked and core.now > state.visited_at + core.rest_s:
+            return
+    _score(state.term, core.me)
+    for _ in range(min(len(ordering.queue), BURST_PACKETS)):
+        if not has_room(core):
+            return
+        outgoing = ordering.take_packet()
+        ordering.note_ordered(outgoing)
+        guarantee = GUARANTEE_SAFE if outgoing[1] else GUARANTEE_AGREED
+        send_next(core, core.me, ordering.take_number(), guarantee, outgoing[0], clock_us)
+        core.stats.mcast_tx += 1
+    state.wanted = bool(ordering.queue)
+
+
+def _score(term: Term, sender: NodeId) -> None:
+    term.favourite_score += 1 if sender == term.favourite else -RIVAL_WEIGHT
+    term.favourite_score = min(term.favourite_score, DOMINANT_SCORE)
+    if term.favourite_score <= 0:
+        term.favourite, term.favourite_score = sender, 1
+
+
+def _pass_on(core: Core, is_contended: bool) -> None:
+    """Appoint a dominant sender. Several senders with long queues take turns with the token instead."""
+    state = core.sequencing
+    term = state.term
+    if term.backlogged and (is_contended or core.now < term.own_backlog_at + PATIENCE_S):
+        terms.appoint(core, 0)
+        hold.demand_rotation(core)
+    elif term.backlogged:
+        terms.appoint(core, term.backlogged)
+    elif term.favourite != core.me and term.favourite_score == DOMINANT_SCORE and not term.accepted:
+        terms.appoint(core, term.favourite)

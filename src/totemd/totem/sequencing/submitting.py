@@ -1,0 +1,142 @@
+"""A member sends its packets to the sequencer, and keeps them until it sees them ordered.
+
+The sequencer orders submissions only by ascending stamp. So if it is cut off, the members that remain can deliver their
+pending submissions without contradicting whatever it has delivered.
+"""
+
+from typing import Final
+
+from totemd.totem.core import Core
+from totemd.totem.sequencing import fallback
+from totemd.totem.sequencing.state import PENDING_MAX, RANK_BITS, Pending
+from totemd.totem.sequencing.timers import US_PER_S
+from totemd.wire.packets import Mcast, encode_submission
+from totemd.wire.sequencing import STAMP_MAX, Refusal, Submission
+
+PENDING_BYTES_MAX: Final = 1 << 16
+REFUSALS_MAX: Final = 5
+"""After so many refusals in a row, the token is the better way to take turns."""
+LEAD_DECAY: Final = 32
+
+
+def has_room(core: Core) -> bool:
+    term = core.sequencing.term
+    return len(term.pending) < PENDING_MAX and term.pending_bytes < PENDING_BYTES_MAX
+
+
+def submit_queued(core: Core) -> int:
+    """Submit as many queued packets as allowed, and return their number."""
+    state, ordering = core.sequencing, core.ordering
+    term = state.term
+    first = term.submitted
+    while ordering.queue and has_room(core):
+        outgoing = ordering.take_packet()
+        payload, safe, _ = outgoing
+        term.pending_bytes += len(payload)
+        has_backlog = len(term.pending) + 1 == PENDING_MAX or term.pending_bytes >= PENDING_BYTES_MAX
+        submission = Submission(
+            core.me, core.membership.ring, term.number, term.submitted, _next_stamp(core), ordering.take_number(),
+            safe, has_backlog, payload,
+        )  # fmt: skip
+        term.submitted += 1
+        term.pending.append(Pending(outgoing, submission, core.now))
+        _send(core, term.pending[-1])
+    _set_timer(core)
+    return term.submitted - first
+
+
+def _next_stamp(core: Core) -> int:
+    term = core.sequencing.term
+    time_us = min(term.clock.microseconds(core.now) + term.lead_us, STAMP_MAX >> RANK_BITS)
+    term.own_stamp = max(time_us, (term.own_stamp >> RANK_BITS) + 1) << RANK_BITS | core.sequencing.rank
+    return term.own_stamp
+
+
+def _send(core: Core, pending: Pending) -> None:
+    pending.sent_at = core.now
+    core.stats.token_ask_tx += 1
+    core.unicast(core.sequencing.term.sequencer, encode_submission(pending.submission))
+
+
+def _set_timer(core: Core) -> None:
+    state = core.sequencing
+    if state.term.pending:
+        state.submission_retry.expect(state.term.pending[0].submission.stamp, core.now)
+    else:
+        state.submission_retry.stop()
+
+
+def confirm(core: Core, message: Mcast) -> None:
+    """Note that this node's `message`, and all messages before it, have arrived."""
+    state = core.sequencing
+    term = state.term
+    if not term.pending or term.pending[0].submission.this_seqno != message.this_seqno:
+        return
+    state.wanted = state.wanted or not has_room(core)
+    pending = term.pending.popleft()
+    term.pending_bytes -= len(pending.outgoing[0])
+    term.refusals = 0
+    term.lead_us -= term.lead_us // LEAD_DECAY
+    state.round_trip.note_answer(core.now - pending.stamped_at)
+    core.ordering.note_ordered(pending.outgoing)
+    core.stats.mcast_tx += 1
+    _set_timer(core)
+
+
+def take_back(core: Core) -> None:
+    """Queue the pending packets again, because their term has ended without them."""
+    state = core.sequencing
+    core.ordering.put_back([pending.outgoing for pending in state.term.pending])
+    state.submission_retry.stop()
+
+
+def handle_refusal(core: Core, refusal: Refusal) -> None:
+    """Repeat the submissions from the one that the sequencer expects."""
+    state = core.sequencing
+    term = state.term
+    if refusal.term != term.number or refusal.sender != term.sequencer:
+        return
+    unordered = [pending for pending in term.pending if pending.submission.index >= refusal.index]
+    if not unordered or unordered[0].submission.index != refusal.index:
+        return
+    first = unordered[0]
+    if first.submission.stamp > refusal.stamp:
+        # It was lost or overtaken. A copy may still be accepted, so its stamp must stay.
+        if core.now - first.sent_at < state.round_trip.seconds / 2:
+            return
+    else:
+        _stamp_again(core, unordered, refusal.stamp)
+    for pending in unordered:
+        _send(core, pending)
+    _set_timer(core)
+
+
+def _stamp_again(core: Core, unordered: list[Pending], last_stamp: int) -> None:
+    term, first = core.sequencing.term, unordered[0]
+    core.stats.submissions_refused += 1
+    if term.refusals:
+        late_us = (last_stamp - first.submission.stamp) >> RANK_BITS
+        term.lead_us = min(term.lead_us + late_us, int((core.now - first.stamped_at) * US_PER_S))
+    term.refusals += 1
+    if term.refusals >= REFUSALS_MAX:
+        fallback.object_once(core)
+    term.own_stamp = max(term.own_stamp, last_stamp)
+    for pending in unordered:
+        old = pending.submission
+        pending.stamped_at = core.now
+        pending.submission = Submission(
+            old.sender, old.ring, old.term, old.index, _next_stamp(core), old.this_seqno, old.safe, old.has_backlog,
+            old.payload,
+        )  # fmt: skip
+
+
+def retry(core: Core) -> None:
+    """Repeat the oldest and the newest submission. The answer shows whether others are missing."""
+    state = core.sequencing
+    pending = state.term.pending
+    if not state.submission_retry.back_off(core.now):
+        fallback.give_up(core)
+        return
+    _send(core, pending[0])
+    if len(pending) > 1:
+        _send(core, pending[-1])

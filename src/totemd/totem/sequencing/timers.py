@@ -1,0 +1,91 @@
+"""The estimates of time that the sequencer protocol uses. They affect only its speed."""
+
+from math import inf
+from typing import Final
+
+US_PER_S: Final = 1_000_000
+
+ROUND_TRIP_MIN_S: Final = 0.0005
+PATIENCE_S: Final = 0.1
+"""The scheduling delay that a healthy member may have."""
+
+DRIFT: Final = 0.0002
+"""The rate at which old readings of the sequencer's clock lose their weight."""
+
+
+def _smoothed(estimate_s: float, sample_s: float, weight: float) -> float:
+    if not estimate_s:
+        return sample_s
+    # One stall must not inflate the estimate.
+    return estimate_s + weight * (min(sample_s, 2 * estimate_s) - estimate_s)
+
+
+class RoundTrip:
+    """The time that an answer takes, from the token's rotations and from this node's own requests."""
+
+    def __init__(self) -> None:
+        self.lap_s = 0.0
+        self._mean_s = 0.0
+        self._own_s = 0.0
+
+    @property
+    def seconds(self) -> float:
+        # The path to the sequencer may be longer than the ring's average link.
+        return max(ROUND_TRIP_MIN_S, max(self._mean_s, self._own_s))
+
+    def note_lap(self, seconds: float, members: int) -> None:
+        self.lap_s = min(seconds, _smoothed(self.lap_s, seconds, 0.5))
+        self._mean_s = 2 * self.lap_s / members
+        self._own_s = min(self._own_s, 2 * self.lap_s)
+
+    def note_answer(self, seconds: float) -> None:
+        self._own_s = _smoothed(self.seconds, seconds, 0.25)
+
+
+class Retry:
+    """The timer for one kind of awaited answer, with exponential backoff."""
+
+    def __init__(self, round_trip: RoundTrip) -> None:
+        self.deadline = inf
+        self._round_trip = round_trip
+        self._awaited = -1
+        self._interval_s = 0.0
+        self._give_up_at = inf
+
+    def expect(self, awaited: int, now: float, *, repeats: bool = True) -> None:
+        """Start the timer, unless it was started for the same item. Without `repeats` it expires only to give up."""
+        if awaited != self._awaited:
+            self._awaited = awaited
+            self._interval_s = 1.5 * self._round_trip.seconds
+            self._give_up_at = now + PATIENCE_S + 2 * self._round_trip.lap_s
+            self.deadline = now + self._interval_s if repeats else self._give_up_at
+
+    def stop(self) -> None:
+        self._awaited, self.deadline = -1, inf
+
+    def back_off(self, now: float) -> bool:
+        """Handle the timer's expiry. Return whether to try again; otherwise the timer stays off for this item."""
+        if self.deadline >= self._give_up_at:
+            self.deadline = inf
+            return False
+        # Time for which this node was not scheduled says nothing about the peer.
+        self._give_up_at += now - self.deadline
+        self.deadline = min(now + self._interval_s, self._give_up_at)
+        self._interval_s *= 2
+        return True
+
+
+class TermClock:
+    """The sequencer's time since its term began, as the messages that arrive here show it."""
+
+    def __init__(self, now: float) -> None:
+        self._began_at = now
+        self._read_at = -inf
+
+    def note(self, clock_us: int, now: float) -> None:
+        """Take a reading from a message. The least delayed one counts."""
+        self._began_at = min(self._began_at + DRIFT * (now - self._read_at), now - clock_us / US_PER_S)
+        self._read_at = now
+
+    def microseconds(self, now: float) -> int:
+        return max(0, int((now - self._began_at) * US_PER_S))
