@@ -62,8 +62,6 @@ import totemd.totem.detector.lease
 import totemd.totem.detector.quarantine
 import totemd.totem.detector.state
 import totemd.totem.detector.verdicts
-import totemd.totem.lending.direct
-import totemd.totem.lending.resting
 import totemd.totem.membership.commit
 import totemd.totem.membership.farewell
 import totemd.totem.membership.gather
@@ -75,6 +73,7 @@ import totemd.totem.membership.state
 import totemd.totem.membership.stored_number
 import totemd.totem.ordering.delivery
 import totemd.totem.ordering.fast_messages
+import totemd.totem.ordering.hold
 import totemd.totem.ordering.old_ring
 import totemd.totem.ordering.token
 import totemd.totem.ring
@@ -293,7 +292,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the token's aru is never lowered",
-        totem.lending.resting,
+        totem.ordering.token,
         "update_token_aru",
         "if precedes(core.ordering.aru, aru) or aru_addr",
         "if aru_addr",
@@ -307,7 +306,7 @@ MUTATIONS = (
         "no guard against the window's overflow",
         totem.ordering.token,
         "handle_token",
-        "if not precedes(window.released + SEQUENCE_WINDOW - reserve, token.seq):",
+        "if not precedes(window.released + SEQUENCE_WINDOW - reserve, seq):",
         "if True:",
         ("self-delivery", "all delivered", "settles"),
         # With a window so short some other schedules get stuck, too.
@@ -353,50 +352,6 @@ MUTATIONS = (
         "members.index(self.me) + 1",
         "members.index(self.me) + 2",
         STUCK,
-    ),
-    # The ring: the direct token
-    Mutation(
-        "the lender keeps a lent token",
-        totem.lending.direct,
-        "_give",
-        "lending.parked = lending.holding = False",
-        "lending.parked = lending.parked and core.membership.ring.rep == core.me",
-        ("no exception escapes", "agreed order", *LOST),
-    ),
-    Mutation(
-        "a duplicate token loan is accepted",
-        totem.lending.direct,
-        "handle_loan",
-        "if precedes_or_equals(loan.token_seq, ordering.my_token_seq):",
-        "if False:",
-        ("agreed order", *LOST),
-        seeds=300,
-    ),
-    Mutation(
-        "messages sent on loan are not counted by the token",
-        totem.lending.direct,
-        "handle_loan",
-        "    lending.seq = loan.seq",
-        "    lending.seq = lending.seq if is_rep else loan.seq",
-        ("agreed order", *LOST),
-    ),
-    Mutation(
-        "the token is lent to all waiting members at once",
-        totem.lending.direct,
-        "_give",
-        "    core.stats.token_loan_tx += 1",
-        "    for asker in waiting: core.unicast(asker, encode_token_loan(loan))",
-        ("agreed order", *LOST),
-        schedule="planted/members-wait-for-loan.txt",
-    ),
-    Mutation(
-        "a waiting member lends the token before it has it",
-        totem.lending.direct,
-        "handle_ask",
-        "# The token is rotating, or is on its way here.",
-        "lending.holding = lending.wanted = not is_rep",
-        ("agreed order", *LOST),
-        schedule="planted/members-wait-for-loan.txt",
     ),
     # The ring: membership
     Mutation(
@@ -694,10 +649,10 @@ MUTATIONS = (
     ),
     Mutation(
         "the token's rest is overstated",
-        totem.lending.resting,
-        "_rebuild_token",
-        "(core.now - lending.kept_at)",
-        "2 * (core.now - lending.kept_at)",
+        totem.ordering.hold,
+        "release",
+        "(core.now - ordering.parked_at)",
+        "2 * (core.now - ordering.parked_at)",
         OVERLAP,
         schedule="planted/representative-dies.txt",
     ),
@@ -781,8 +736,8 @@ MUTATIONS = (
         "recovered messages are discarded",
         totem.ordering.old_ring,
         "take_over_recovered",
-        "if inner is not None and inner.ring == core.membership.old_ring and",
-        "if False and inner is not None and",
+        "if ordering.window.add(inner.seq, inner):",
+        "if False:",
         ("virtual synchrony", *LOST),
     ),
     Mutation(
