@@ -27,6 +27,10 @@ EVENTS_MAX: Final = 256
 EVENTS_USUAL: Final = 32
 """The `maxevents` for epoll under normal load. It is small because Python allocates small arrays much faster."""
 
+PRECISE_S: Final = 0.003
+"""The sequencer's shorter timers use select(2), because epoll rounds a timeout up to whole milliseconds."""
+_FD_SETSIZE: Final = 1024
+
 CLIENTS_TURN_S: Final = 0.0003
 """Time budget for serving clients before returning to ring traffic. At least one client is always served."""
 
@@ -64,6 +68,7 @@ class Driver:
         self._clients = clients
         self._qb = qb
         self._epoll = epoll
+        self._selectable = [epoll.fileno()] if epoll.fileno() < _FD_SETSIZE else []
         self._stalls = stalls
         self._clock = clock
         # These objects are never replaced, so the references can be cached.
@@ -103,7 +108,11 @@ class Driver:
             deadline = node.next_deadline()
             until = min(min(deadline, yield_at), min(batching.read_at, qb.listen_at))
             sleeps = now < until and now >= self._spin_until and not (self.trio_wanted or qb.busy or clients.busy)
-            ready = poll(sleep_s(until - now) if sleeps else 0.0, EVENTS_USUAL)
+            timeout_s = sleep_s(until - now) if sleeps else 0.0
+            if 0.0 < timeout_s < PRECISE_S and node.ring.core.sequencing.deadline <= until and self._selectable:
+                select.select(self._selectable, (), (), timeout_s)
+                timeout_s = 0.0
+            ready = poll(timeout_s, EVENTS_USUAL)
             if len(ready) == EVENTS_USUAL:
                 ready = poll(0.0, EVENTS_MAX)
             now = clock()

@@ -17,13 +17,19 @@ from totemd.wire.sequencing import Refusal, Submission
 STAMP_AHEAD_MAX_S: Final = 10.0
 """A stamp further ahead would keep the other members' submissions out."""
 
+COLLECT_MIN_S: Final = 0.00002
+"""A shorter wait is not worth a timer."""
+# The wait decays over this many submissions, and over this time.
+COLLECT_SUBMISSIONS: Final = 512
+COLLECT_MEMORY_S: Final = 1.0
+
 # A member is appointed when it leads by DOMINANT_SCORE, where each message of another counts RIVAL_WEIGHT against it.
 DOMINANT_SCORE: Final = 12
 RIVAL_WEIGHT: Final = 4
 
 
 def handle_submission(core: Core, submission: Submission) -> None:
-    """Keep a submission until the current batch of packets has been read."""
+    """Keep a submission until others that are on their way have had time to arrive."""
     state = core.sequencing
     term = state.term
     core.stats.token_ask_rx += 1
@@ -40,7 +46,7 @@ def handle_submission(core: Core, submission: Submission) -> None:
         len(term.arrived) + len(term.accepted) < PENDING_MAX * len(core.membership.memb)
         and submission.stamp >> RANK_BITS <= term.clock.microseconds(core.now) + STAMP_AHEAD_MAX_S * US_PER_S
     ):
-        term.arrived[submission.sender, submission.stamp] = submission
+        term.arrived.append((core.now, submission))
         state.wanted = True
 
 
@@ -48,33 +54,48 @@ def _stamp_of(submission: Submission) -> int:
     return submission.stamp
 
 
-def _collects(core: Core) -> bool:
-    """Return whether to wait for further members that were refused together, as they would collide again."""
-    term = core.sequencing.term
-    if len(term.refused) < 2 or not {sender for sender, _ in term.arrived} < term.refused:
-        return False
-    term.collect_deadline = min(term.collect_deadline, core.now + core.sequencing.round_trip.seconds / 2)
-    return core.now < term.collect_deadline
+def _take_due(term: Term, now: float) -> list[Submission]:
+    """Remove the submissions that have waited long enough, and those with lower stamps. Return them by stamp."""
+    wait_s = term.collect_s if term.collect_s >= COLLECT_MIN_S else 0.0
+    limit = -1
+    for arrived_at, submission in term.arrived:
+        if arrived_at + wait_s <= now:
+            limit = max(limit, submission.stamp)
+    due = [each[1] for each in term.arrived if each[1].stamp <= limit]
+    term.arrived = [each for each in term.arrived if each[1].stamp > limit]
+    term.collect_deadline = term.arrived[0][0] + wait_s if term.arrived else inf
+    if len(due) > 1:
+        due.sort(key=_stamp_of)
+    return due
+
+
+def _note_overtaken(core: Core, submission: Submission) -> None:
+    """Let submissions wait longer, up to half a hop, if that would have saved this one."""
+    term, limit_s = core.sequencing.term, core.sequencing.round_trip.seconds / 4
+    late_s = ((term.last_stamp - submission.stamp) >> RANK_BITS) / US_PER_S + core.now - term.accepted_at
+    if late_s < limit_s + term.collect_s:
+        term.collect_s = min(max(term.collect_s, late_s), limit_s)
 
 
 def accept_arrived(core: Core) -> None:
     """Accept each submission that is its sender's next, and has a higher stamp than all accepted before."""
     term = core.sequencing.term
-    if not term.arrived or _collects(core):
+    if not term.arrived:
         return
-    term.collect_deadline = inf
     refused: dict[NodeId, None] = {}
-    for submission in sorted(term.arrived.values(), key=_stamp_of):
+    for submission in _take_due(term, core.now):
         sender = submission.sender
-        if submission.index == term.expected.get(sender, 0) and submission.stamp > term.last_stamp:
-            term.expected[sender], term.last_stamp = submission.index + 1, submission.stamp
+        expected = term.expected.get(sender, 0)
+        if submission.index == expected and submission.stamp > term.last_stamp:
+            term.expected[sender], term.last_stamp = expected + 1, submission.stamp
             term.accepted.append(submission)
-            term.refused.discard(sender)
-        else:
+            term.collect_s /= 1 + 1 / COLLECT_SUBMISSIONS + (core.now - term.accepted_at) / COLLECT_MEMORY_S
+            term.accepted_at = core.now
+        elif submission.index >= expected:
             refused[sender] = None
-    term.arrived.clear()
+            if submission.index == expected:
+                _note_overtaken(core, submission)
     for sender in refused:
-        term.refused.add(sender)
         refusal = Refusal(core.me, core.membership.ring, term.number, term.expected.get(sender, 0), term.last_stamp)
         core.unicast(sender, encode_refusal(refusal))
 

@@ -46,12 +46,15 @@ class Term:
         self.refusals = 0
         """Since a submission was last ordered."""
         # On the sequencer
-        self.arrived: dict[tuple[NodeId, int], Submission] = {}
+        self.arrived: list[tuple[float, Submission]] = []
+        """The submissions that wait for others with lower stamps, each with its time of arrival."""
         self.accepted: deque[Submission] = deque()
         self.expected: dict[NodeId, int] = {}
         """The index of each member's next submission."""
         self.last_stamp = 0
-        self.refused: set[NodeId] = set()
+        self.accepted_at = -inf
+        self.collect_s = 0.0
+        """How long a submission waits. This follows the network's jitter."""
         self.collect_deadline = inf
         self.favourite = 0
         self.favourite_score = 0

@@ -9,8 +9,9 @@ ROUND_TRIP_MIN_S: Final = 0.0005
 PATIENCE_S: Final = 0.1
 """The scheduling delay that a healthy member may have."""
 
-DRIFT: Final = 0.0002
-"""The rate at which old readings of the sequencer's clock lose their weight."""
+# Readings of the sequencer's clock are kept for two periods, so that the estimate follows drift and changes of route.
+PERIOD_READINGS: Final = 32
+PERIOD_S: Final = 0.5
 
 
 def _smoothed(estimate_s: float, sample_s: float, weight: float) -> float:
@@ -80,12 +81,18 @@ class TermClock:
 
     def __init__(self, now: float) -> None:
         self._began_at = now
-        self._read_at = -inf
+        self._earliest_in_period = inf
+        self._period_ends_at = -inf
+        self._readings = 0
 
     def note(self, clock_us: int, now: float) -> None:
-        """Take a reading from a message. The least delayed one counts."""
-        self._began_at = min(self._began_at + DRIFT * (now - self._read_at), now - clock_us / US_PER_S)
-        self._read_at = now
+        """Take a reading from a message. The least delayed recent one counts."""
+        self._readings += 1
+        if self._readings >= PERIOD_READINGS or now >= self._period_ends_at:
+            self._began_at = self._earliest_in_period if now < self._period_ends_at + PERIOD_S else inf
+            self._earliest_in_period, self._period_ends_at, self._readings = inf, now + PERIOD_S, 0
+        self._earliest_in_period = min(self._earliest_in_period, now - clock_us / US_PER_S)
+        self._began_at = min(self._began_at, self._earliest_in_period)
 
     def microseconds(self, now: float) -> int:
         return max(0, int((now - self._began_at) * US_PER_S))
