@@ -106,7 +106,9 @@ class Ring:
     def send_queue_free(self) -> int:
         """How many more packets `submit` would accept now; 0 once this node has left the ring."""
         core = self._core
-        return 0 if core.membership.state is State.LEFT else max(0, core.queue_max - len(core.ordering.current_queue()))
+        # Pending submissions return to the queue if their term ends.
+        used = len(core.ordering.current_queue()) + len(core.sequencing.term.pending)
+        return 0 if core.membership.state is State.LEFT else max(0, core.queue_max - used)
 
     @property
     def has_queued(self) -> bool:

@@ -44,7 +44,8 @@ def send_queued(core: Core, window: Window, seq: int, allowed: int, *, operation
         core.broadcast(data, to_self=False)
         sent += 1
     ordering.high = max(ordering.high, seq)
-    ordering.passed_seq = seq if sent else ordering.passed_seq
+    if sent:
+        ordering.passed_seq = ordering.own_high = seq
     return seq, sent
 
 

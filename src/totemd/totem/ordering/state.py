@@ -59,6 +59,8 @@ class Ordering:
         """The fragments already sent of an unfinished message. A membership change may require resending them."""
         self.waiting_trans_ack = True
         self.this_seqno = 0
+        self.own_high = 0
+        """The last sequence number that this node has taken from the token."""
         self.trc = 0
         self.pbl = 0
         self.cbl = 0
@@ -197,7 +199,7 @@ class Ordering:
         self.progress_at = now
         self.my_token_seq = UNSET_TOKEN_SEQ
         self.trc = self.pbl = self.cbl = 0
-        self.aru = self.high = self.last_aru = self.safe_up_to = 0
+        self.aru = self.high = self.own_high = self.last_aru = self.safe_up_to = 0
         self.aru_count = self.seq_unchanged = self.last_seq = self.passed_seq = 0
 
     def begin_ring(self, last_recovered: int) -> None:

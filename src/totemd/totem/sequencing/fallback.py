@@ -7,11 +7,32 @@ from typing import Final
 
 from totemd.totem.core import Core
 from totemd.totem.ordering import hold
+from totemd.totem.sequencing.timers import PATIENCE_S
 
 OBJECTION_MIN_S: Final = 0.1
 OBJECTION_MAX_S: Final = 30.0
 RELAPSE_S: Final = 5.0
 """A failure this soon after the end of an objection doubles its length."""
+
+
+def objects(core: Core) -> bool:
+    """Return whether this node wants the token to order."""
+    state, ordering = core.sequencing, core.ordering
+    return (
+        not core.parameters.direct_token
+        or bool(state.detours)
+        or state.objects_once
+        or core.now < state.objects_until
+        or state.gap_retry.has_given_up
+        or state.submission_retry.has_given_up
+        or (state.term.sequencer != 0 and bool(ordering.transitional_queue))
+    )
+
+
+def is_token_overdue(core: Core) -> bool:
+    """Return whether this node may be cut off, so that its new messages should wait for the next ring."""
+    state = core.sequencing
+    return core.now > state.visited_at + core.rest_s + state.round_trip.lap_s + PATIENCE_S
 
 
 def object_once(core: Core) -> None:

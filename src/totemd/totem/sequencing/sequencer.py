@@ -8,7 +8,7 @@ from totemd.totem.core import Core
 from totemd.totem.ordering import hold
 from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.totem.ordering.sending import send_next
-from totemd.totem.sequencing import progress, terms
+from totemd.totem.sequencing import fallback, progress, terms
 from totemd.totem.sequencing.state import PENDING_MAX, RANK_BITS, Term
 from totemd.totem.sequencing.timers import PATIENCE_S, US_PER_S
 from totemd.wire.packets import GUARANTEE_AGREED, GUARANTEE_SAFE, encode_refusal
@@ -102,10 +102,7 @@ def accept_arrived(core: Core) -> None:
 
 def has_room(core: Core) -> bool:
     """Return whether the sequencer may order another packet."""
-    state = core.sequencing
-    # Without the token, a sequencer that is cut off would go on delivering to its own clients.
-    is_overdue = core.now > state.visited_at + core.rest_s + state.round_trip.lap_s + PATIENCE_S
-    return not is_overdue and not progress.is_window_full(core)
+    return not fallback.is_token_overdue(core) and not progress.is_window_full(core)
 
 
 def order(core: Core) -> int:

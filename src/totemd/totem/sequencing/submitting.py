@@ -20,8 +20,16 @@ LEAD_DECAY: Final = 32
 
 
 def has_room(core: Core) -> bool:
-    term = core.sequencing.term
-    return len(term.pending) < PENDING_MAX and term.pending_bytes < PENDING_BYTES_MAX
+    """Return whether this node may submit another packet."""
+    state, ordering = core.sequencing, core.ordering
+    return (
+        len(state.term.pending) < PENDING_MAX
+        and state.term.pending_bytes < PENDING_BYTES_MAX
+        # A message sent with the token beyond a gap shows that this term is over, and must not be overtaken.
+        and ordering.own_high <= ordering.aru
+        and not state.submission_retry.has_given_up
+        and not fallback.is_token_overdue(core)
+    )
 
 
 def submit_queued(core: Core) -> int:
@@ -72,7 +80,7 @@ def confirm(core: Core, message: Mcast) -> None:
     term = state.term
     if not term.pending or term.pending[0].submission.this_seqno != message.this_seqno:
         return
-    state.wanted = state.wanted or not has_room(core)
+    state.wanted = state.wanted or bool(core.ordering.queue) or core.upper.waits_for_token()
     pending = term.pending.popleft()
     term.pending_bytes -= len(pending.outgoing[0])
     term.refusals = 0

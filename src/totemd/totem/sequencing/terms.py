@@ -7,7 +7,7 @@ from totemd.totem.core import Core
 from totemd.totem.ordering import hold
 from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.totem.ordering.sending import send_next
-from totemd.totem.sequencing import progress, submitting
+from totemd.totem.sequencing import fallback, progress, submitting
 from totemd.totem.sequencing.state import Term
 from totemd.wire.packets import GUARANTEE_APPOINTMENT, GUARANTEE_SAFE, Mcast, OrfToken
 from totemd.wire.sequencing import MARK_IDLE, MARK_OBJECTIONS, TOKEN_MARK, marks_of
@@ -58,18 +58,11 @@ def appoint(core: Core, sequencer: NodeId) -> None:
     progress.guard_tail(core, is_urgent=True)
 
 
-def _objects(core: Core) -> bool:
-    state = core.sequencing
-    return (
-        state.objects_once or core.now < state.objects_until or bool(state.detours) or not core.parameters.direct_token
-    )
-
-
 def token_arrived(core: Core, token: OrfToken) -> int:
     """Find out whether the token gives the right to send. Return its `seq`, raised by what a sequencer has ordered."""
     state, ordering = core.sequencing, core.ordering
     marks = marks_of(token.target)
-    if state.term.sequencer == core.me and (marks & MARK_OBJECTIONS or _objects(core)):
+    if state.term.sequencer == core.me and (marks & MARK_OBJECTIONS or fallback.objects(core)):
         appoint(core, 0)
     state.visited_at = core.now
     if ordering.aru < token.seq:
@@ -94,7 +87,7 @@ def token_leaves(core: Core, token: OrfToken, seq: int, others_backlog: int) -> 
     if not state.capable and not state.is_active and not marks_of(token.target):
         return token.target, seq
     objections = marks_of(token.target) & MARK_OBJECTIONS
-    if _objects(core) or min(ordering.cbl, others_backlog) >= BURST_PACKETS:
+    if fallback.objects(core) or min(ordering.cbl, others_backlog) >= BURST_PACKETS:
         objections = MARK_OBJECTIONS
     elif membership.is_representative and objections:
         objections -= 1

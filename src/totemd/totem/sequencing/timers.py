@@ -61,6 +61,10 @@ class Retry:
             self._give_up_at = now + PATIENCE_S + 2 * self._round_trip.lap_s
             self.deadline = now + self._interval_s if repeats else self._give_up_at
 
+    @property
+    def has_given_up(self) -> bool:
+        return self._awaited >= 0 and self.deadline == inf
+
     def stop(self) -> None:
         self._awaited, self.deadline = -1, inf
 
