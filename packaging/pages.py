@@ -123,8 +123,8 @@ MEANINGS: Final = {
     "unreachable before the others continue without it. If unset, it is the effective token timeout; in a managed "
     "cluster without `token` it is 1 s, or 5 s in a virtual machine. A ring uses the longest value of its members. "
     "The minimum is 500. 0 disables the failure detector, the quorum lease and quarantine for the whole ring",
-    "totem.direct_token": OWN + "lend the token of an idle ring to a node that wants to send; used only in rings "
-    "without corosync nodes",
+    "totem.direct_token": OWN + "let one member, the [sequencer](concepts.md#the-ring), order the messages, so that "
+    "no sender waits for the token; used only if all members support and enable it",
     "totem.interface.linknumber": "the link that this section configures; must be 0 except with knet",
     "totem.interface.bindnetaddr": "no effect, except for a warning if it does not match this node's address",
     "totem.interface.mcastaddr": "multicast address of the ring",
@@ -424,6 +424,7 @@ message was dropped. These are the less obvious ones. In a label, "sealed" means
 
 | label | meaning |
 |---|---|
+| `absurd stamp` | A sequencer refused a submission, and named a timestamp that is out of range. |
 | `bad event of the history`, `bad message about the history` | A peer sent malformed data for `totemctl history`. |
 | `changes committed before all have prepared` | A configuration change was committed before all nodes voted for it. |
 | `changes record of another version` | A peer sent a configuration version other than the agreed one. |
@@ -433,7 +434,7 @@ message was dropped. These are the less obvious ones. In a label, "sealed" means
 | `compressed, and damaged or too long` | A knet packet could not be decompressed. |
 | `contents are not what was announced` | State transferred from a peer does not match its SHA-256 digest. |
 | `cpg old down list truncated` | A list of departed nodes, in the CPG format of corosync before 3.0, is too short. |
-| `loan with an unknown wish` | A packet that passes the token out of turn has an invalid rotation mode. |
+| `loan with an unknown wish` | A token loan, which only releases up to 0.2.0 send, has an invalid rotation mode. |
 | `node does not have this address` | A knet packet came from an address or link not configured for its sender. |
 | `nodelist of an unknown form` | A peer's nodelist is truncated or has an unknown format version. |
 | `ruling for an unknown reason` | A peer rejected this node's handshake with an unknown rejection code. |

@@ -11,7 +11,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 CHAPTERS = sorted((ROOT / "protocol").glob("*.md"))
 ANCHOR = re.compile(
-    r"\[((?:PKT|ORD|MEM|REC|GRP|SYN|SRV|CPG|VQ|CFG|CMAP|NAT|QB|LIB|DIR|SEAL|JOIN|CHG|LST|"
+    r"\[((?:PKT|ORD|MEM|REC|GRP|SYN|SRV|CPG|VQ|CFG|CMAP|NAT|QB|LIB|DIR|SEQ|SEAL|JOIN|CHG|LST|"
     r"LATE|LEASE|QUAR|PATH|CUT|KNET|WIT|HIS|IDENT)-[0-9A-Z]+)\]"
 )
 DEFINITION = re.compile(r"^(?:\| )?" + ANCHOR.pattern + r"(?= |\*)", re.MULTILINE)
