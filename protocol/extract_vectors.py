@@ -247,7 +247,7 @@ def _resembles(found: Specimen, chosen: list[Specimen]) -> bool:
     )
 
 
-def _direct_token() -> Iterator[Vector]:
+def _extensions() -> Iterator[Vector]:
     """What only totemd nodes send."""
     ring = {"rep": 1, "seq": 9}
 
@@ -280,9 +280,40 @@ def _direct_token() -> Iterator[Vector]:
         ("announcement", "direct token, and a silence of a second", {"features": 0x0401}),
         *_nodelists(),
         *_failure_detection(),
+        *_sequencer(),
     ]
     for kind, name, fields in specimens:
         yield Vector(Specimen(kind, DEFINITIONS[kind].build(fields), "", []), name, CONSTRUCTED, "")
+
+
+def _sequencer() -> Iterator[tuple[str, str, dict[str, Any]]]:
+    """Node 1 appoints itself, and orders a packet of node 3."""
+
+    def start(nodeid: int, flags: int, target: int = 0) -> dict[str, Any]:
+        header = {"encapsulated": flags, "nodeid": nodeid, "target_nodeid": target}
+        return {"header": header, "ring": {"rep": 1, "seq": 9}}
+
+    message = groups.GROUP_MESSAGE.build({"groups": [b"sea"], "body": b"done"})
+    packed = groups.PACKED.build({"version": 0, "type": 0, "fragmented": 0, "continuation": 0, "pieces": [message]})
+    term, stamp = 77, 512 * ((1 << 32) + 1500) + 2
+    submitted = {"stamp": stamp, "this_seqno": 12, "index": 4, "payload": packed}
+    for flags, name in enumerate(("agreed", "safe", "with a backlog")):
+        yield "submission", name, {**start(3, flags, term), **submitted}
+    yield "refusal", "of an overtaken submission", {**start(1, 0), "term": term, "index": 4, "stamp": stamp + 511}
+    yield "progress", "of a member", {**start(3, 0), "aru": 82, "safe_up_to": 78}
+    yield "progress", "that asks for a report", {**start(1, 1), "aru": 82, "safe_up_to": 80}
+
+    own = {**start(1, totem.NOT_ENCAPSULATED), "system_from": 1, "seq": term, "this_seqno": 30, "node_id": 0}
+    for sequencer, name in ((1, "appointment of node 1"), (0, "appointment of the token")):
+        payload = totem.APPOINTMENT.build({"sequencer": sequencer})
+        yield "mcast", name, {**own, "guarantee": totem.GUARANTEE_APPOINTMENT, "payload": payload}
+    ordered = {"system_from": 3, "seq": 82, "this_seqno": 12, "node_id": 1, "guarantee": 0, "payload": packed}
+    yield "mcast", "with the sequencer's clock", {**start(3, totem.NOT_ENCAPSULATED, 1750), **ordered}
+    pending = totem.SUBMISSION.build({**start(3, 0, term), **submitted})
+    recovered = {"ring": {"rep": 2, "seq": 13}, "seq": 1, "this_seqno": 13, "node_id": 0, "payload": pending}
+    yield "mcast", "recovery of a submission", {**start(3, totem.ENCAPSULATED), **ordered, **recovered}
+    join = {"system_from": 3, "ring_seq": 9, "proc_list": [1, 2, 3], "failed_list": []}
+    yield "join", "supports the sequencer", {**start(3, 129), **join, "announcement": {"features": 128}}
 
 
 def _failure_detection() -> Iterator[tuple[str, str, dict[str, Any]]]:
@@ -474,11 +505,12 @@ def _constructed() -> Iterator[Vector]:
         yield Vector(Specimen("native_frame", native.build_frame(frame), "", []), name, CONSTRUCTED, "")
 
 
-def _ignored(kind: str, data: bytes) -> list[list[int]]:
-    """[offset, size] of bytes that carry nothing: padding with garbage in it, and a target node id."""
+def _ignored(specimen: Specimen) -> list[list[int]]:
+    """[offset, size] of bytes that carry nothing: padding with garbage in it, and a captured target node id."""
+    kind, data = specimen.kind, specimen.data
     definition = DEFINITIONS[kind]
     fields = definition.parse(data)
-    if "header" in fields:
+    if "header" in fields and specimen.capture:
         fields.header.target_nodeid = 0
     rebuilt = definition.build(fields)
     if len(rebuilt) != len(data):
@@ -501,7 +533,7 @@ def _entry(vector: Vector) -> dict[str, Any]:
         "name": vector.name,
         "provenance": provenance,
         "fields": to_json(plain(DEFINITIONS[specimen.kind].parse(specimen.data))),
-        "ignored": _ignored(specimen.kind, specimen.data),
+        "ignored": _ignored(specimen),
         "hex": specimen.data.hex(),
     }
 
@@ -515,7 +547,7 @@ def main() -> None:
     for path in sorted(arguments.captures, key=lambda path: (path.name != "ring.pcap.gz", path.name)):
         reader.read(path)
     by_kind: dict[str, list[dict[str, Any]]] = {}
-    ours = [*_direct_token(), *_sealed(), *_changes(), *_constructed()]
+    ours = [*_extensions(), *_sealed(), *_changes(), *_constructed()]
     for vector in [*_choose_packets(reader), *_choose_messages(reader), *ours]:
         by_kind.setdefault(vector.specimen.kind, []).append(_entry(vector))
     for kind in DEFINITIONS:

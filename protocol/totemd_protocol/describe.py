@@ -14,6 +14,7 @@ from totemd_protocol import groups, knet, sealed, services, sync, totem
 Description = dict[str, Any]
 
 _SWAPPED_MAGIC = int.from_bytes(totem.MAGIC.to_bytes(2, "little"), "big")
+_WITH_FLAGS = (totem.HEARTBEAT_TYPE, totem.SUBMISSION_TYPE, totem.PROGRESS_TYPE)
 
 
 class _Unreadable(Exception):
@@ -148,14 +149,19 @@ def _packet(data: bytes, *, nested: bool) -> Description:
     if kind == totem.JOIN_TYPE and header["nodeid"] == 0:
         name = "leave"
     described: Description = {"kind": name, "nodeid": header["nodeid"], "target_nodeid": header["target_nodeid"]}
-    if header["encapsulated"] and (kind == totem.HEARTBEAT_TYPE or "announcement" in fields):
+    if header["encapsulated"] and (kind in _WITH_FLAGS or "announcement" in fields):
         described["flags"] = header["encapsulated"]
     if kind == totem.PROBE_TYPE:
         described["padding_bytes"] = len(fields.pop("padding"))
+    if kind == totem.SUBMISSION_TYPE:
+        described["term"] = described.pop("target_nodeid")
+        fields |= _payload(fields.pop("payload"), encapsulated=False, nested=nested)
     if kind == totem.MCAST_TYPE:
         described["encapsulated"] = header["encapsulated"] == totem.ENCAPSULATED
         payload = fields.pop("payload")
         described |= fields
+        if fields["guarantee"] == totem.GUARANTEE_APPOINTMENT and not described["encapsulated"]:
+            return described | _parse(totem.APPOINTMENT, payload, "appointment")
         described |= _payload(payload, encapsulated=described["encapsulated"], nested=nested)
         return described
     return described | fields
@@ -176,7 +182,7 @@ def _check_header(data: bytes) -> None:
 
 
 def _payload(payload: bytes, *, encapsulated: bool, nested: bool) -> Description:
-    """Describe an mcast's payload: an encapsulated mcast of the old ring, or packed messages and fragments."""
+    """Describe an mcast's payload: an encapsulated packet of the old ring, or packed messages and fragments."""
     if not encapsulated:
         try:
             return {"packed": _packed(payload)}
@@ -188,7 +194,7 @@ def _payload(payload: bytes, *, encapsulated: bool, nested: bool) -> Description
         inner = _packet(payload, nested=True)
     except _Unreadable as problem:
         return {"inner": _error(str(problem), payload)}
-    if inner["kind"] != "mcast":
+    if inner["kind"] not in ("mcast", "submission"):
         return {"inner": _error(f"a recovery message that carries a {inner['kind']}", payload)}
     return {"inner": inner}
 

@@ -1,4 +1,4 @@
-"""The packets of the ring (protocol/, chapters "Packets" and "The direct token")."""
+"""The packets of the ring (protocol/, chapters "Packets" and "The sequencer")."""
 
 from collections.abc import Callable
 from typing import Any
@@ -19,6 +19,7 @@ from construct import (
     Int64sl,
     Int64ul,
     Optional,
+    Padding,
     Rebuild,
     Struct,
     len_,
@@ -36,6 +37,7 @@ ORF_TOKEN_TYPE, MCAST_TYPE, MERGE_DETECT_TYPE, JOIN_TYPE, COMMIT_TOKEN_TYPE, HOL
 ECHO_TYPE = 73
 TOKEN_ASK_TYPE, TOKEN_LOAN_TYPE, TOKEN_TAKEN_TYPE, ALIVE_TYPE, BEAT_TYPE, WHISPER_TYPE, GAP_TYPE = range(64, 71)
 HEARTBEAT_TYPE, PROBE_TYPE = 71, 72
+SUBMISSION_TYPE, REFUSAL_TYPE, PROGRESS_TYPE = 74, 75, 76
 
 ENCAPSULATED = 1
 NOT_ENCAPSULATED = 2
@@ -163,6 +165,35 @@ COMMIT_TOKEN = Struct(
 
 HOLD_CANCEL = Struct("header" / header(HOLD_CANCEL_TYPE), "ring" / RING_ID)
 
+GUARANTEE_APPOINTMENT = 0x0D12EC02
+
+APPOINTMENT = Struct("sequencer" / Int32ul)
+"""The payload of an mcast with GUARANTEE_APPOINTMENT. An id that is no member's means the token."""
+
+SUBMISSION = Struct(
+    "header" / header(SUBMISSION_TYPE),
+    "stamp" / Int64ul,
+    "this_seqno" / Int32sl,
+    "ring" / RING_ID,
+    "index" / Int32ul,
+    Padding(4),
+    "payload" / GreedyBytes,
+)
+"""`header.target_nodeid` is the term, and `header.encapsulated` holds flags: 1 SAFE, 2 backlog."""
+
+REFUSAL = Struct(
+    "header" / header(REFUSAL_TYPE),
+    "ring" / RING_ID,
+    "term" / Int32ul,
+    "index" / Int32ul,
+    "stamp" / Int64ul,
+    Check(this.stamp < 1 << 62),
+)
+
+PROGRESS = Struct("header" / header(PROGRESS_TYPE), "ring" / RING_ID, "aru" / Int32ul, "safe_up_to" / Int32ul)
+"""Flag 1 in `header.encapsulated` asks for a report in return."""
+
+# Only releases up to 0.2.0 send ask, loan and taken.
 TOKEN_ASK = Struct(
     "header" / header(TOKEN_ASK_TYPE), "ring" / RING_ID, "asker" / Int32ul, "token_seq" / Int32ul, "hops" / Int8ub
 )
@@ -267,5 +298,8 @@ PACKETS: dict[int, tuple[str, Construct]] = {
     HEARTBEAT_TYPE: ("heartbeat", HEARTBEAT),
     PROBE_TYPE: ("probe", PROBE),
     ECHO_TYPE: ("echo", ECHO),
+    SUBMISSION_TYPE: ("submission", SUBMISSION),
+    REFUSAL_TYPE: ("refusal", REFUSAL),
+    PROGRESS_TYPE: ("progress", PROGRESS),
 }
 """The name and definition of each Totem packet, by the type byte of its header."""

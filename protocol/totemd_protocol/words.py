@@ -2,10 +2,12 @@
 and "knet").
 """
 
+from totemd_protocol.totem import GUARANTEE_APPOINTMENT
+
 _NUMBERS: dict[tuple[str, str], dict[int, str]] = {
     ("sealed", "content"): {1: "ring", 2: "control", 3: "ring, to one", 4: "control, to one"},
     ("knet_data", "compression"): {1: "zlib", 2: "lz4", 3: "lz4hc", 4: "lzo2", 5: "lzma", 6: "bzip2", 7: "zstd"},
-    ("mcast", "guarantee"): {0: "agreed", 1: "safe"},
+    ("mcast", "guarantee"): {0: "agreed", 1: "safe", GUARANTEE_APPOINTMENT: "appointment"},
     ("cmap_mcast", "reason"): {0: "synchronization", 1: "changed"},
     ("cfg_crypto_reconfig", "phase"): {1: "activate", 2: "clean up"},
     ("cpg_procjoin", "reason"): {1: "join"},
@@ -22,6 +24,8 @@ _NUMBERS: dict[tuple[str, str], dict[int, str]] = {
 }
 
 _FLAGS: dict[tuple[str, str], dict[int, str]] = {
+    ("submission", "flags"): {1: "safe", 2: "backlog"},
+    ("progress", "flags"): {1: "asks"},
     ("votequorum_nodeinfo", "flags"): {
         1: "quorate",
         2: "leaving",

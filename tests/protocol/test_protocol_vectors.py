@@ -34,6 +34,7 @@ from totemd.wire import (
     heartbeat,
     nodelists,
     packets,
+    sequencing,
     service,
     sync,
     votequorum,
@@ -53,6 +54,9 @@ PACKETS = frozenset({"orf_token", "mcast", "merge_detect", "join", "commit_token
     "whisper",
     "heartbeat",
     "probe",
+    "submission",
+    "refusal",
+    "progress",
 }
 
 Fields = dict[str, Any]
@@ -132,8 +136,9 @@ def _mcast(f: Fields, data: bytes) -> packets.Mcast:
 def _encode_mcast(mcast: packets.Mcast) -> bytes:
     assert mcast.sender == mcast.system_from
     return packets.encode_mcast(
-        mcast.sender, mcast.encapsulated, mcast.seq, mcast.this_seqno, mcast.ring, mcast.guarantee, mcast.payload
-    )
+        mcast.sender, mcast.encapsulated, mcast.seq, mcast.this_seqno, mcast.ring, mcast.guarantee, mcast.payload,
+        packets.clock_of(mcast.raw),
+    )  # fmt: skip
 
 
 def _commit(f: Fields, _: bytes) -> packets.CommitToken:
@@ -175,6 +180,22 @@ def _join(f: Fields, data: bytes) -> packets.Join:
     tail = _tail(f, data, 33 + 4 * len(lists[0] + lists[1]), hearing.table_size(len(lists[0])))
     flags = f["header"]["encapsulated"] if features else 0
     return packets.Join(f["header"]["nodeid"], f["system_from"], f["ring_seq"], *lists, features, *tail, False, flags)
+
+
+def _submission(f: Fields, _: bytes) -> sequencing.Submission:
+    header = f["header"]
+    numbers = header["target_nodeid"], f["index"], f["stamp"], f["this_seqno"]
+    flags = bool(header["encapsulated"] & 1), bool(header["encapsulated"] & 2)
+    return sequencing.Submission(header["nodeid"], _ring(f["ring"]), *numbers, *flags, f["payload"])
+
+
+def _refusal(f: Fields, _: bytes) -> sequencing.Refusal:
+    return sequencing.Refusal(f["header"]["nodeid"], _ring(f["ring"]), f["term"], f["index"], f["stamp"])
+
+
+def _progress(f: Fields, _: bytes) -> sequencing.Progress:
+    sender, asks = f["header"]["nodeid"], bool(f["header"]["encapsulated"] & 1)
+    return sequencing.Progress(sender, _ring(f["ring"]), f["aru"], f["safe_up_to"], asks)
 
 
 def _ask(f: Fields, _: bytes) -> packets.TokenAsk:
@@ -309,6 +330,9 @@ CODECS: dict[str, Codec] = {
         packets.encode_hold_cancel,
         lambda f, _: packets.HoldCancel(f["header"]["nodeid"], _ring(f["ring"])),
     ),
+    "submission": Codec(packets.decode_packet, packets.encode_submission, _submission),
+    "refusal": Codec(packets.decode_packet, packets.encode_refusal, _refusal),
+    "progress": Codec(packets.decode_packet, packets.encode_progress, _progress),
     "token_ask": Codec(packets.decode_packet, packets.encode_token_ask, _ask),
     "token_loan": Codec(packets.decode_packet, packets.encode_token_loan, _loan),
     "token_taken": Codec(
@@ -499,9 +523,9 @@ SERVICE_KINDS: dict[tuple[int, int], str] = {
 def _decode_whole(kind: str, data: bytes) -> None:
     """Decode as deep as a receiver does: a packet's payload and a message's body too."""
     decoded = CODECS[kind].decode(data)
-    if kind == "mcast" and decoded.encapsulated == packets.ENCAPSULATED:
+    if isinstance(decoded, packets.Mcast) and decoded.encapsulated == packets.ENCAPSULATED:
         _decode_whole("mcast", decoded.payload)
-    elif kind == "mcast":
+    elif kind in ("mcast", "submission"):
         groups.decode_group_packet(decoded.payload)
     elif kind == "group_message":
         names, body = decoded
@@ -538,6 +562,9 @@ def _shortest(vector: Vector) -> int:
         return vector.data.index(b"tot:")
     if "leases" in vector.fields:
         return vector.data.index(b"tot;")
+    if vector.fields.get("guarantee") == packets.GUARANTEE_APPOINTMENT:
+        # It has a place in the order, so it is accepted whatever its payload.
+        return len(vector.data) - len(vector.fields["payload"])
     if vector.kind == "token_loan":
         return len(vector.data) - 4 * len(vector.fields["waiting"])
     if vector.kind in ("whisper", "probe"):
@@ -579,6 +606,31 @@ def test_a_loan_lists_up_to_32_whole_entries() -> None:
         loan = _loan(DEFINITIONS["token_loan"].parse(data), data)
         assert packets.decode_packet(data) == loan
         assert packets.encode_token_loan(loan) == data[: 42 + 4 * min(size // 4, 32)]
+
+
+def _named(name: str) -> bytes:
+    return next(vector.data for vector in ALL if _name(vector) == name)
+
+
+def test_the_sequencers_packets_are_described() -> None:
+    assert describe(_named("mcast: appointment of node 1"))["sequencer"] == 1
+    submission = describe(_named("submission: safe"))
+    assert (submission["term"], submission["flags"]) == (77, 1)
+    assert submission["packed"]["pieces"][0]["body"] == b"done"
+    assert describe(_named("mcast: recovery of a submission"))["inner"] == describe(_named("submission: agreed"))
+
+
+def test_the_lower_half_of_the_clock_is_in_the_header() -> None:
+    assert packets.clock_of(_named("mcast: with the sequencer's clock")) == (1 << 32) + 1750
+
+
+def test_the_stamp_of_a_refusal_has_62_bits() -> None:
+    head = _named("refusal: of an overtaken submission")[:-8]
+    highest, absurd = (head + stamp.to_bytes(8, "little") for stamp in (2**62 - 1, 2**62))
+    assert packets.decode_packet(highest) == _refusal(DEFINITIONS["refusal"].parse(highest), highest)
+    assert has_error(describe(absurd))
+    with pytest.raises(BadPacket, match="absurd stamp"):
+        packets.decode_packet(absurd)
 
 
 SEALED = [vector for vector in ALL if vector.kind == "sealed"]
