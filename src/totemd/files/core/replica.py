@@ -517,7 +517,7 @@ class Replica:
         empty, they start a new file system.
         """
         self.now = now
-        if self.reason not in (*OVERRIDABLE, "no_store"):
+        if self.reason not in OVERRIDABLE and self.reason != "no_store":
             current_state = self.reason_text or "no recovery is needed, as a majority of the replicas is present"
             raise FileError(
                 "invalid",
