@@ -55,8 +55,8 @@ workloads (each is a group of test cases, called cells, which can also be select
 {chr(10).join(f"  {work:12}{', '.join(cell.name for cell in CELLS.values() if cell.work == work)}" for work in WORKS)}
 
 tables (a client sleeps on every node; Poisson arrivals, 32 B to 1 kB, two groups):
-  --table main    a managed cluster and totemd on encrypted knet, against corosync on knet (aes256, sha256), with a
-                  minimal Python relay as the lower bound; about 15 minutes. At 100/s only libcpg gets the 2000
+  --table main    a managed cluster and totemd on encrypted knet, against corosync on knet (aes256, sha256);
+                  about 15 minutes. At 100/s only libcpg gets the 2000
                   messages that a p99 needs; --samples 2000 gives them to all clients and adds 5 minutes
   --table udp     totemd against corosync, both on unencrypted udp; about 4 minutes
 

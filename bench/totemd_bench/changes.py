@@ -8,11 +8,10 @@ from collections.abc import Callable
 
 from totemd_bench import probes
 from totemd_bench.figures import Figures
-from totemd_bench.plan import RELAY, Options, token_s
+from totemd_bench.plan import Options, token_s
 from totemd_bench.stage import Ring, RingError
 from totemd_bench.watch import FirstPackets, Watchers
 from totemd_lab.places import LabError
-from totemd_lab.ring import wait_until
 
 SETTLE_S = 0.5
 WARM_UP_S = 2.0
@@ -49,10 +48,6 @@ def memory(ring: Ring) -> Figures:
 def form(ring: Ring, timeout_s: float) -> None:
     """Start all daemons (staggered for corosync) and wait for full membership. Raises RingError."""
     started = ring.start(at_once=False)
-    if ring.engine.setup == RELAY:
-        if not wait_until(lambda: all(node.started for node in ring.nodes), timeout_s) or ring.ended():
-            raise RingError(ring.ended() or "the relays did not start")
-        return
     watchers = Watchers(ring, ring.nodes)
     try:
         views = watchers.wait([node.nodeid for node in ring.nodes], timeout_s)

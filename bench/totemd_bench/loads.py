@@ -6,8 +6,8 @@ from array import array
 from pathlib import Path
 
 from totemd_bench.figures import Figures, cost_figures, latency_figures, load_figures, parse_client, worst_node_figures
-from totemd_bench.plan import LIBCPG, RELAY, Step
-from totemd_bench.stage import SOURCES, RelayNode, Ring, RingError
+from totemd_bench.plan import LIBCPG, Step
+from totemd_bench.stage import SOURCES, Ring, RingError
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Process
 
@@ -78,10 +78,7 @@ class LoadRun:
     def _argv(self, index: int, node: Node) -> list[str]:
         cell, count = self._cell, len(self._ring.nodes)
         program = [str(self._ring.programs.libcpg)]
-        if self._client == RELAY:
-            assert isinstance(node, RelayNode)
-            program = [str(self._ring.programs.relay), str(node.socket)]
-        elif self._client != LIBCPG:
+        if self._client != LIBCPG:
             assert isinstance(node, TotemdNode)
             native = [str(self._ring.programs.native)]
             program = (

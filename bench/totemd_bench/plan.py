@@ -14,8 +14,6 @@ SAMPLES_MIN: Final = 150
 LIBCPG: Final = "libcpg"
 
 MANAGED: Final = "managed"
-RELAY: Final = "relay"
-"""The lower bound (relay.py): the name of both the engine and its client."""
 
 
 @dataclass(frozen=True)
@@ -30,7 +28,7 @@ class Engine:
     commit: str = ""
     """A commit of this repository to run instead of the totemd installed for the interpreter."""
     setup: str = ""
-    """MANAGED, RELAY, "knet" (aes256, sha256) or "udp" (unencrypted); empty: `cipher` and the options decide."""
+    """MANAGED, "knet" (aes256, sha256) or "udp" (unencrypted); empty: `cipher` and the options decide."""
 
 
 CIPHERS: Final = ("aes128", "aes192", "aes256", "chacha20")
@@ -371,9 +369,6 @@ def skipped(options: Options) -> list[str]:
 
 def takes_part(engine: Engine, cell: Cell) -> bool:
     """Whether the engine supports the cell."""
-    if engine.setup == RELAY:
-        # Without flow control, the relay cannot run at an unlimited rate.
-        return cell.mixed and cell.rate_per_s > 0
     if engine == ETCD:
         return cell.work == FILES and not cell.loads and not cell.mounted
     if engine.label == BEFORE and cell.reads not in ("", "plain"):
@@ -390,9 +385,7 @@ def steps_of(options: Options, nodes: int, engine: Engine, number: int = 0) -> l
         if number and (cell.name in options.once or cell.work in options.once):
             continue
         clients = [LIBCPG]
-        if engine.setup == RELAY:
-            clients = [RELAY]
-        elif cell.loads and (engine.python or not options.table):
+        if cell.loads and (engine.python or not options.table):
             clients = [c for c in options.clients if c == LIBCPG or (engine.python and has_native(cell))]
         times = options.failures if cell.work == DETECT and not (cell.cuts or cell.disturbs) else 1
         steps += [Step(cell, client) for client in clients] * times

@@ -5,13 +5,12 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Container
 from dataclasses import replace
 from pathlib import Path
 
-from totemd_bench.plan import MANAGED, RELAY, Engine, Options
+from totemd_bench.plan import MANAGED, Engine, Options
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.loads import compile_client
 from totemd_lab.managed import write_managed
@@ -39,7 +38,6 @@ class Programs:
         directory.mkdir(parents=True, exist_ok=True)
         self.libcpg = compile_client(SOURCES / "load_cpg.c", directory, "-lm")
         self.native = compile_client(SOURCES / "load_native.c", directory, "-lm")
-        self.relay = compile_client(SOURCES / "load_relay.c", directory, "-lm")
         self.watch = compile_client(SOURCES / "watch_quorum.c", directory, "-lquorum")
         self.pulse = compile_client(SOURCES / "pulse.c", directory)
         self.first_packets = compile_client(SOURCES / "first_packets.c", directory)
@@ -54,24 +52,6 @@ class BenchTotemd(TotemdNode):
 
     def _argv(self) -> list[str]:
         return [self._python, *super()._argv()[1:]]
-
-
-class RelayNode(Node):
-    """relay.py in place of a daemon."""
-
-    kind = "R"
-
-    def __init__(self, member: Member, place: Namespace, directory: Path, sequencer: Member) -> None:
-        super().__init__(member, place, directory)
-        self.socket = directory / "relay.sock"
-        self._sequencer = sequencer
-
-    def _argv(self) -> list[str]:
-        addresses = self.member.address, self._sequencer.address
-        return [sys.executable, str(SOURCES.absolute() / "relay.py"), *addresses, str(self.socket)]
-
-    def view(self) -> None:
-        """The relay has no membership."""
 
 
 class Stage:
@@ -150,9 +130,7 @@ class Ring:
         for member, place in zip(stage.members, stage.places, strict=False):
             home = directory / member.name
             home.mkdir(parents=True)
-            if engine.setup == RELAY:
-                self.nodes.append(RelayNode(member, place, home, stage.members[0]))
-            elif engine.python and member.nodeid not in real:
+            if engine.python and member.nodeid not in real:
                 self.nodes.append(BenchTotemd(member, place, home, engine.python))
             else:
                 self.nodes.append(CorosyncNode(member, place, home))
@@ -194,8 +172,6 @@ class Ring:
     def start_node(self, node: Node) -> None:
         """Start one daemon."""
         node.start()
-        if isinstance(node, RelayNode) and self.stage.settings.system.get("sched_rr") == "yes":
-            os.sched_setscheduler(node.pid, os.SCHED_RR, os.sched_param(os.sched_get_priority_max(os.SCHED_RR)))
         pid_file(node).write_text(f"{node.pid}\n")
 
     def ended(self) -> str | None:

@@ -7,14 +7,13 @@ from typing import Any, Final
 
 from totemd_bench import record, report
 from totemd_bench.figures import KINDS, P99_SAMPLES, medians
-from totemd_bench.plan import BASELINE, LIBCPG, MANAGED, MIXED, RELAY, Cell, Engine, choose
+from totemd_bench.plan import BASELINE, LIBCPG, MANAGED, MIXED, Cell, Engine, choose
 from totemd_bench.suite import Key, Results
 
-SUBJECTS: Final = {"main": (BASELINE, MANAGED, "knet", RELAY), "udp": (BASELINE, "udp")}
+SUBJECTS: Final = {"main": (BASELINE, MANAGED, "knet"), "udp": (BASELINE, "udp")}
 
 LEGEND: Final = {
-    "main": "corosync and the knet column use knet with aes256 and sha256; a managed cluster uses encrypted multicast. "
-    "The relay is a lower bound in plain Python, without loss recovery or membership.",
+    "main": "corosync and the knet column use knet with aes256 and sha256; a managed cluster uses encrypted multicast.",
     "udp": "Both daemons use unencrypted udp multicast.",
 }
 
@@ -64,8 +63,6 @@ def engines(table: str, subjects: Sequence[str], builds: Sequence[Engine]) -> li
     for subject in (name for name in known if name in subjects):
         if subject == BASELINE:
             found.append(Engine(BASELINE, setup="knet" if table == "main" else "udp"))
-        elif subject == RELAY:
-            found.append(Engine(RELAY, setup=RELAY))
         else:
             for build in builds:
                 label = f"{subject}:{build.label}" if len(builds) > 1 else subject
@@ -115,7 +112,7 @@ def _table(results: Results, caption: str, lines: Sequence[Line]) -> str:
     if not keys:
         return ""
     columns = list(dict.fromkeys((key.engine, key.client) for key in keys))
-    heads = [engine if client in (LIBCPG, RELAY) else f"{engine}, {client}" for engine, client in columns]
+    heads = [engine if client == LIBCPG else f"{engine}, {client}" for engine, client in columns]
     rows = [
         [str(nodes), title, *(_field(results, Key(cell.name, nodes, *column), names) for column in columns)]
         for nodes in sorted({key.nodes for key in keys})

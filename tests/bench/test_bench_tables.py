@@ -98,7 +98,7 @@ def test_all_subjects_and_clients_get_the_same_poisson_traffic(monkeypatch: pyte
     monkeypatch.setattr(changes, "WARM_UP_S", 0.0)
     results = Suite(options(f"--table main --without-corosync {SHORT}"), lambda text: None).run()
     assert [reason for key in results.rounds for reason in results.failures(key)] == []
-    assert len(results.rounds) == 5
+    assert len(results.rounds) == 4
     for (found,) in map(results.figures, results.rounds):
         assert found["samples"] == 300
         assert min(found["worst_p50"], found["datagrams"], found["wakeups"]) > 0
