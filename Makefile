@@ -24,7 +24,7 @@ help:
 	@echo "make lint    run ruff, mypy and import-linter"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
 	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run"
-	@echo "make bench   benchmark compiled totemd against corosync on encrypted rings (root, 15 minutes); BENCH_ARGS=--help lists options"
+	@echo "make bench   benchmark compiled totemd against corosync with delay and loss (root, 17 minutes); BENCH_ARGS=--help lists options"
 	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
 	@echo "make install install the daemon, its user and its units on this host, without starting them (root; docs/service.md)"
 	@echo "             install, deb and image compile the hot modules if possible (a minute or two); COMPILE=0 skips that"
@@ -104,8 +104,11 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 compiled: .venv-compiled/installed
 	.venv-compiled/bin/totemctl --version | tee /dev/stderr | grep -q "(compiled)"
 
+# The budget is 17 minutes, less the time that a last stalled step can take.
+MAIN_TABLE := --table main --python .venv-compiled/bin/python --budget 980 --json bench/results/main.json --plots bench/results
+
 bench: $(VENV)/bench-installed $(if $(BENCH_ARGS),,compiled)
-	PYTHONPATH=tests/lab:bench $(BIN)/python -m totemd_bench $(or $(BENCH_ARGS),--table main --python .venv-compiled/bin/python)
+	PYTHONPATH=tests/lab:bench $(BIN)/python -m totemd_bench $(or $(BENCH_ARGS),$(MAIN_TABLE))
 
 man: $(VENV)/installed
 	$(BIN)/python packaging/manuals.py build

@@ -15,7 +15,8 @@
  * Poisson. A message then carries the time at which it was due, so a delayed sender adds to the latency (no coordinated
  * omission). The seed is fixed: every daemon gets the same traffic.
  *
- * Prints one line of key=value: sent, again (sends to be retried), delivered, first_sent and last_delivered
+ * Prints "joined" once the groups are complete, PAUSE_NS before the first message.
+ * Ends with a line of key=value: sent, again (sends to be retried), delivered, first_sent and last_delivered
  * (CLOCK_MONOTONIC, ns), cpu (of the daemon, ns), order (a hash of the senders and numbers in their order), wakeups
  * (voluntary context switches of the daemon), datagrams (UDP sends in this network namespace), lag (the total
  * time by which Poisson messages were sent late, ns).
@@ -235,6 +236,8 @@ static int measure(char **argv)
 		if (ready && !start) {
 			start = now + PAUSE_NS;
 			next = start + due[0];
+			puts("joined");
+			fflush(stdout);
 		}
 		if (ready && now >= start - QUIET_NS)
 			read_once(&before);

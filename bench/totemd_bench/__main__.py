@@ -1,6 +1,6 @@
 """Benchmark totemd against corosync, alternating the same workloads on one host.
 
-Start with --table main, which `make bench` runs: encrypted clusters under mixed traffic.
+Start with --table main, which `make bench` runs: encrypted clusters under mixed traffic, with delay and loss.
 
 Nodes run in network namespaces on one bridge, with the same corosync.conf (--transport) and the same libcpg client;
 totemd's native socket is also measured. One ring runs at a time. Needs root, corosync, libcpg-dev, libquorum-dev, gcc
@@ -34,6 +34,7 @@ from totemd_bench.plan import (
     DETECTING_QUICK,
     ETCD,
     FILES,
+    IDEAL,
     LIBCPG,
     QUICK,
     WORKS,
@@ -55,15 +56,21 @@ workloads (each is a group of test cases, called cells, which can also be select
 {chr(10).join(f"  {work:12}{', '.join(cell.name for cell in CELLS.values() if cell.work == work)}" for work in WORKS)}
 
 tables (a client sleeps on every node; Poisson arrivals, 32 B to 1 kB, two groups):
-  --table main    a managed cluster and totemd on encrypted knet, against corosync on knet (aes256, sha256);
-                  about 15 minutes. At 100/s only libcpg gets the 2000
-                  messages that a p99 needs; --samples 2000 gives them to all clients and adds 5 minutes
+  --table main    a managed cluster and totemd on encrypted knet, against corosync on knet (aes256, sha256): latency
+                  with delay and loss, then cost, throughput and failover without; about 15 minutes. A row at 100/s
+                  has 500 messages, so its p99 is rough; --samples raises that
+  --table cost    throughput, idle CPU and memory of the builds given with --engine; 80 s for each build
   --table udp     totemd against corosync, both on unencrypted udp; about 4 minutes
 
+networks:
+  CELL/DELAYms or CELL/DELAYms/LOSS% runs a cell with that one-way delay and loss per frame and receiver, as in
+  all-100/2ms/0.1%. Segmentation offload needs Linux 6.2 there.
+
 examples:
-  ... --table main --subjects managed --nodes 32 --work all-1000 --clients libcpg
+  ... --table main --subjects managed --nodes 8 --work all-100/2ms/0.1%
                                                          one cell; --engine, given twice, compares two builds
   ... --table main --subjects managed --nodes 64 --work form,all-100,fail-kill,fail-off
+  ... --table cost --engine old=/opt/old/bin/python --engine new=.venv-compiled/bin/python
   make bench BENCH_ARGS=--quick
   ... --nodes 3 --work latency,rate-64 --rounds 5        a few cells, with more rounds
   ... --nodes 3 --work 512@2000,all:512@0                cells given as BYTES@MESSAGES_PER_SECOND (0: unlimited)
@@ -86,8 +93,8 @@ Healthy nodes are disturbed for less than it takes to be evicted: their daemon o
 down, or packets are dropped, all on top of a constant 1 % loss.
 
 Message rates are totals over all senders. Latency runs from before the client's multicast to the delivery, at
-the sender itself and on the node that is the last to deliver. "1 MB" is {BIG} bytes in one cpg_mcast_joined. Loss
-applies to multicasts, at each receiver; in the cell lossy, where the nodes send in turn, to all packets and tokens.
+the sender itself and on the node that is the last to deliver. "1 MB" is {BIG} bytes in one cpg_mcast_joined. The
+loss workload drops multicasts, at each receiver; the cell lossy, where the nodes send in turn, drops any packet.
 Leave, join and kill affect one node. CPU time covers only the daemons.
 
 A figure is the median of its rounds; every round is in the JSON. A round whose client fails, or whose nodes do not
@@ -122,7 +129,12 @@ def _parser() -> argparse.ArgumentParser:
     what.add_argument(
         "--work", type=_cells, dest="cells", metavar="WORK,CELL", help="default: all but mixed, detect and files"
     )
-    what.add_argument("--clients", type=_clients, metavar="C,C", help="libcpg,native,python (default: the first two)")
+    what.add_argument(
+        "--clients",
+        type=_clients,
+        metavar="C,C",
+        help="libcpg,native,python (default: the first two; libcpg in a table)",
+    )
     what.add_argument("--quick", action="store_true", help="a short run on 1, 3 and 8 nodes, at most 5 minutes")
     how = parser.add_argument_group("how")
     how.add_argument("--rounds", type=int, help=f"rounds of each cell (default {plain.rounds})")
@@ -174,7 +186,7 @@ def _parser() -> argparse.ArgumentParser:
         type=int,
         dest="silence_ms",
         metavar="MS",
-        help="totem.silence (default: 1000 for --work detect, otherwise totemd's own)",
+        help="totem.silence (default: 1000 for --work detect and the main and cost tables, otherwise totemd's own)",
     )
     how.add_argument(
         "--transport",
@@ -196,14 +208,16 @@ def _parser() -> argparse.ArgumentParser:
     )
     who.add_argument("--without-corosync", action="store_true", help="totemd only; the first engine is the baseline")
     out = parser.add_argument_group("output, besides the tables on stdout")
-    out.add_argument("--json", type=Path, metavar="FILE", help="write host details, options and every round")
-    out.add_argument("--plots", type=Path, metavar="DIR", help="latency.png and throughput.png")
+    out.add_argument(
+        "--json", type=Path, metavar="FILE", help="write host details, options and every round, after each step"
+    )
+    out.add_argument("--plots", type=Path, metavar="DIR", help="latency.png and, without --table, throughput.png")
     out.add_argument(
         "--markdown",
         type=Path,
         metavar="FILE",
         help=f'write the tables, between "{report.BEGIN}" and the end marker if the file has them; '
-        'the markers of --table are named "benchmark main" and "benchmark udp"',
+        'the markers of --table are named "benchmark main" and so on',
     )
     out.add_argument("--report", type=Path, metavar="FILE", help="show this earlier run instead of measuring")
     return parser
@@ -268,9 +282,9 @@ def options_of(arguments: argparse.Namespace) -> Options:
     """Build the options from the command line. Raises ValueError."""
     values: dict[str, Any] = dict(QUICK) if arguments.quick else {}
     if arguments.table:
-        if arguments.transport or arguments.plots:
-            raise ValueError("--table cannot be combined with --transport or --plots")
-        values = tables.defaults(arguments.table, quick=arguments.quick, samples_given=arguments.samples is not None)
+        if arguments.transport:
+            raise ValueError("--table cannot be combined with --transport")
+        values = tables.defaults(arguments.table, quick=arguments.quick, cells_given=arguments.cells is not None)
     elif arguments.cells and all(cell in choose([DETECT]) for cell in arguments.cells):
         values = dict(DETECTING_QUICK if arguments.quick else DETECTING)
     elif arguments.cells and all(cell.work == FILES for cell in arguments.cells):
@@ -284,7 +298,9 @@ def options_of(arguments: argparse.Namespace) -> Options:
     counts = options.rounds, options.failures, options.tries, options.baseline_tries
     if "python" in options.clients and any(cell.mixed for cell in options.cells):
         raise ValueError("the python client cannot send mixed traffic: use libcpg or native")
-    unencrypted = options.table != "main" and any(not engine.cipher for engine in options.engines)
+    if options.links > 1 and any(cell.network != IDEAL for cell in options.cells):
+        raise ValueError("delay and loss need --links 1: select cells without them with --work")
+    unencrypted = options.table not in ("main", "cost") and any(not engine.cipher for engine in options.engines)
     if options.links > 1 and options.transport != "knet" and unencrypted:
         raise ValueError("only knet, and totemd's sealed rings, have several networks (--without-corosync)")
     if min(counts) < 1 or min(options.seconds, options.idle_s, options.cut_s, options.disturbed_s) <= 0:
@@ -310,20 +326,21 @@ def missing(options: Options) -> str | None:
 def show(results: Results, run: dict[str, Any], arguments: argparse.Namespace) -> None:
     """Print the report and write the requested output files."""
     about = record.about(run)
-    if arguments.json:
-        arguments.json.write_text(json.dumps(run, indent=1) + "\n")
     if table := run["options"].get("table"):
         content = tables.markdown(results, run)
         print(content)
         if arguments.markdown:
             tables.write_markdown(arguments.markdown, table, content)
-        return
-    if arguments.markdown:
-        report.write_markdown(arguments.markdown, report.markdown(results, about))
-    print(report.text(results, about))
+    else:
+        if arguments.markdown:
+            report.write_markdown(arguments.markdown, report.markdown(results, about))
+        print(report.text(results, about))
     if arguments.plots:
         try:
-            files = plots.draw(results, arguments.plots, "\n".join(about))
+            if table:
+                files = plots.draw_table(results, arguments.plots)
+            else:
+                files = plots.draw(results, arguments.plots, "\n".join(about))
             print("pictures:", *files)
         except ImportError:
             print("no pictures: they need matplotlib (pip install 'totemd[bench]')", file=sys.stderr)
@@ -335,7 +352,6 @@ def main(words: Sequence[str] | None = None) -> int:
     arguments = parser.parse_args(words)
     if arguments.report:
         run = json.loads(arguments.report.read_text())
-        arguments.json = None
         show(record.from_json(run), run, arguments)
         return EXIT_OK
     try:
@@ -354,8 +370,16 @@ def main(words: Sequence[str] | None = None) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         # Install the handler even if the shell ignores the signal.
         signal.signal(number, signal.default_int_handler)
-    results = Suite(options).run()
-    show(results, record.to_json(results, where, record.options_record(options)), arguments)
+    asked = record.options_record(options)
+
+    def save(results: Results) -> None:
+        if arguments.json:
+            record.write(arguments.json, record.to_json(results, where, asked))
+
+    # A run that is killed leaves a file that says it is incomplete.
+    results = Suite(options, save=lambda partial: save(replace(partial, interrupted=True))).run()
+    save(results)
+    show(results, record.to_json(results, where, asked), arguments)
     return EXIT_INTERRUPTED if results.interrupted else EXIT_OK
 
 

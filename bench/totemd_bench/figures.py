@@ -36,6 +36,13 @@ KINDS: Final[Mapping[str, Kind]] = {
     "samples": Kind("messages measured", "", lower_is_better=False),
     "datagrams": Kind("datagrams sent per message, all nodes", ""),
     "wakeups": Kind("daemon wake-ups per message, all nodes", ""),
+    "switch_frames": Kind("frames through the switch, per receiver", ""),
+    "switch_lost": Kind("frames lost on purpose", ""),
+    "switch_dropped": Kind("frames that the switch failed to forward", ""),
+    "switch_late_p50": Kind("p50 of the switch's lateness", "us"),
+    "switch_late_p99": Kind("p99 of the switch's lateness", "us"),
+    "switch_late_max": Kind("longest lateness of the switch", "us"),
+    "switch_cpu": Kind("processor use of the switch", "%"),
     "rate": Kind("messages", "1/s", lower_is_better=False),
     "throughput": Kind("throughput", "MB/s", lower_is_better=False),
     "cpu_per_message": Kind("processor time per delivered message", "us"),
@@ -72,7 +79,7 @@ KINDS: Final[Mapping[str, Kind]] = {
 SHARES: Final = {"p50": 0.5, "p99": 0.99, "p999": 0.999}
 SAMPLES_BEYOND: Final = 1
 """A percentile is reported only if at least this many samples lie above it."""
-P99_SAMPLES: Final = 2000
+P99_SAMPLES: Final = 500
 """Minimum messages for a p99 of mixed traffic."""
 
 

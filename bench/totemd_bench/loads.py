@@ -6,7 +6,7 @@ from array import array
 from pathlib import Path
 
 from totemd_bench.figures import Figures, cost_figures, latency_figures, load_figures, parse_client, worst_node_figures
-from totemd_bench.plan import LIBCPG, Step
+from totemd_bench.plan import IDEAL, LIBCPG, Network, Step
 from totemd_bench.stage import SOURCES, Ring, RingError
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Process
@@ -23,7 +23,9 @@ REASON = re.compile(r"was disconnected|formed: members|A new membership")
 class LoadRun:
     """One round of one cell."""
 
-    def __init__(self, ring: Ring, step: Step, seconds: float, tag: str) -> None:
+    def __init__(self, ring: Ring, step: Step, seconds: float, tag: str, sender: int = 0) -> None:
+        """`sender` is the index of the node that sends if only one does."""
+        self._nodes = ring.nodes[sender:] + ring.nodes[:sender]
         self._ring = ring
         self._cell = step.cell
         self._client = step.client
@@ -34,25 +36,35 @@ class LoadRun:
     def run(self) -> Figures:
         """Measure. Raises RingError with the reason when a client fails."""
         processes: list[Process] = []
+        # The clients join without loss, so that they start together.
+        lossless = Network(self._cell.network.delay_ms)
+        if self._cell.network != IDEAL:
+            self._ring.yield_to_switch()
         try:
-            for index, node in enumerate(self._ring.nodes):
+            self._ring.stage.set_network(lossless)
+            for index, node in enumerate(self._nodes):
                 processes.append(Process(node.place, self._argv(index, node), self._file(node, "output")))
             self._wait(processes)
-            return self._figures([process.output.read_text() for process in processes])
+            switch = self._ring.stage.set_network(lossless)
+            return self._figures([process.output.read_text() for process in processes]) | switch
         except ValueError as error:
             raise RingError(str(error)) from None
         finally:
             for process in processes:
                 process.close()
-            for node in self._ring.nodes:
+            for node in self._nodes:
                 self._file(node, "records").unlink(missing_ok=True)
 
     def _wait(self, processes: list[Process]) -> None:
         """Wait until all clients have exited. Raises RingError at the first failure."""
         deadline = time.monotonic() + self._limit_s + 5
-        waiting = dict(zip(self._ring.nodes, processes, strict=True))
+        waiting = dict(zip(self._nodes, processes, strict=True))
+        joining = self._cell.network != IDEAL
         while waiting:
             time.sleep(POLL_S)
+            if joining and all(process.output.stat().st_size for process in processes):
+                joining = False
+                self._ring.stage.set_network(self._cell.network)
             for node, process in [*waiting.items()]:
                 if process.running():
                     continue
@@ -68,7 +80,7 @@ class LoadRun:
         reasons = []
         for node, process in waiting.items():
             if not process.running() and process.wait(1.0) != 0:
-                said = process.output.read_text().strip()[-200:]
+                said = process.output.read_text().removeprefix("joined").strip()[-200:]
                 reasons.append(f"the client of {node.member.name} failed: {said or 'it said nothing'}")
             lines = [line for line in node.log_text().splitlines() if REASON.search(line)]
             reasons += [f"{node.member.name} logged: {line[-200:]}" for line in lines[-1:]]
@@ -76,7 +88,7 @@ class LoadRun:
         return "; ".join([*reasons, ended] if ended else reasons)
 
     def _argv(self, index: int, node: Node) -> list[str]:
-        cell, count = self._cell, len(self._ring.nodes)
+        cell, count = self._cell, len(self._nodes)
         program = [str(self._ring.programs.libcpg)]
         if self._client != LIBCPG:
             assert isinstance(node, TotemdNode)
@@ -104,7 +116,7 @@ class LoadRun:
         cell, reports = self._cell, [parse_client(text) for text in outputs]
         found = load_figures(reports, (cell.smallest_bytes + cell.size_bytes) // 2 if cell.mixed else cell.size_bytes)
         if cell.rate_per_s:
-            records = [read_records(self._file(node, "records")) for node in self._ring.nodes]
+            records = [read_records(self._file(node, "records")) for node in self._nodes]
             # A sender's number is its node's index. The rate is fixed, so it is not reported.
             latencies = worst_node_figures(records) if cell.mixed else latency_figures(records, range(len(records)))
             found = latencies | {"cpu_per_message": found["cpu_per_message"]}

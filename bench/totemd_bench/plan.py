@@ -1,8 +1,8 @@
 """The benchmark's test cases, their order and their estimated duration. No IO."""
 
 import re
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 BASELINE: Final = "corosync"
@@ -51,6 +51,20 @@ def engine_named(text: str) -> Engine:
 
 
 @dataclass(frozen=True)
+class Network:
+    """A one-way delay, and the loss per frame and receiver."""
+
+    delay_ms: float = 0.0
+    loss_percent: float = 0.0
+
+    def __str__(self) -> str:
+        return f"{self.delay_ms:g} ms" + (f", {self.loss_percent:g} % loss" if self.loss_percent else "")
+
+
+IDEAL: Final = Network()
+
+
+@dataclass(frozen=True)
 class Cell:
     """One test case of the benchmark."""
 
@@ -81,6 +95,20 @@ class Cell:
     """The cell of the other engine that it is compared with; empty: the same."""
     smallest_bytes: int = 0
     """If set, sizes are uniform from this to `size_bytes`."""
+    network: Network = IDEAL
+
+    @property
+    def base_name(self) -> str:
+        """The name without the network."""
+        return self.name.partition("/")[0]
+
+    def on(self, network: Network) -> "Cell":
+        """Return the same work on a network with delay or loss."""
+        if network == IDEAL:
+            return self
+        loss = f"/{network.loss_percent:g}%" if network.loss_percent else ""
+        name = f"{self.name}/{network.delay_ms:g}ms{loss}"
+        return replace(self, name=name, title=f"{self.title}, {network}", network=network)
 
     @property
     def mixed(self) -> bool:
@@ -202,11 +230,24 @@ NEEDS_TWO: Final = ("all", "loss", "membership")
 OWN_CELL: Final = re.compile(r"(all:)?(\d+)@(\d+)")
 """A custom cell name: BYTES@MESSAGES_PER_SECOND, where rate 0 is unlimited."""
 
+NETWORK_CELL: Final = re.compile(r"([\w-]+)/(\d{1,2}(?:\.\d{1,3})?)ms(?:/(\d{1,2}(?:\.\d{1,3})?)%)?")
+"""A predefined cell on a network: CELL/DELAYms or CELL/DELAYms/LOSS%."""
+
+ON_NETWORK: Final = tuple(
+    name for name, cell in CELLS.items() if cell.mixed or cell.work in ("latency", "rate", "throughput", "all")
+)
+"""The cells that can be given a network."""
+
 
 def cell_named(name: str) -> Cell:
-    """Return a predefined or custom cell ("512@2000", "all:512@0"). Raises ValueError for any other name."""
+    """Return a predefined or custom cell ("512@2000", "all:512@0", "all-100/2ms/0.1%"). Raises ValueError."""
     if name in CELLS:
         return CELLS[name]
+    if "/" in name:
+        found = NETWORK_CELL.fullmatch(name)
+        if found is None or found[1] not in ON_NETWORK:
+            raise ValueError(f"{name} is not like CELL/2ms or CELL/0.25ms/0.1%, with one of {', '.join(ON_NETWORK)}")
+        return CELLS[found[1]].on(Network(float(found[2]), float(found[3] or 0)))
     found = OWN_CELL.fullmatch(name)
     if found is None or not SIZE_MIN <= int(found[2]) <= SIZE_MAX:
         raise ValueError(
@@ -226,9 +267,15 @@ def choose(words: Iterable[str]) -> list[Cell]:
             # Include the failure detector's idle overhead.
             found.append(CELLS["idle"])
         chosen |= {cell.name: cell for cell in found}
-    places = list(CELLS)
-    custom = places.index("idle") + 1
-    return sorted(chosen.values(), key=lambda cell: places.index(cell.name) if cell.name in CELLS else custom)
+    return sorted(chosen.values(), key=_position)
+
+
+def _position(cell: Cell) -> tuple[int, float, float, int]:
+    """Order the cells. Loss and overload have after-effects, so they follow the mixed traffic without loss."""
+    names = list(CELLS)
+    own = names.index(cell.base_name) if cell.base_name in CELLS else names.index("idle") + 1
+    group = names.index("one-100") if cell.mixed and cell.rate_per_s else own
+    return group, cell.network.loss_percent, cell.network.delay_ms, own
 
 
 @dataclass(frozen=True)
@@ -246,8 +293,6 @@ class Options:
     """Sending time per cell."""
     samples: int = SAMPLES_MIN
     """Minimum messages in a fixed-rate cell."""
-    other_samples: int | None = None
-    """Replaces `samples` for clients other than libcpg."""
     idle_s: float = 30.0
     failures: int = 5
     """Failures of each kind per round."""
@@ -280,11 +325,14 @@ class Options:
     """Time limit for the run; steps that would exceed it are skipped."""
     table: str = ""
     """The name given to --table."""
+    only_at: Mapping[str, Sequence[int]] = field(default_factory=dict)
+    """The ring sizes of the cells that do not run at every size."""
+    totemd_only: Sequence[str] = ()
+    """The cells that corosync skips."""
 
     def sending_s(self, step: "Step") -> float:
         """Return how long the step's clients send."""
-        samples = self.samples if step.client == LIBCPG else self.other_samples or self.samples
-        return step.cell.seconds(self.seconds, samples)
+        return step.cell.seconds(self.seconds, self.samples)
 
 
 QUICK: Final = {
@@ -382,6 +430,10 @@ def steps_of(options: Options, nodes: int, engine: Engine, number: int = 0) -> l
     for cell in options.cells:
         if cell.work == "start" or why_skipped(cell, nodes, options.links) is not None or not takes_part(engine, cell):
             continue
+        if nodes not in options.only_at.get(cell.name, options.nodes):
+            continue
+        if cell.name in options.totemd_only and not engine.python:
+            continue
         if number and (cell.name in options.once or cell.work in options.once):
             continue
         clients = [LIBCPG]
@@ -451,6 +503,8 @@ def expected_step_s(options: Options, nodes: int, step: Step) -> float:
         return options.sending_s(step) + 0.35 + 0.03 * nodes
     if cell.cuts:
         return options.cut_s + token_s(options, nodes) + 3.0
+    if cell.work == DETECT and cell.name in options.totemd_only and options.silence_ms:
+        return 2.2 * options.silence_ms / 1000 + 4.0
     if cell.work == DETECT:
         return 2.2 * token_s(options, nodes) + 4.0 + 0.1 * nodes
     if cell.name == "kill":

@@ -1,11 +1,12 @@
 """Plots of latency and throughput by ring size."""
 
+import math
 from pathlib import Path
 from typing import Any, Final
 
 from totemd_bench.figures import KINDS, medians
-from totemd_bench.plan import CELLS
-from totemd_bench.suite import Results
+from totemd_bench.plan import CELLS, IDEAL, LIBCPG, Cell, choose
+from totemd_bench.suite import Key, Results
 
 LATENCY: Final = (
     ("latency-100", "own_p50"),
@@ -52,6 +53,49 @@ def draw(results: Results, directory: Path, caption: str) -> list[Path]:
         canvas.savefig(files[-1], dpi=110)
         pyplot.close(canvas)
     return files
+
+
+def draw_table(results: Results, directory: Path) -> list[Path]:
+    """Plot a table's latency at 100/s by ring size, with a panel for each work and network. Otherwise like `draw`."""
+    from matplotlib.figure import Figure
+
+    cells = [
+        cell
+        for cell in choose(key.cell for key in results.rounds)
+        if cell.mixed and cell.rate_per_s == 100 and cell.network != IDEAL and len(_sizes(results, cell)) > 1
+    ]
+    if not cells:
+        return []
+    columns = min(2, len(cells))
+    lines = math.ceil(len(cells) / columns)
+    canvas = Figure(figsize=(4.5 * columns, 0.6 + 2.5 * lines), layout="constrained")
+    for number, cell in enumerate(cells, 1):
+        _latency_panel(canvas.add_subplot(lines, columns, number), results, cell)
+    canvas.legend(*canvas.axes[0].get_legend_handles_labels(), loc="outside upper center", ncols=3, fontsize=8)
+    directory.mkdir(parents=True, exist_ok=True)
+    file = directory / "latency.png"
+    canvas.savefig(file, dpi=100)
+    return [file]
+
+
+def _sizes(results: Results, cell: Cell) -> list[int]:
+    return sorted({key.nodes for key in results.rounds if key.cell == cell.name})
+
+
+def _latency_panel(axis: Any, results: Results, cell: Cell) -> None:
+    sizes = _sizes(results, cell)
+    for number, engine in enumerate(dict.fromkeys(key.engine for key in results.rounds)):
+        found = [medians(results.figures(Key(cell.name, nodes, engine, LIBCPG))) for nodes in sizes]
+        for share, style in (("p50", "o-"), ("p99", "^--")):
+            values = [one.get(f"worst_{share}", math.nan) / 1000 for one in found]
+            axis.plot(sizes, values, style, color=f"C{number}", markersize=4, label=f"{engine}, {share}")
+    axis.set(xscale="log", yscale="log", xlabel="nodes", ylabel="latency, ms")
+    axis.set_xticks(sizes, [str(nodes) for nodes in sizes])
+    axis.minorticks_off()
+    axis.yaxis.get_major_locator().set_params(subs=(1, 3), numticks=20)
+    axis.yaxis.set_major_formatter("{x:g}")
+    axis.set_title(cell.title, fontsize=9)
+    axis.grid(alpha=0.3)
 
 
 def _panel(axis: Any, results: Results, cell: str, figure: str) -> None:

@@ -1,5 +1,6 @@
 """The JSON form of a run: host, options and every round."""
 
+import json
 import os
 import platform
 import re
@@ -90,6 +91,14 @@ def to_json(results: Results, where: dict[str, Any], asked: dict[str, Any]) -> d
     }
 
 
+def write(file: Path, record: dict[str, Any]) -> None:
+    """Replace `file` atomically with a serialized run."""
+    file.parent.mkdir(parents=True, exist_ok=True)
+    draft = file.with_name(f"{file.name}.new")
+    draft.write_text(json.dumps(record, indent=1) + "\n")
+    draft.replace(file)
+
+
 def from_json(record: dict[str, Any]) -> Results:
     """Load a run's results. Raises ValueError for an unsupported format."""
     if record.get("format") != FORMAT:
@@ -121,6 +130,8 @@ def about(record: dict[str, Any]) -> list[str]:
     rounds = f"{asked['rounds']} rounds in turns, {asked['seconds']:g} s of sending each; clients: {clients}"
     if asked.get("table"):
         rounds = f"Rounds: {asked['rounds']}; at least {asked['seconds']:g} s of sending per cell"
+        if asked["silence_ms"]:
+            rounds += f"; totemd has `silence: {asked['silence_ms']}`"
     return [
         f"{when}. {machine}; all nodes of a ring share them.",
         f"{where['corosync']}; {etcd}{engines}.",

@@ -194,6 +194,9 @@ def baseline_of(results: Results, cell: str = "") -> str:
 def ratios(results: Results, key: Key) -> dict[str, float]:
     """Divide a measurement's medians by the baseline's. Empty for the baseline itself."""
     baseline = baseline_of(results, key.cell)
+    if ":" in baseline and ":" in key.engine:
+        # In a table of several builds, the labels are SUBJECT:BUILD. Compare each subject with its own first build.
+        baseline = f"{key.engine.partition(':')[0]}:{baseline.partition(':')[2]}"
     if key.engine == baseline:
         return {}
     theirs = results.figures(Key(key.cell, key.nodes, baseline, key.client))

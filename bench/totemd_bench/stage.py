@@ -6,11 +6,13 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from totemd_bench.plan import MANAGED, Engine, Options
+from totemd_bench.figures import Figures
+from totemd_bench.plan import IDEAL, MANAGED, Engine, Network, Options
+from totemd_bench.switch import PRIORITY, Switch, mac_address, set_static_arp
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.loads import compile_client
 from totemd_lab.managed import write_managed
@@ -43,6 +45,12 @@ class Programs:
         self.first_packets = compile_client(SOURCES / "first_packets.c", directory)
 
 
+def switch_command(directory: Path, *, real_time: bool) -> list[str]:
+    """Compile switch.c into `directory`, and return the command that runs it."""
+    prefix = ["chrt", "--fifo", str(PRIORITY)] if real_time else []
+    return [*prefix, str(compile_client(SOURCES / "switch.c", directory))]
+
+
 class BenchTotemd(TotemdNode):
     """totemd, run by a chosen interpreter."""
 
@@ -57,7 +65,8 @@ class BenchTotemd(TotemdNode):
 class Stage:
     """A bridge with a namespace per node, plus one for packet capture that is connected only when needed."""
 
-    def __init__(self, nodes: int, settings: RingSettings) -> None:
+    def __init__(self, nodes: int, settings: RingSettings, switch: Sequence[str] = ()) -> None:
+        """With `switch`, a result of `switch_command`, the first network can have delay and loss."""
         self.settings = settings
         self.members = [
             Member(
@@ -69,12 +78,15 @@ class Stage:
         ]
         self.places: list[Namespace] = []
         self._bridge = Bridge()
+        self._switch = Switch(self._bridge, nodes, switch) if switch else None
         self._further = [Bridge(f"eth{link}") for link, _ in enumerate(settings.further_networks, 1)]
         try:
             for address in [*(member.address for member in self.members), settings.network.format(250)]:
                 place = Namespace()
                 self.places.append(place)
-                self._bridge.attach(place, f"{address}/{settings.prefix_length}")
+                self._bridge.attach(place, f"{address}/{settings.prefix_length}", mac_address(len(self.places)))
+            if switch:
+                set_static_arp(self.places[:nodes], [member.address for member in self.members])
             for link, bridge in enumerate(self._further):
                 for member, place in zip(self.members, self.places, strict=False):
                     bridge.attach(place, f"{member.further[link]}/{settings.prefix_length}")
@@ -87,6 +99,11 @@ class Stage:
     def listener(self) -> Namespace:
         """The capture namespace, which receives every multicast while connected."""
         return self.places[-1]
+
+    def set_network(self, network: Network) -> Figures:
+        """Change the delay and loss; see `Switch.set_network`."""
+        assert self._switch is not None or network == IDEAL
+        return {} if self._switch is None else self._switch.set_network(network)
 
     def plug(self, node: Node, *, up: bool) -> None:
         """Connect or disconnect a node's bridge port. The node keeps its address."""
@@ -108,6 +125,8 @@ class Stage:
 
     def close(self) -> None:
         """Remove the namespaces and bridges. Idempotent."""
+        if self._switch is not None:
+            self._switch.close()
         for place in self.places:
             place.close()
         for bridge in (self._bridge, *self._further):
@@ -178,6 +197,14 @@ class Ring:
         """Describe the daemons that have exited, or return None if all are running."""
         names = [f"{node.member.name} {last_line(node)}" for node in self.nodes if not node.running()]
         return f"ended: {'; '.join(names)}" if names else None
+
+    def yield_to_switch(self) -> None:
+        """Lower the daemons' real-time priority by one. They take the highest, so the switch could not preempt them."""
+        for node in self.nodes:
+            for thread in map(int, os.listdir(f"/proc/{node.pid}/task")):
+                with contextlib.suppress(ProcessLookupError):
+                    if os.sched_getparam(thread).sched_priority == PRIORITY:
+                        os.sched_setparam(thread, os.sched_param(PRIORITY - 1))
 
     def set_loss(self, percent: int) -> None:
         """Drop this percentage of incoming multicasts at each node."""

@@ -1,5 +1,6 @@
 """Run the plan: start, measure and stop each ring, and collect the results."""
 
+import math
 import shutil
 import sys
 import tempfile
@@ -17,6 +18,7 @@ from totemd_bench.plan import (
     DETECT,
     ETCD,
     FILES,
+    IDEAL,
     LOSSY,
     Options,
     Step,
@@ -27,10 +29,12 @@ from totemd_bench.plan import (
     schedule,
     skipped,
 )
-from totemd_bench.stage import Programs, Ring, RingError, Stage, settings_for
+from totemd_bench.stage import Programs, Ring, RingError, Stage, settings_for, switch_command
 from totemd_lab.places import LabError
 
 FORM_ATTEMPTS: Final = 3
+FAILURES_MAX: Final = 2
+"""A ring on which this many steps fail in a row is taken to be stuck, and is replaced."""
 SLUGGISH_S: Final = 20.0
 """Damps the estimate of the remaining time by assuming that this many seconds have run on schedule."""
 
@@ -76,7 +80,11 @@ class Results:
 class Suite:
     """A run of the benchmark."""
 
-    def __init__(self, options: Options, say: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self, options: Options, say: Callable[[str], None] | None = None, save: Callable[[Results], None] | None = None
+    ) -> None:
+        """`say` gets the progress lines, and `save` the results after each step."""
+        self._save = save
         self._options = options
         self._say = say or (lambda text: print(text, file=sys.stderr, flush=True))
         self.results = Results(notes=skipped(options))
@@ -99,13 +107,16 @@ class Suite:
 
     def _run_in(self, directory: Path) -> None:
         programs = Programs(directory / "programs", client_priority=self._options.client_priority)
+        switch = []
+        if any(cell.network != IDEAL for cell in self._options.cells):
+            switch = switch_command(directory / "programs", real_time=self._options.real_time)
         stage: Stage | None = None
         try:
             for number, task in enumerate(self._tasks):
                 if stage is None or len(stage.members) != task.nodes:
                     if stage is not None:
                         stage.close()
-                    stage = Stage(task.nodes, settings_for(task.nodes, self._options))
+                    stage = Stage(task.nodes, settings_for(task.nodes, self._options), switch)
                 life = _Life(self, task, stage, directory / str(number), programs)
                 life.run()
                 self._expected_done = sum(expected_s(self._options, done) for done in self._tasks[: number + 1])
@@ -113,14 +124,17 @@ class Suite:
             if stage is not None:
                 stage.close()
 
-    def late(self, more_s: float) -> bool:
-        """Whether another `more_s` seconds would exceed the time budget."""
+    def remaining_s(self) -> float:
+        """Return what is left of the time budget."""
         budget = self._options.budget_s
-        return budget is not None and time.monotonic() - self._begin + more_s > budget
+        return math.inf if budget is None else budget - (time.monotonic() - self._begin)
 
     def keep(self, task: Task, step: Step, outcome: Outcome) -> None:
         """Record an outcome and print progress."""
         self.results.add(Key(step.cell.name, task.nodes, task.engine.label, step.client), outcome)
+        self.results.took_s = time.monotonic() - self._begin
+        if self._save is not None:
+            self._save(self.results)
         text = outcome if isinstance(outcome, str) else _progress(outcome)
         if step == task.steps[0]:
             self._expected_done += expected_begin_s(task.nodes)
@@ -168,7 +182,9 @@ class Suite:
             return files.measure(ring, cell, options.seconds)
 
         def load() -> Figures:
-            return LoadRun(ring, step, options.sending_s(step), str(self.serial())).run()
+            # The lowest node id is the representative, where an idle ring keeps its token.
+            sender = len(ring.nodes) // 2 if options.table else 0
+            return LoadRun(ring, step, options.sending_s(step), str(self.serial()), sender).run()
 
         if cell.work == FILES:
             return files.delivered_meanwhile(ring, cell, load)
@@ -204,10 +220,12 @@ class _Life:
         self._directory = directory
         self._programs = programs
         self._attempt = 0
+        self._cannot_form = False
         self._ring: Ring | None = None
 
     def run(self) -> None:
         """Measure all steps; each gets an outcome."""
+        failed = 0
         try:
             for index, step in enumerate(self._task.steps):
                 if self._late(step):
@@ -215,7 +233,12 @@ class _Life:
                     who = f"{self._task.engine.label}, {self._task.nodes} nodes, round {self._task.round + 1}"
                     self._suite.note(f"{who}: the time was up before {names}")
                     break
-                self._suite.keep(self._task, step, self._outcome(step))
+                outcome = self._outcome(step)
+                self._suite.keep(self._task, step, outcome)
+                failed = failed + 1 if isinstance(outcome, str) else 0
+                if failed == FAILURES_MAX:
+                    failed = 0
+                    self._stop()
         finally:
             self._stop()
             shutil.rmtree(self._directory, ignore_errors=True)
@@ -224,10 +247,12 @@ class _Life:
         # Include the startup time, to avoid starting a ring that there is no time to measure.
         options, nodes = self._suite.options, self._task.nodes
         begin = 0.0 if self._ring is not None else expected_begin_s(nodes)
-        return self._suite.late(begin + expected_step_s(options, nodes, step))
+        return begin + expected_step_s(options, nodes, step) > self._suite.remaining_s()
 
     def _outcome(self, step: Step) -> Outcome:
         try:
+            if step.cell.network == IDEAL:
+                self._stage.set_network(IDEAL)
             if self._task.engine == ETCD:
                 return files.measure_etcd(
                     self._stage, self._directory / step.cell.name, step.cell, self._suite.options.seconds
@@ -251,17 +276,23 @@ class _Life:
         return ring
 
     def _form(self) -> Ring:
-        reason = ""
+        if self._cannot_form:
+            raise RingError("no ring")
+        self._stage.set_network(IDEAL)
+        reason = "the time was up"
         for _ in range(FORM_ATTEMPTS):
+            if self._suite.remaining_s() <= 0:
+                break
             ring = self._new_ring()
             try:
-                changes.form(ring, 30.0 + 3 * len(ring.nodes))
+                changes.form(ring, min(30.0 + 3 * len(ring.nodes), self._suite.remaining_s()))
                 return ring
             except (RingError, LabError) as error:
                 reason = str(error)
                 self._suite.note(f"{self._task.engine.label}, {self._task.nodes} nodes: no ring: {reason}")
         self._stop()
-        raise RingError(f"no ring in {FORM_ATTEMPTS} attempts: {reason}")
+        self._cannot_form = True
+        raise RingError(f"no ring: {reason}")
 
     def _new_ring(self) -> Ring:
         self._stop()
@@ -281,9 +312,15 @@ def _progress(found: Figures) -> str:
         return "  ".join(f"{name} {value:.4g}" for name, value in found.items())
     names = {"worst_p50": "p50", "worst_p99": "p99", "far_max": "max", "send_lag": "send lag"}
     latencies = "  ".join(f"{short} {found[name] / 1000:.2f}" for name, short in names.items() if name in found)
+    switch = ""
+    if "switch_frames" in found:
+        switch = (
+            "  switch: lost {switch_lost:.0f} of {switch_frames:.0f}, dropped {switch_dropped:.0f}, "
+            "late {switch_late_p50:.0f} / {switch_late_p99:.0f} us, CPU {switch_cpu:.0f} %"
+        ).format_map(found)
     return (
         f"{latencies} ms  CPU {found['cpu_per_message']:.0f} us  datagrams {found['datagrams']:.1f}  "
-        f"wake-ups {found['wakeups']:.1f}  samples {found['samples']:.0f}"
+        f"wake-ups {found['wakeups']:.1f}  samples {found['samples']:.0f}{switch}"
     )
 
 

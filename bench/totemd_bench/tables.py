@@ -1,28 +1,48 @@
 """The tables of --table: their subjects, default options and Markdown form."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from totemd_bench import record, report
 from totemd_bench.figures import KINDS, P99_SAMPLES, medians
-from totemd_bench.plan import BASELINE, LIBCPG, MANAGED, MIXED, Cell, Engine, choose
+from totemd_bench.plan import BASELINE, CELLS, IDEAL, LIBCPG, MANAGED, Cell, Engine, Network, cell_named, choose
 from totemd_bench.suite import Key, Results
 
-SUBJECTS: Final = {"main": (BASELINE, MANAGED, "knet"), "udp": (BASELINE, "udp")}
+SUBJECTS: Final = {"main": (MANAGED, "knet", BASELINE), "cost": (MANAGED, "knet"), "udp": ("udp", BASELINE)}
+"""corosync runs last, so that its stalls in the largest ring cannot use up the time of the others."""
+
+NETWORKS: Final = tuple(Network(delay_ms, loss_percent) for loss_percent in (0.0, 0.1) for delay_ms in (0.25, 2.0))
+THROUGHPUT: Final = ("rate-64", "rate-16k", "all-rate-64", "all-rate-16k")
+
+MAIN: Final[Mapping[str, Sequence[int]]] = {
+    **{CELLS[name].on(network).name: () for network in NETWORKS for name in ("one-100", "all-100")},
+    # In a ring of 32, these rows would measure two saturated CPUs.
+    **{CELLS["all-1000"].on(network).name: (3, 8) for network in NETWORKS},
+    "all-100/0.25ms/1%": (8,),
+    **dict.fromkeys(THROUGHPUT, (3, 8)),
+    **dict.fromkeys(("form", "idle", "one-1000", "rate-16k", "memory"), ()),
+    "fail-off": (32,),
+}
+"""The cells of the main table, and the ring sizes to which each is limited, if any."""
 
 LEGEND: Final = {
     "main": "corosync and the knet column use knet with aes256 and sha256; a managed cluster uses encrypted multicast.",
+    "cost": "A managed cluster uses encrypted multicast, and knet uses aes256 and sha256.",
     "udp": "Both daemons use unencrypted udp multicast.",
 }
 
 LATENCY: Final = ("worst_p50", "worst_p99")
-COST: Final = ("cpu_per_message", "datagrams", "wakeups")
 OTHER: Final = {
     "form": ("time to form, s", ("from_start",)),
     "idle": ("idle CPU, % / RSS, MiB", ("idle_cpu", "rss")),
     "bulk": ("12 to 16 kB, MB/s", ("throughput",)),
+    "rate-64": ("64 B, one sends, messages/s", ("rate",)),
+    "all-rate-64": ("64 B, all send, messages/s", ("rate",)),
+    "rate-16k": ("16 kB, one sends, MB/s", ("throughput",)),
+    "all-rate-16k": ("16 kB, all send, MB/s", ("throughput",)),
+    "fail-off": ("host off: new ring / longest gap at a client, s", ("detected", "stood")),
     "memory": ("peak RSS, MiB", ("peak",)),
 }
 """The row title and metrics of cells that measure no latency."""
@@ -31,24 +51,22 @@ Line = tuple[Cell, str, Sequence[str]]
 """A row for each ring size: its cell, title and metrics."""
 
 
-def defaults(table: str, *, quick: bool, samples_given: bool) -> dict[str, Any]:
-    """Return a table's default options. A p99 at 100/s takes 20 s, so those cells determine the duration."""
-    values: dict[str, Any] = {
-        "nodes": (3, 8, 32),
-        "cells": choose([MIXED, "idle", "memory"]),
-        "rounds": 1,
-        "failures": 1,
-        "seconds": 4.0,
-        "idle_s": 10.0,
-        "samples": P99_SAMPLES,
-        "other_samples": 500,
-    }
-    if table == "udp":
-        values |= {"clients": (LIBCPG,), "cells": choose(["all-100", "one-1000", "all-1000", "bulk"])}
+def defaults(table: str, *, quick: bool, cells_given: bool) -> dict[str, Any]:
+    """Return a table's default options. Cells that the user names run at every size and for every subject."""
+    values: dict[str, Any] = {"nodes": (3, 8, 32), "clients": (LIBCPG,), "rounds": 1, "failures": 1, "idle_s": 4.0}
+    if table == "main":
+        values |= {"cells": choose(MAIN), "seconds": 2.0, "samples": P99_SAMPLES, "silence_ms": 1000}
+        if not cells_given:
+            only_at = {name: sizes for name, sizes in MAIN.items() if sizes}
+            # corosync needs 50 s to notice a failure among 32 nodes.
+            values |= {"only_at": only_at, "totemd_only": ("fail-off",), "failures": 3}
+    elif table == "cost":
+        cells = choose(["idle", *THROUGHPUT, "memory"])
+        values |= {"nodes": (3,), "cells": cells, "rounds": 2, "seconds": 1.5, "silence_ms": 1000}
+    else:
+        values |= {"cells": choose(["all-100", "one-1000", "all-1000", "bulk"]), "seconds": 4.0, "samples": 2000}
     if quick:
-        values |= {"nodes": (3, 8), "seconds": 2.0, "idle_s": 3.0, "samples": 200, "other_samples": None}
-    if samples_given:
-        values |= {"seconds": 2.0, "other_samples": None}
+        values |= {"nodes": (3,), "rounds": 1, "seconds": 1.0, "idle_s": 3.0, "samples": 200}
     return values
 
 
@@ -71,31 +89,80 @@ def engines(table: str, subjects: Sequence[str], builds: Sequence[Engine]) -> li
 
 
 def markdown(results: Results, run: dict[str, Any]) -> str:
-    """Format a run as three tables: latency, cost per message, and all other cells."""
+    """Format a run: latency on networks with delay, other work on them, and everything without delay."""
     cells = choose(key.cell for key in results.rounds)
-    paced = [cell for cell in cells if cell.mixed and cell.rate_per_s]
-    latency = (
-        "Latency at the worst node, p50 / p99 in ms, from the time a message was due. Poisson arrivals, 32 B to 1 kB, "
-        f"two groups; rates are totals. A p99 needs {P99_SAMPLES} messages."
-    )
-    cost = "Daemon CPU per delivery in us / datagrams per message / daemon wake-ups per message in the whole cluster.\n"
-    cost += "A send with segmentation offload counts as one datagram."
-    other = "Other measurements."
+    delayed = [cell for cell in cells if cell.network != IDEAL]
+    paced = [cell for cell in delayed if cell.mixed and cell.rate_per_s]
+    baseline = BASELINE if report.baseline_of(results) == BASELINE else "the first build or column"
+    legend = f"{LEGEND[run['options']['table']]}\nRatios to {baseline} are in parentheses. "
+    legend += "Clients use libcpg unless marked native. A single sender is the node with the middle id.\n"
+    if any(cell.mixed and cell.rate_per_s for cell in cells):
+        legend += (
+            "Latency is taken at the worst node, from the time a message was due. Poisson arrivals, 32 B to 1 kB, "
+            f"two groups; rates are totals. Each row has at least {run['options']['samples']} messages.\n"
+        )
+    latency = "Latency, p50 / p99 in ms. Delay is one way; loss is per frame and receiver."
+    ideal = "Without delay or loss."
     if any((key.cell, key.engine) == ("form", BASELINE) for key in results.rounds):
-        other += " corosync's time to form includes a pause between the starts of its daemons."
-    columns = f"Ratios to {report.baseline_of(results)} are in parentheses. Clients use libcpg unless marked native."
+        ideal += " corosync's time to form includes a pause between the starts of its daemons."
     parts = [
         "".join(f"{line}\n" for line in record.about(run)),
-        f"{LEGEND[run['options']['table']]}\n{columns}\n",
+        legend,
         _table(results, latency, [(cell, cell.title, LATENCY) for cell in paced]),
-        _table(results, cost, [(cell, cell.title, COST) for cell in paced]),
-        _table(results, other, [line for cell in cells if cell not in paced for line in _other_lines(cell)]),
+        _worst_rows(results, paced),
+        _table(results, "Other work.", [line for cell in delayed if cell not in paced for line in _other_lines(cell)]),
+        _switch_accuracy(results),
+        _table(results, ideal, [line for cell in cells if cell not in delayed for line in _other_lines(cell)]),
         "".join(f"- {line[:400]}\n" for line in (*report.failures(results), *results.notes)),
     ]
     return "\n".join(part for part in parts if part)
 
 
+def _row_name(key: Key) -> str:
+    return f"{key.nodes} nodes, {cell_named(key.cell).title}"
+
+
+def _column_name(engine: str, client: str) -> str:
+    return engine if client == LIBCPG else f"{engine}, {client}"
+
+
+def _worst_rows(results: Results, cells: Sequence[Cell]) -> str:
+    """Name each column's highest ratios, and its failed rows, which have none."""
+    keys = [key for key in results.rounds if cell_named(key.cell) in cells]
+    lines = []
+    for column in dict.fromkeys((key.engine, key.client) for key in keys):
+        ratios = {key: report.ratios(results, key) for key in keys if (key.engine, key.client) == column}
+        for name in LATENCY:
+            if found := [(one[name], _row_name(key)) for key, one in ratios.items() if name in one]:
+                ratio, row = max(found)
+                share = name.removeprefix("worst_")
+                lines.append(f"- Worst {share} ratio of {_column_name(*column)}: {ratio:.2f} ({row}).\n")
+        if failed := [_row_name(key) for key in ratios if results.failures(key)]:
+            lines.append(f"- Failed rows of {_column_name(*column)}: {'; '.join(failed)}.\n")
+    return "".join(lines)
+
+
+def _switch_accuracy(results: Results) -> str:
+    rounds = [one for key in results.rounds for one in results.figures(key) if "switch_frames" in one]
+    if not rounds:
+        return ""
+    frames, dropped = (sum(one[name] for one in rounds) for name in ("switch_frames", "switch_dropped"))
+    p50, p99, cpu = (max(one[f"switch_{name}"] for one in rounds) for name in ("late_p50", "late_p99", "cpu"))
+    usual = medians(rounds)
+    return (
+        f"Beyond the intended loss, the switch dropped {dropped:.0f} of {frames:.0f} frames. "
+        f"It used at most {cpu:.0f} % of a CPU.\n"
+        f"Its lateness, p50 / p99, was {usual['switch_late_p50']:.0f} / {usual['switch_late_p99']:.0f} us "
+        f"in the median measurement, and at most {p50:.0f} / {p99:.0f} us.\n"
+    )
+
+
 def _other_lines(cell: Cell) -> list[Line]:
+    if cell.mixed and cell.rate_per_s:
+        return [
+            (cell, f"{cell.title}: p50 / p99, ms", LATENCY),
+            (cell, f"{cell.title}: CPU per delivery, us", ("cpu_per_message",)),
+        ]
     if cell.name in OTHER:
         return [(cell, *OTHER[cell.name])]
     if cell.name.startswith("fail-"):
@@ -112,11 +179,13 @@ def _table(results: Results, caption: str, lines: Sequence[Line]) -> str:
     if not keys:
         return ""
     columns = list(dict.fromkeys((key.engine, key.client) for key in keys))
-    heads = [engine if client == LIBCPG else f"{engine}, {client}" for engine, client in columns]
+    columns.sort(key=lambda column: column[0] != BASELINE)
+    heads = [_column_name(*column) for column in columns]
     rows = [
         [str(nodes), title, *(_field(results, Key(cell.name, nodes, *column), names) for column in columns)]
         for nodes in sorted({key.nodes for key in keys})
         for cell, title, names in lines
+        if any((key.cell, key.nodes) == (cell.name, nodes) for key in keys)
     ]
     return f"{caption}\n\n{report.aligned([['nodes', 'work', *heads], *rows])}"
 
@@ -127,10 +196,14 @@ def _field(results: Results, key: Key, names: Sequence[str]) -> str:
         return "failed" if results.failures(key) else ""
     scale = 1000 if names == LATENCY else 1
     text = " / ".join(report.number(found[name] / scale) if name in found else "-" for name in names)
-    # Costs omit their ratios for brevity. Times to form are not comparable, because corosync's starts are staggered.
-    ratios = {} if names == COST or key.cell == "form" else report.ratios(results, key)
-    shown = " / ".join(f"{ratios[name]:.2f}" for name in names if name in ratios)
+    # Times to form are not comparable, because corosync's starts are staggered.
+    ratios = {} if key.cell == "form" else report.ratios(results, key)
+    shown = " / ".join(_ratio_text(ratios[name]) for name in names if name in ratios)
     return f"{text} ({shown})" if shown else text
+
+
+def _ratio_text(ratio: float) -> str:
+    return f"{ratio:.2f}" if ratio >= 0.01 else "<0.01"
 
 
 def write_markdown(file: Path, table: str, content: str) -> None:

@@ -13,25 +13,89 @@ import pytest
 from totemd_bench import __main__ as command
 from totemd_bench import changes, loads, record, tables
 from totemd_bench.figures import worst_node_figures
-from totemd_bench.plan import LIBCPG, MANAGED, Engine, Options, expected_s, schedule
-from totemd_bench.stage import Programs, Ring, Stage
-from totemd_bench.suite import Key, Results, Suite
+from totemd_bench.plan import LIBCPG, MANAGED, Engine, Network, Options, cell_named, expected_s, schedule
+from totemd_bench.stage import Programs, Ring, RingError, Stage
+from totemd_bench.suite import FORM_ATTEMPTS, Key, Results, Suite
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import TotemdNode
 
-SHORT = "--nodes 2 --work all-1000 --samples 300 --seconds 0.1 --scheduling other"
+SHORT = "--nodes 2 --work all-1000/5ms --clients libcpg,native --samples 300 --seconds 0.1 --scheduling other"
 
 
 def options(words: str) -> Options:
     return command.options_of(command._parser().parse_args(words.split()))
 
 
-@pytest.mark.parametrize(("table", "minutes"), [("main", 17), ("udp", 5)])
+@pytest.mark.parametrize(("table", "minutes"), [("main", 13), ("udp", 5)])
 def test_a_table_starts_each_ring_once_and_fits_its_time(table: str, minutes: int) -> None:
     chosen = options(f"--table {table}")
     tasks = schedule(chosen)
     assert [(t.nodes, t.engine.label) for t in tasks] == [(n, s) for n in (3, 8, 32) for s in tables.SUBJECTS[table]]
     assert sum(expected_s(chosen, task) for task in tasks) < 60 * minutes
+
+
+def test_the_main_table_measures_without_loss_first() -> None:
+    for task in schedule(options("--table main")):
+        networks = [step.cell.network for step in task.steps if step.cell.base_name == "all-100"]
+        lossiest = [Network(0.25, 1)] if task.nodes == 8 else []
+        assert networks == [Network(0.25), Network(2), Network(0.25, 0.1), Network(2, 0.1), *lossiest]
+
+
+@pytest.mark.parametrize("name", ["idle/2ms", "all-100/2", "all-100/2ms/101%", "all-100/-1ms"])
+def test_an_invalid_network_is_rejected(name: str) -> None:
+    with pytest.raises(ValueError, match="not like CELL/2ms"):
+        cell_named(name)
+
+
+def markdown(results: Results, table: str) -> str:
+    host = {"processors": 2, "model": "m", "kernel": "6", "corosync": "3", "engines": {}}
+    run = record.to_json(results, host, record.options_record(options(f"--table {table}")))
+    return " ".join(tables.markdown(results, run).split())
+
+
+def test_the_worst_and_the_failed_rows_are_named() -> None:
+    results = Results()
+    for nodes, p50, p99 in ((3, 900.0, 1000.0), (8, 500.0, 3000.0)):
+        results.add(Key("all-100/2ms", nodes, MANAGED, LIBCPG), {"worst_p50": p50, "worst_p99": p99})
+        results.add(Key("all-100/2ms", nodes, "corosync", LIBCPG), {"worst_p50": 1000.0, "worst_p99": 2000.0})
+    results.add(Key("one-100/2ms/1%", 8, MANAGED, LIBCPG), "stalled")
+    shown = markdown(results, "main")
+    assert "Worst p50 ratio of managed: 0.90 (3 nodes, all send 100/s, 2 ms)" in shown
+    assert "Worst p99 ratio of managed: 1.50 (8 nodes, all send 100/s, 2 ms)" in shown
+    assert "Failed rows of managed: 8 nodes, one sends 100/s, 2 ms, 1 % loss" in shown
+
+
+def test_builds_are_compared_within_each_subject() -> None:
+    results = Results()
+    for engine, rate in {"managed:a": 10.0, "managed:b": 20.0, "knet:a": 4.0, "knet:b": 2.0}.items():
+        results.add(Key("rate-64", 3, engine, LIBCPG), {"rate": rate})
+    assert "| 10 | 20 (2.00) | 4 | 2 (0.50) |" in markdown(results, "cost")
+
+
+@pytest.mark.root
+@pytest.mark.corosync
+@pytest.mark.parametrize(("forms", "rings"), [(True, 2), (False, FORM_ATTEMPTS)])
+def test_a_run_outlasts_a_broken_ring_and_saves_each_step(
+    monkeypatch: pytest.MonkeyPatch, forms: bool, rings: int
+) -> None:
+    started: list[Ring] = []
+    saved: list[int] = []
+
+    def form(ring: Ring, timeout_s: float) -> None:
+        started.append(ring)
+        if not forms:
+            raise RingError("aborted")
+
+    def stall(*arguments: object) -> None:
+        raise RingError("stalled")
+
+    monkeypatch.setattr(changes, "form", form)
+    monkeypatch.setattr(TotemdNode, "running", lambda node: forms)
+    monkeypatch.setattr(Ring, "stop", lambda ring: None)
+    monkeypatch.setattr(Suite, "measure", stall)
+    chosen = options("--table main --subjects knet --nodes 2 --work idle,one-100,all-100")
+    Suite(chosen, lambda text: None, lambda results: saved.append(len(results.rounds))).run()
+    assert (len(started), saved) == (rings, [1, 2, 3])
 
 
 def test_one_cell_can_be_selected_for_two_builds() -> None:
@@ -49,6 +113,7 @@ def test_one_cell_can_be_selected_for_two_builds() -> None:
         ("--subjects managed", "needs --table"),
         ("--table udp --subjects managed", "invalid subjects"),
         ("--table main --transport udpu", "cannot be combined"),
+        ("--table main --links 2", "need --links 1"),
         ("--table main --clients python", "cannot send mixed"),
         ("--table udp --engine sealed+a=/a", "sets the encryption"),
     ],
@@ -58,7 +123,7 @@ def test_conflicting_options_are_rejected(words: str, message: str) -> None:
         options(words)
 
 
-@pytest.mark.parametrize(("samples", "p99"), [(1999, None), (2000, 9.0)])
+@pytest.mark.parametrize(("samples", "p99"), [(499, None), (500, 9.0)])
 def test_each_percentile_comes_from_its_worst_node(samples: int, p99: float | None) -> None:
     steady = array("q", [value for at in range(samples) for value in (0, at, at + 3000)])
     spiky = array("q", [value for at in range(samples) for value in (0, at, at + (1000 if at % 10 else 9000))])
@@ -101,7 +166,8 @@ def test_all_subjects_and_clients_get_the_same_poisson_traffic(monkeypatch: pyte
     assert len(results.rounds) == 4
     for (found,) in map(results.figures, results.rounds):
         assert found["samples"] == 300
-        assert min(found["worst_p50"], found["datagrams"], found["wakeups"]) > 0
+        assert found["worst_p50"] > 5000
+        assert min(found["switch_frames"], found["datagrams"], found["wakeups"]) > 0
     # Timestamps are equal to the nanosecond only if they are the due times, which no daemon can delay.
     (gaps,) = schedules
     assert (statistics.mean(gaps), statistics.stdev(gaps)) == pytest.approx((2e6, 2e6), rel=0.25)
