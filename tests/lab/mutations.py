@@ -74,7 +74,6 @@ import totemd.totem.membership.stored_number
 import totemd.totem.ordering.delivery
 import totemd.totem.ordering.fast_messages
 import totemd.totem.ordering.hold
-import totemd.totem.ordering.old_ring
 import totemd.totem.ordering.token
 import totemd.totem.ring
 from totemd.ha.core.daemon_restart import DaemonRestart
@@ -83,6 +82,9 @@ from totemd.ha.core.runner import Runner
 from totemd.ha.core.service import Service
 from totemd.node.contenders import Contenders
 from totemd.sim.schedules.faults import PRESETS, Faults
+from totemd.totem.ordering import flow, gaps, old_ring
+from totemd.totem.ordering.state import Ordering
+from totemd.totem.sequencing import fallback, progress, sequencer, submitting, terms
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -189,6 +191,11 @@ def _small_window(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(sys.modules["totemd.totem.ordering.window"], "SEQUENCE_WINDOW", 96)
 
 
+def _no_ordering_invariants(patch: pytest.MonkeyPatch) -> None:
+    """Keep a node's own assertions from ending it before a checker has seen the fault."""
+    patch.setattr(Ordering, "check", lambda ordering, operational: None)
+
+
 def _no_second_sending(patch: pytest.MonkeyPatch) -> None:
     """Resume a half-sent message instead of restarting it, as corosync does. This alone hurts only joiners."""
     patch.setattr(Ring, "restart_unfinished", lambda ring, preface: None)
@@ -251,6 +258,10 @@ def _ownership(
     return Mutation(name, where, function, old, new, (finds,), schedule=f"planted/service-{case}.txt")
 
 
+def _sequencer(name: str, where: Any, function: str, old: str, new: str, case: str, finds: tuple[str, ...]) -> Mutation:
+    return Mutation(name, where, function, old, new, finds, schedule=f"planted/sequencer-{case}.txt")
+
+
 MUTATIONS = (
     # The ring: ordering
     Mutation(
@@ -263,6 +274,8 @@ MUTATIONS = (
         "            ordering.high_delivered += 1\n"
         "            continue\n",
         ("no gaps", "self-delivery", "virtual synchrony"),
+        environment=_no_ordering_invariants,
+        schedule="planted/lost-message.txt",
     ),
     Mutation(
         "SAFE is treated as AGREED",
@@ -344,6 +357,7 @@ MUTATIONS = (
         "number != seq + 1",
         "number <= seq",
         LOST,
+        schedule="planted/lost-message.txt",
     ),
     Mutation(
         "the successor is the next but one",
@@ -352,6 +366,133 @@ MUTATIONS = (
         "members.index(self.me) + 1",
         "members.index(self.me) + 2",
         STUCK,
+    ),
+    # The ring: the sequencer
+    _sequencer(
+        "a sequencer goes on after it has appointed another (SEQ-2)",
+        terms,
+        "_begin_term",
+        "    submitting.take_back(core)\n",
+        "    submitting.take_back(core)\n    sequencer = sequencer and (core.me if appointment.sender == core.me else sequencer)\n",
+        "hand-overs",
+        ("agreed order", *LOST),
+    ),
+    _sequencer(
+        "an idle token gives the right to send (SEQ-3)",
+        terms,
+        "token_arrived",
+        "state.token_is_idle = bool(marks & MARK_IDLE)",
+        "state.token_is_idle = False",
+        "fall-backs",
+        ("agreed order", *LOST),
+    ),
+    _sequencer(
+        "the representative appoints itself despite a gap (SEQ-4)",
+        terms,
+        "token_leaves",
+        "and ordering.aru == seq",
+        "",
+        "fall-backs",
+        LOST,
+    ),
+    _sequencer(
+        "pending submissions end with their term (SEQ-8)",
+        terms,
+        "_begin_term",
+        "submitting.take_back(core)",
+        "state.submission_retry.stop()",
+        "hand-overs",
+        LOST,
+    ),
+    _sequencer(
+        "a submission may skip an index (SEQ-9)",
+        sequencer,
+        "accept_arrived",
+        "submission.index == expected and",
+        "submission.index >= expected and",
+        "hand-overs",
+        ("integrity", *LOST),
+    ),
+    _sequencer(
+        "stamps are not checked (SEQ-10)",
+        sequencer,
+        "accept_arrived",
+        " and submission.stamp > term.last_stamp",
+        "",
+        "overtaken",
+        ("agreed order",),
+    ),
+    _sequencer(
+        "every refusal changes the stamps (SEQ-11)",
+        submitting,
+        "handle_refusal",
+        "if first.submission.stamp > refusal.stamp:",
+        "if False:",
+        "late-copy",
+        ("agreed order",),
+    ),
+    _sequencer(
+        "a SAFE message waits for no acknowledgement (SEQ-12)",
+        progress,
+        "collect",
+        "state.arus.get(nodeid, 0)",
+        "stable",
+        "cut-off",
+        ("safe delivery",),
+    ),
+    _sequencer(
+        "pending submissions are not recovered (SEQ-17)",
+        totem.membership.recovery,
+        "enter_recovery",
+        "in core.sequencing.term.pending",
+        "in ()",
+        "cut-off",
+        LOST,
+    ),
+    _sequencer(
+        "pending submissions are resent in the next ring (SEQ-17)",
+        totem.membership.recovery,
+        "enter_recovery",
+        "    recovery.resent.clear()\n",
+        "    recovery.resent.clear()\n    core.ordering.put_back([each.outgoing for each in core.sequencing.term.pending])\n    core.sequencing.term.pending.clear()\n",
+        "cut-off",
+        ("one configuration", "agreed order"),
+    ),
+    _sequencer(
+        "recovered fragments do not count as sent (SEQ-17)",
+        totem.membership.install,
+        "install_ring",
+        "in core.sequencing.term.pending",
+        "in ()",
+        "fragments",
+        LOST,
+    ),
+    _sequencer(
+        "pending submissions are delivered by sender (SEQ-18)",
+        old_ring,
+        "deliver_in_transitional_configuration",
+        "(each.stamp, each.sender,",
+        "((each.sender, each.index), each.sender,",
+        "cut-off",
+        ("agreed order",),
+    ),
+    _sequencer(
+        "a submission before the gap is delivered twice (SEQ-18)",
+        old_ring,
+        "deliver_in_transitional_configuration",
+        "unplaced.pop(ident, None)",
+        "pass",
+        "cut-off",
+        ("integrity",),
+    ),
+    _sequencer(
+        "an aborted recovery forgets the recovered messages (SEQ-19)",
+        old_ring,
+        "abort_recovery",
+        "_, pending = take_over_recovered(core)",
+        "pending = []",
+        "aborted-recovery",
+        ("agreed order",),
     ),
     # The ring: membership
     Mutation(
@@ -702,6 +843,7 @@ MUTATIONS = (
         "membership.recovery.queue.append(message)",
         "pass",
         ("virtual synchrony", *LOST),
+        schedule="planted/lost-last-message.txt",
     ),
     Mutation(
         "the commit token hides missing old messages",
@@ -710,8 +852,7 @@ MUTATIONS = (
         "CommitEntry(entry.ring, entry.aru, entry.high_delivered, 0)",
         "entry",
         ("virtual synchrony", *LOST),
-        seeds=300,
-        faults=HARD,
+        schedule="planted/lost-last-message.txt",
     ),
     Mutation(
         "the recovery window is not cleared between attempts",
@@ -734,15 +875,16 @@ MUTATIONS = (
     ),
     Mutation(
         "recovered messages are discarded",
-        totem.ordering.old_ring,
+        old_ring,
         "take_over_recovered",
         "if ordering.window.add(inner.seq, inner):",
         "if False:",
         ("virtual synchrony", *LOST),
+        schedule="planted/lost-last-message.txt",
     ),
     Mutation(
         "old messages of all senders are delivered after a gap",
-        totem.ordering.old_ring,
+        old_ring,
         "deliver_in_transitional_configuration",
         "message.system_from in core.membership.recovery.deliver_from",
         "True",
@@ -759,12 +901,12 @@ MUTATIONS = (
     ),
     Mutation(
         "SAFE messages do not wait for the transitional membership",
-        totem.ordering.old_ring,
+        old_ring,
         "deliver_in_old_configuration",
         "message.guarantee == GUARANTEE_SAFE and",
         "False and",
         ("safe delivery",),
-        seeds=200,
+        schedule="planted/sequencer-cut-off.txt",
     ),
     Mutation(
         "a failed attempt counts as the previous ring",
@@ -1647,3 +1789,159 @@ MUTATIONS = (
         faults=PRESETS["links"],
     ),
 )
+
+TESTED_MUTATIONS = (
+    Mutation(
+        "one member's flag makes a ring capable (SEQ-1)",
+        totem.membership.install,
+        "install_ring",
+        "capable = all(",
+        "capable = any(",
+        ("test_one_member_without_the_flag_keeps_the_ring_plain",),
+    ),
+    Mutation(
+        "a term begins during synchronization (SEQ-4)",
+        terms,
+        "token_leaves",
+        "and not ordering.waiting_trans_ack",
+        "",
+        ("test_the_first_term_waits_for_synchronization",),
+    ),
+    Mutation(
+        "a dominant sender is not appointed (SEQ-5)",
+        sequencer,
+        "_pass_on",
+        "terms.appoint(core, term.favourite)",
+        "pass",
+        ("test_a_dominant_sender_is_appointed",),
+    ),
+    Mutation(
+        "the sequencer ignores objections (SEQ-6)",
+        terms,
+        "token_arrived",
+        "marks & MARK_OBJECTIONS or ",
+        "",
+        ("test_any_member_can_object",),
+    ),
+    Mutation(
+        "a term may last without a sequencer (SEQ-6)",
+        terms,
+        "is_stuck",
+        "return state",
+        "return False and state",
+        ("test_a_term_without_a_sequencer_ends_the_ring",),
+    ),
+    Mutation(
+        "an idle token does not rest (SEQ-7)",
+        terms,
+        "token_leaves",
+        "expect_rest(core, not objections)",
+        "expect_rest(core, False)",
+        ("test_the_token_rests_while_a_sequencer_orders",),
+    ),
+    Mutation(
+        "a node that is cut off goes on sending (SEQ-7)",
+        fallback,
+        "is_token_overdue",
+        "return core",
+        "return False and core",
+        ("test_nobody_sends_while_the_token_is_overdue",),
+    ),
+    Mutation(
+        "any number of submissions may be pending (SEQ-8)",
+        submitting,
+        "has_room",
+        "< PENDING_MAX",
+        ">= 0",
+        ("test_pending_submissions_are_limited",),
+    ),
+    Mutation(
+        "pending submissions free their space in the queue (SEQ-8)",
+        Ring,
+        "send_queue_free",
+        " + len(core.sequencing.term.pending)",
+        "",
+        ("test_returned_submissions_take_no_free_space",),
+    ),
+    Mutation(
+        "a member submits to a term that it has seen end (SEQ-8)",
+        submitting,
+        "has_room",
+        "and ordering.own_high <= ordering.aru",
+        "",
+        ("test_a_submission_does_not_overtake_a_message_sent_with_the_token",),
+    ),
+    Mutation(
+        "a submission for an earlier term is accepted (SEQ-9)",
+        sequencer,
+        "handle_submission",
+        "or submission.term != term.number",
+        "",
+        ("test_implausible_submissions_are_not_ordered",),
+    ),
+    Mutation(
+        "a refused submission keeps its stamp (SEQ-11)",
+        submitting,
+        "handle_refusal",
+        "if first.submission.stamp > refusal.stamp:",
+        "if True:",
+        ("test_an_overtaken_submission_gets_a_new_stamp",),
+    ),
+    Mutation(
+        "SAFE messages are not acknowledged (SEQ-12)",
+        progress,
+        "acknowledge",
+        "state.safe_high > known",
+        "False",
+        ("test_a_safe_message_needs_no_token",),
+    ),
+    Mutation(
+        "the sequencer has no flow control (SEQ-13)",
+        sequencer,
+        "has_room",
+        "progress.is_window_full(core)",
+        "False",
+        ("test_a_silent_member_closes_the_window",),
+    ),
+    Mutation(
+        "a gap is not requested at once (SEQ-14)",
+        gaps,
+        "ask",
+        "_request(core, witness, first, up_to)",
+        "pass",
+        ("test_a_gap_is_filled_in_one_round_trip",),
+    ),
+    Mutation(
+        "no tail probe is sent (SEQ-15)",
+        progress,
+        "probe_tail",
+        "_announce(core)",
+        "pass",
+        ("test_a_probe_reveals_the_loss_of_the_last_message",),
+    ),
+    Mutation(
+        "a lost submission is not repeated (SEQ-16)",
+        submitting,
+        "retry",
+        "_send(core, pending[0])",
+        "pass",
+        ("test_lost_requests_are_repeated",),
+    ),
+    Mutation(
+        "an absent member returns after an aborted recovery (SEQ-19)",
+        old_ring,
+        "abort_recovery",
+        "return bool(pending)",
+        "return False",
+        ("test_an_aborted_recovery_keeps_the_absent_sequencer_out",),
+    ),
+    Mutation(
+        "rotations are never wide (SEQ-22)",
+        flow,
+        "visit_packets",
+        "if wide else",
+        "if False else",
+        ("test_two_long_queues_take_wide_turns_with_the_token",),
+    ),
+)
+"""Faults that only cost time, or need single packets lost. `finds` names a test in test_sequencing_rules.py."""

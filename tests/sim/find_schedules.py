@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from mutations import MUTATIONS, Mutation, planted
+from mutations import MUTATIONS, TESTED_MUTATIONS, Mutation, planted
 from totemd.errors import ConfigError
 from totemd.sim.run import Outcome, run_seed
 from totemd.sim.schedules.generate import generate
@@ -121,7 +121,8 @@ def renew(mutation: Mutation) -> bool:
 def with_current_table(chapter: str) -> str:
     """Return the chapter's text with an up-to-date table of the planted faults."""
     before, _, rest = chapter.partition(TABLE_HEAD)
-    rows = (f"| {one.package} | {one.name} | {', '.join(dict.fromkeys(one.finds))} |\n" for one in MUTATIONS)
+    faults = MUTATIONS + TESTED_MUTATIONS
+    rows = (f"| {one.package} | {one.name} | {', '.join(dict.fromkeys(one.finds))} |\n" for one in faults)
     return before + TABLE_HEAD + "".join(rows) + "\n" + rest.partition("\n\n")[2]
 
 

@@ -85,6 +85,9 @@ class Cluster:
         self.random = Random(seed)
         self.loss = loss
         self.delays_s = (0.00005, 0.0004)
+        self.extra_delay_s: dict[tuple[NodeId, NodeId], float] = {}
+        self.duplication = 0.0
+        self.on_effect: Callable[[NodeId, RingEffect], None] = lambda source, effect: None
         self.parameters = parameters
         self.component: dict[NodeId, int] = {}
         self.drop: Callable[[NodeId, NodeId, bytes], bool] = lambda source, target, data: False
@@ -110,6 +113,7 @@ class Cluster:
         effects = member.effects[:]
         member.effects.clear()
         for effect in effects:
+            self.on_effect(member.nodeid, effect)
             self._effect(member, effect)
 
     def _effect(self, member: Member, effect: RingEffect) -> None:
@@ -127,9 +131,10 @@ class Cluster:
             return
         if self.random.random() < self.loss or self.drop(source, target, data):
             return
-        self._count += 1
-        delay = self.random.uniform(*self.delays_s)
-        heapq.heappush(self._queue, (self.now + delay, self._count, source, target, data))
+        for _ in range(2 if self.duplication and self.random.random() < self.duplication else 1):
+            self._count += 1
+            delay = self.random.uniform(*self.delays_s) + self.extra_delay_s.get((source, target), 0.0)
+            heapq.heappush(self._queue, (self.now + delay, self._count, source, target, data))
 
     def run(self, duration_s: float, until: Callable[[], bool] | None = None) -> bool:
         """Advance the clock by at most `duration_s`. Return True as soon as `until` holds."""
@@ -169,7 +174,7 @@ class Cluster:
         )
 
 
-@pytest.fixture
+@pytest.fixture(scope="session")
 def make_cluster() -> type[Cluster]:
     """The class, for tests that choose size, seed and loss."""
     return Cluster
