@@ -3,7 +3,7 @@
 from totemd.totem.core import Core, State
 from totemd.totem.ordering import hold
 from totemd.totem.ordering.delivery import deliver
-from totemd.totem.sequencing import progress, sequencer, submitting, terms
+from totemd.totem.sequencing import fallback, progress, sequencer, submitting, terms
 from totemd.wire.packets import Mcast, clock_of
 from totemd.wire.sequencing import Progress, Refusal, Submission
 
@@ -20,6 +20,9 @@ def want_to_send(core: Core) -> None:
 def messages_arrived(core: Core, last: Mcast) -> None:
     """Acknowledge and deliver new messages. `last` is the one that arrived last."""
     state = core.sequencing
+    if state.term.sequencer == core.me:
+        # Another node assigns numbers too, as after a corrupt appointment.
+        fallback.object_once(core)
     terms.follow(core)
     term = state.term
     if term.sequencer and term.sequencer != core.me:

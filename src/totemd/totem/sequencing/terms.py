@@ -70,7 +70,7 @@ def token_arrived(core: Core, token: OrfToken) -> int:
         state.token_is_idle = bool(marks & MARK_IDLE)
         return token.seq
     state.token_is_idle = state.term.sequencer != 0
-    return ordering.aru if state.token_is_idle or marks & MARK_IDLE else token.seq
+    return ordering.aru if state.capable or state.token_is_idle or marks & MARK_IDLE else token.seq
 
 
 def is_stuck(core: Core, token: OrfToken) -> bool:
