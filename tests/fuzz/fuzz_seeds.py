@@ -54,7 +54,7 @@ def seeds_of(target: str) -> dict[str, bytes]:
     """Return a target's seeds, by name."""
     if target == "ring_packet":
         kinds = "orf_token", "mcast", "merge_detect", "join", "commit_token", "hold_cancel", "heartbeat", "probe"
-        return _vectors(*kinds) | _captured()
+        return _vectors(*kinds, "submission", "refusal", "progress", "gap") | _captured()
     if target == "group_packets":
         packets = _vectors("packed", "group_message") | _payloads()
         return {name: chunk(1, data[:4000]) for name, data in packets.items()} | {"many": _several(packets)}

@@ -48,6 +48,7 @@ from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX, PROCESSOR_CO
 from totemd.managed.change import Change, HistoryEntry
 from totemd.services.changes import ledger
 from totemd.wire import cfg, changes, cmap, cpg, groups, heartbeat, packets, service, sync, votequorum, witness
+from totemd.wire.sequencing import Progress, Refusal, Submission
 from totemd_protocol.describe import describe, jsonable
 
 Target: TypeAlias = Callable[[bytes], None]
@@ -84,6 +85,9 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
     heartbeat.Heartbeat: packets.encode_heartbeat,
     packets.Echo: packets.encode_echo,
     heartbeat.Probe: packets.encode_probe,
+    Submission: packets.encode_submission,
+    Refusal: packets.encode_refusal,
+    Progress: packets.encode_progress,
 }
 
 

@@ -21,6 +21,7 @@ from totemd.limits import REASSEMBLY_SIZE_MAX, SEQUENCE_WINDOW
 from totemd.node import Node
 from totemd.node.effects import Exit, NodeEffect
 from totemd.totem.effects import Broadcast, Unicast
+from totemd.totem.sequencing.state import PENDING_MAX
 from worlds.small_configuration import small_configuration
 
 NODES = 3
@@ -154,6 +155,8 @@ def meeting() -> _Meeting:
         result.at(0.1 + 0.001 * nodeid, nodeid, _join)
         result.at(0.12 + 0.001 * nodeid, nodeid, _send(300, nodeid == 1))
         result.at(0.13 + 0.0005 * nodeid, nodeid, _send(4000, nodeid == 2))
+        # Node 3 comes first with the higher stamp, so the sequencer refuses node 2.
+        result.at(0.15 - 1e-9 * nodeid, nodeid, _send(20, False))
     result.run(0.16)
     return result
 
@@ -199,6 +202,7 @@ def settle(host: Host, now: float) -> float:
 def check_bounds(node: Node) -> None:
     """Assert that the node's queues and tables are within their bounds, whatever input it has received."""
     core = node.ring.core
+    term = core.sequencing.term
     held = {
         "window": (len(core.ordering.window), SEQUENCE_WINDOW),
         "recovery window": (len(core.ordering.recovery_window), SEQUENCE_WINDOW),
@@ -207,6 +211,9 @@ def check_bounds(node: Node) -> None:
         "transitional queue": (len(core.ordering.transitional_queue), core.queue_max),
         "miss counts": (len(core.ordering.miss_counts), SEQUENCE_WINDOW),
         "requests in vain": (len(core.ordering.unserved), 30),
+        "pending submissions": (len(term.pending), PENDING_MAX),
+        "others' submissions": (len(term.arrived) + len(term.accepted), NODES * PENDING_MAX),
+        "progress reports": (len(core.sequencing.arus), NODES),
         "proc": (len(core.membership.proc), NODES),
         "failed": (len(core.membership.failed), NODES),
         "newcomers": (len(core.membership.newcomers), NODES),

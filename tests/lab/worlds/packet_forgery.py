@@ -9,16 +9,20 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
 from totemd.wire.packets import (
+    GUARANTEE_APPOINTMENT,
     LEAVE_SENDER,
     CommitEntry,
     CommitToken,
+    Gap,
     HoldCancel,
     Join,
     Mcast,
     MergeDetect,
     OrfToken,
+    clock_of,
     decode_packet,
     encode_commit_token,
+    encode_gap,
     encode_heartbeat,
     encode_hold_cancel,
     encode_join,
@@ -26,11 +30,16 @@ from totemd.wire.packets import (
     encode_merge_detect,
     encode_orf_token,
     encode_probe,
+    encode_progress,
+    encode_refusal,
+    encode_submission,
 )
+from totemd.wire.sequencing import TOKEN_MARK, Progress, Refusal, Submission
 
 U32 = (1 << 32) - 1
 NUMBERS_32 = (0, 1, 2, 29, 30, 255, 16383, 16384, 20_000, 0x6FFFFFFF, 0x7FFFFFFF, 0x80000000, 0x80000001, U32 - 1, U32)
 U16 = 0xFFFF
+U64 = (1 << 64) - 1
 NUMBERS_64 = (0, 1, 5, 1 << 32, 1 << 48, (1 << 48) + (1 << 32), (1 << 62) - 1, 1 << 62, (1 << 64) - 1)
 
 
@@ -63,6 +72,8 @@ class Forger:
             return self._heartbeat(packet)
         if isinstance(packet, Probe):
             return encode_probe(replace(packet, number=self._number(packet.number, U16)))
+        if isinstance(packet, (Submission, Refusal, Progress, Gap)):
+            return self._sequencing(packet)
         return encode_hold_cancel(HoldCancel(packet.sender, self._ring(packet.ring)))
 
     def _flip(self, data: bytes) -> bytes:
@@ -96,7 +107,7 @@ class Forger:
 
     def _seq(self, seq: int) -> int:
         random = self._random
-        return random.choice((seq, max(0, seq - 4), seq + 1, seq + 4, seq + 4000, random.choice(NUMBERS_64)))
+        return min(U64, random.choice((seq, max(0, seq - 4), seq + 1, seq + 4, seq + 4000, random.choice(NUMBERS_64))))
 
     def _node(self) -> NodeId:
         return self._random.randrange(0, self._nodes + 2)
@@ -110,6 +121,7 @@ class Forger:
     def _token(self, token: OrfToken) -> bytes:
         number, random = self._number, self._random
         fields = {
+            "target": random.choice((0, U32, TOKEN_MARK + random.randrange(8))),
             "seq": number(token.seq),
             "token_seq": number(token.token_seq),
             "aru": number(token.aru),
@@ -137,16 +149,37 @@ class Forger:
                 pass
         kind = random.choice((message.encapsulated, message.encapsulated, 0, 1, 2, 127))
         guarantee = random.choice((message.guarantee, 0, 1, -1))
+        if random.random() < 0.1:
+            guarantee, payload = GUARANTEE_APPOINTMENT, random.choice((payload, self._node().to_bytes(4, "little")))
+        clock_us = self._seq(clock_of(message.raw))
         sender = message.sender
         seq, ring = self._number(message.seq), self._ring(message.ring)
-        return encode_mcast(sender, kind, seq, message.this_seqno & 0x7FFFFFFF, ring, guarantee, payload)
+        return encode_mcast(sender, kind, seq, message.this_seqno & 0x7FFFFFFF, ring, guarantee, payload, clock_us)
+
+    def _sequencing(self, packet: Submission | Refusal | Progress | Gap) -> bytes:
+        random, number = self._random, self._number
+        sender, ring, flag = packet.sender, self._ring(packet.ring), random.random() < 0.5
+        if isinstance(packet, Gap):
+            return encode_gap(Gap(sender, ring, number(packet.first), random.randrange(256)))
+        if isinstance(packet, Progress):
+            return encode_progress(Progress(sender, ring, number(packet.aru), number(packet.stable), flag))
+        term = random.choice((packet.term, number(packet.term)))
+        index = random.choice((packet.index, packet.index + 1, number(packet.index)))
+        stamp = self._seq(packet.stamp)
+        if isinstance(packet, Refusal):
+            return encode_refusal(Refusal(sender, ring, term, index, stamp))
+        this_seqno = number(packet.this_seqno, U32 >> 1)
+        payload = random.choice((packet.payload, self._flip(packet.payload)))
+        return encode_submission(
+            Submission(sender, ring, term, index, stamp, this_seqno, flag, random.random() < 0.2, payload)
+        )
 
     def _join(self, join: Join) -> bytes:
         random = self._random
         sender = random.choice((join.sender, join.sender, LEAVE_SENDER))
         proc = join.proc_list if random.random() < 0.5 else (join.system_from, *self._some_nodes(383))
         failed = join.failed_list if random.random() < 0.3 else self._some_nodes(384)
-        extras = random.choice(((), (join.features, b"", b"", False, random.randrange(32))))
+        extras = random.choice(((), (join.features, b"", b"", False, random.randrange(256))))
         return encode_join(Join(sender, join.system_from, self._seq(join.ring_seq), proc, failed, *extras))
 
     def _heartbeat(self, heartbeat: Heartbeat) -> bytes:
