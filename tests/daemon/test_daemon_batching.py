@@ -25,6 +25,7 @@ from totemd.daemon.batching import (
 from totemd.daemon.driver import Driver
 from totemd.daemon.stalls import Stalls
 from totemd.totem.core import State
+from totemd.totem.sequencing.state import Term
 from worlds.node_world import World
 
 HIGH = (1 + CONTENTION_THRESHOLD) / 2
@@ -159,9 +160,9 @@ class Surroundings(Host):
         assert world.run(10.0, world.settled)
         node = world.lives[2].node
         self.ring, self.api, self.core = node.ring, node.api, node.ring.core
-        assert world.run(10.0, lambda: not self.core.lending.is_involved)
+        assert world.run(10.0, lambda: self.core.sequencing.term.sequencer == 1 and not self.core.sequencing.wanted)
         # The token is never late, unless a test changes this.
-        self.core.lending.visited_at = inf
+        self.core.sequencing.visited_at = inf
         self.has_token_socket, self.contention = has_token_socket, contention
         self.arrivals, self.events, self.deadline = deque(), [], inf
         self.delays, self.did = [], []
@@ -187,6 +188,9 @@ class Surroundings(Host):
         self.driver.serve(self.arrivals[-1] - self.now + ROUNDING_S)
         assert not self.arrivals
         return max(self.delays)
+
+    def fileno(self):
+        return -1
 
     def poll(self, timeout_s, events_max):
         events, self.events = self.events, []
@@ -261,12 +265,9 @@ def test_every_wake_up_reads_the_delayed_messages(cause, events):
     [
         ("membership", "state", State.GATHER, False),
         ("ordering", "waiting_trans_ack", True, False),
-        ("lending", "in_ring", False, False),
-        ("lending", "parked", True, True),
-        ("lending", "holding", True, True),
-        ("lending", "loan_out", True, True),
-        ("lending", "ask_deadline", 1e9, True),
-        ("lending", "visited_at", 0.0, True),
+        ("sequencing", "capable", False, False),
+        ("sequencing", "term", Term(1, 2, 0.0), True),
+        ("sequencing", "visited_at", 0.0, True),
     ],
 )
 def test_batching_ends_at_once_if_it_would_delay_the_ring(

@@ -37,8 +37,8 @@ class Bare:
         self.unannounced: dict[object, None] = {}
         self.busy = False
         self.listen_at = inf
-        lending, membership = SimpleNamespace(wanted=False, parked=False), SimpleNamespace(merge_deadline=inf)
-        self.ring = SimpleNamespace(core=SimpleNamespace(lending=lending, membership=membership))
+        sequencing, membership = SimpleNamespace(wanted=False), SimpleNamespace(merge_deadline=inf)
+        self.ring = SimpleNamespace(core=SimpleNamespace(sequencing=sequencing, membership=membership))
         self.api = self
         self.backlog = SimpleNamespace(over_limit=False)
         self.on_token: Callable[[], None] = lambda: None

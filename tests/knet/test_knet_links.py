@@ -248,9 +248,9 @@ def test_all_links_are_used_while_the_ring_has_gaps(mode):
 
 
 @pytest.mark.parametrize(
-    ("kind", "on_one_link"), [(PacketType.ORF_TOKEN, 1), (PacketType.COMMIT_TOKEN, 1), (PacketType.TOKEN_LOAN, 2)]
+    ("kind", "on_one_link"), [(PacketType.ORF_TOKEN, 1), (PacketType.COMMIT_TOKEN, 1), (PacketType.SUBMISSION, 4)]
 )
-def test_a_token_that_stays_unanswered_goes_over_all_links(kind, on_one_link):
+def test_a_token_or_submission_that_stays_unanswered_goes_over_all_links(kind, on_one_link):
     node = Network(2, links=2).nodes[1]
     token = packet(b"", kind)
     for _ in range(on_one_link):

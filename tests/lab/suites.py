@@ -39,7 +39,6 @@ SLOW_FILES: Final = (
     "tests/files/store/test_store_interface.py",
     "tests/files/store/test_store_waiting_reads.py",
     "tests/totem/detector/test_starting_nodes.py",
-    "tests/totem/test_direct_token.py",
     "tests/totem/test_lost_token.py",
     "tests/totem/test_totem_consensus_machine.py",
     "tests/totem/test_totem_window_machine.py",

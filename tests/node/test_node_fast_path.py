@@ -10,6 +10,7 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.trace import Trace
 from totemd.totem.ring import Ring
 from totemd.wire.packets import pack_plain_token
+from totemd.wire.sequencing import MARK_IDLE, TOKEN_MARK
 
 
 @pytest.fixture
@@ -38,7 +39,8 @@ def test_pass_plain_token_forwards_a_plain_token_and_declines_anything_else(form
     ordering, ring = node.ring.core.ordering, node.ring.core.membership.ring
     source = next(source for source, nodeid in node.gate.senders.items() if nodeid == 1)
     seq, number = ordering.aru, ordering.my_token_seq + 2
-    token = pack_plain_token(1, 0, seq, number, seq, 0, ring.rep, ring.seq, 0, 0, 0)
+    mark = TOKEN_MARK | MARK_IDLE
+    token = pack_plain_token(1, mark, seq, number, seq, 0, ring.rep, ring.seq, 0, 0, 0)
     before = node.stats()
     for data in (*(token[:size] for size in range(len(token))), token + bytes(16), bytes(len(token))):
         assert not node.pass_plain_token(data, source, node.now)
@@ -48,7 +50,7 @@ def test_pass_plain_token_forwards_a_plain_token_and_declines_anything_else(form
     node.gate.shut = False
     assert node.stats() == before
     assert node.pass_plain_token(token, source, node.now)
-    assert ordering.token_copy[1] == pack_plain_token(2, 0, seq, number + 1, seq, 0, ring.rep, ring.seq, 0, 0, 0)
+    assert ordering.token_copy[1] == pack_plain_token(2, mark, seq, number + 1, seq, 0, ring.rep, ring.seq, 0, 0, 0)
 
 
 def converse(world, seed):

@@ -24,7 +24,7 @@ def make_deaf(world: World, nodes):
 
 
 def test_a_newcomer_that_saw_the_tail_of_a_message_gets_all_of_it(formed_world):
-    # A direct token would be held until the whole message is sent, and a probation would outlast the message.
+    # A sequencer would send the whole message at once, and a probation would outlast the message.
     world = formed_world(3, totem=(("direct_token", "no"), ("silence", "0")))
     world.network.split("1,2|3")
     assert world.run(5.0, lambda: world.lives[1].node.ring.members == (1, 2) and not world.lives[1].node.synchronizing)

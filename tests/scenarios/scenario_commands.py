@@ -260,7 +260,7 @@ class Scenario:
         if words[1] not in TIMERS:
             raise ValueError(words[1])
         timer = f"{words[1]}_deadline"
-        owner = next(part for part in (core.membership, core.ordering, core.lending) if hasattr(part, timer))
+        owner = next(part for part in (core.membership, core.ordering) if hasattr(part, timer))
         if getattr(owner, timer) == float("inf"):
             self._say("does not run")
             return

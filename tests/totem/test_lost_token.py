@@ -102,7 +102,7 @@ def test_a_lost_token_is_recovered_as_fast_after_a_stall():
 def test_a_lost_first_token_is_recovered_after_a_representative_stall():
     world = formed()
     ring = world.lives[1].node.ring
-    world.run_until(ring.core.lending.hold_deadline + 0.0001)
+    world.run_until(ring.core.ordering.hold_deadline + 0.0001)
     # The token waits at the stalled node, so this rotation takes seconds.
     world.hosts[1].busy_until = world.now + 2
     world.run(2.1)

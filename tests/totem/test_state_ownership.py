@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 SOURCE = Path(__file__).parents[2] / "src" / "totemd"
-PARTS = {"ordering", "membership", "lending", "detector"}
+PARTS = {"ordering", "membership", "sequencing", "detector"}
 MUTATORS = {
     *("add", "append", "appendleft", "clear", "discard", "extend", "extendleft", "insert", "pop", "popitem", "popleft"),
     *("remove", "setdefault", "sort", "update", "difference_update", "intersection_update"),
@@ -70,9 +70,9 @@ def test_only_the_owning_package_changes_a_part():
         ("core.ordering.aru += 1", ["ordering"]),
         ("del self._core.detector.links[1]", ["detector"]),
         ("state, now = core.membership, core.now; failed = state.failed; failed.clear()", ["membership"]),
-        ("lending.parked = False", ["lending"]),
+        ("sequencing.wanted = False", ["sequencing"]),
         ("aru = core.ordering.aru; aru += 1; core.ordering.suspend()", []),
     ],
 )
 def test_the_scan_finds_changes(body, expected):
-    assert [part for part, _ in changes(f"def f(core, lending: Lending): {body}")] == expected
+    assert [part for part, _ in changes(f"def f(core, sequencing: Sequencing): {body}")] == expected

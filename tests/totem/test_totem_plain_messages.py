@@ -31,13 +31,20 @@ def ring_of(core: Core) -> Ring:
     return ring
 
 
+def state_after_batch(core: Core) -> dict[str, object]:
+    """Return the state with only the time of the term's clock, which takes one reading per batch."""
+    state: dict[str, Any] = state_of(core)
+    state["sequencing"]["term"]["clock"] = core.sequencing.term.clock.microseconds(core.now)
+    return state
+
+
 def one_by_one(core: Core, datagrams: Datagrams) -> None:
     """Receive each datagram through the general path, as the gate and the ring do."""
     ring = ring_of(core)
     for data, source in datagrams:
         packet = decode_packet(data)
         assert isinstance(packet, Mcast)
-        if packet.system_from != core.me or int(source) != core.me:
+        if int(source) != core.me:
             ring.receive(packet, core.now)
 
 
@@ -129,14 +136,12 @@ def test_batches_with_interleaved_packets_match_single_processing(make_cluster: 
         changes=st.lists(CHANGES, min_size=1, max_size=30),
         order=st.randoms(use_true_random=False),
         shuffles=st.booleans(),
-        away=st.booleans(),
-        waits=st.booleans(),
+        sequencer=st.integers(0, 3),
     )
     @settings(max_examples=150, deadline=None)
-    def play(changes: list[dict[str, int]], order: Random, shuffles: bool, away: bool, waits: bool) -> None:
+    def play(changes: list[dict[str, int]], order: Random, shuffles: bool, sequencer: NodeId) -> None:
         core, _, _ = twin_of(ring_of_three)
-        core.lending.loan_out, core.lending.given_seq = away, core.ordering.high + 2
-        core.lending.holding, core.lending.seq = waits, core.ordering.high
+        core.sequencing.term.sequencer = sequencer
         seq, datagrams = core.ordering.high, []
         for number, change in enumerate(changes):
             seq = max(0, seq + 1 + change.get("skip", 0))
@@ -153,7 +158,7 @@ def test_batches_with_interleaved_packets_match_single_processing(make_cluster: 
         in_runs(two, datagrams)
         assert two_effects == one_effects
         assert two_calls.events == one_calls.events
-        assert state_of(two) == state_of(one)
+        assert state_after_batch(two) == state_after_batch(one)
 
     play()
 
@@ -181,4 +186,8 @@ def test_a_batch_stops_at_the_window_limit(make_cluster: Any) -> None:
     one_by_one(one, datagrams)
     in_runs(two, datagrams)
     assert len(two.ordering.window) == len(one.ordering.window) < 16_384
-    assert state_of(two) == state_of(one)
+    # A batch is acknowledged once, at its end.
+    assert one.sequencing.acknowledged <= two.sequencing.acknowledged == two.ordering.aru
+    for each in (one, two):
+        each.sequencing.acknowledged = each.sequencing.acknowledged_bytes = 0
+    assert state_after_batch(two) == state_after_batch(one)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from collections import deque
 from enum import Enum
 from typing import Any
 
@@ -58,6 +59,8 @@ def _comparable(value: Any) -> object:
     kind = type(value)
     if kind is dict:
         return {key: _comparable(each) for key, each in value.items()}
+    if kind is deque:
+        return [_comparable(each) for each in value]
     if not kind.__module__.startswith("totemd.totem.") or isinstance(value, Enum):
         return None if callable(value) else value
     return {name: _comparable(getattr(value, name)) for name in getattr(kind, "__slots__", None) or vars(value)}

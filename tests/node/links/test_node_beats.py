@@ -28,6 +28,8 @@ def test_all_nodes_name_the_one_that_loses_packets():
     lose(world, 3, 0.3)
     world.run(60)
     assert [losses_told(life.node) for life in world.lives.values()] == [[3]] * 4
+    # Twenty beats are too few to measure a single link.
+    world.run(90)
     hearing = {node["nodeid"]: node["hearing"] for node in world.lives[1].node.nodes()}
     assert hearing[1] is None
     assert hearing[2]["lost_from_percent"] == hearing[2]["lost_to_percent"] == 0

@@ -25,7 +25,11 @@ from totemd.wire.packets import (
     encode_mcast,
     encode_merge_detect,
     encode_orf_token,
+    encode_progress,
+    encode_refusal,
+    encode_submission,
 )
+from totemd.wire.sequencing import Progress, Refusal, Submission
 from worlds.small_configuration import small_configuration
 
 FIRST, SECOND, THIRD = "10.0.0.1", "10.0.0.2", "10.0.0.3"
@@ -49,6 +53,9 @@ VALID = {
     "leave": encode_join(LEAVE),
     "commit token": encode_commit_token(COMMIT),
     "hold cancel": encode_hold_cancel(CANCEL),
+    "submission": encode_submission(Submission(2, RING, 5, 0, 513, 0, False, False, b"payload")),
+    "refusal": encode_refusal(Refusal(2, RING, 5, 0, 513)),
+    "progress report": encode_progress(Progress(2, RING, 7, 5, False)),
 }
 
 UNLISTED_SOURCE = "source address is not in the nodelist"
@@ -95,6 +102,10 @@ REASONS = frozenset(
         "probe truncated",
         "heard nodes truncated",
         "whisper truncated",
+        "submission truncated",
+        "refusal truncated",
+        "progress report truncated",
+        "absurd stamp",
     ]
 )
 
@@ -137,9 +148,17 @@ def test_any_node_may_retransmit_a_message() -> None:
 
 @pytest.mark.parametrize("source", [FIRST, STRANGER])
 def test_own_echo_is_dropped_silently(source: str) -> None:
-    own = encode_mcast(1, ORDINARY, 7, 0, RING, 0, b"")
-    assert OPEN_GATE.admit(own, source) is None
+    assert OPEN_GATE.admit(encode_hold_cancel(HoldCancel(1, RING)), source) is None
     assert refused(encode_orf_token(replace(TOKEN, sender=1)), SECOND) == WRONG_SOURCE
+
+
+def test_own_message_is_an_echo_only_if_it_comes_from_the_own_address() -> None:
+    """Any other source may be the sequencer ([SEQ-9])."""
+    own = encode_mcast(1, ORDINARY, 7, 0, RING, 0, b"")
+    assert GATE.admit(own, FIRST) is OPEN_GATE.admit(own, FIRST) is None
+    assert isinstance(GATE.admit(own, SECOND), Mcast)
+    assert isinstance(OPEN_GATE.admit(own, STRANGER), Mcast)
+    assert refused(own, STRANGER) == UNLISTED_SOURCE
 
 
 @pytest.mark.parametrize(

@@ -229,8 +229,8 @@ def test_a_short_outage_causes_no_change_in_a_large_ring(how):
     world = formed(32)
     began, core = world.now, world.lives[1].node.ring.core
     for left_s in (0.1, 0.01):
-        assert world.run(1, lambda: core.lending.parked and core.lending.hold_deadline > world.now + 0.1)
-        world.run_until(core.lending.hold_deadline - left_s)
+        assert world.run(1, lambda: core.ordering.parked and core.ordering.hold_deadline > world.now + 0.1)
+        world.run_until(core.ordering.hold_deadline - left_s)
         world.send(3)
         cut_off(world, 26)
         if how == "stalls":
@@ -272,7 +272,7 @@ def test_a_token_that_is_stuck_during_a_long_stall_costs_nobody_quorum():
 
 def test_one_lost_token_after_a_slow_rotation_starts_no_heartbeats():
     world = formed(5)
-    world.run_until(world.lives[1].node.ring.core.lending.hold_deadline + 0.0001)
+    world.run_until(world.lives[1].node.ring.core.ordering.hold_deadline + 0.0001)
     # The representative stalls while the token is on its way.
     stall(world, 1, 2)
     world.run(10)
