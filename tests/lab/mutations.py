@@ -356,7 +356,7 @@ MUTATIONS = (
         "take_in_order",
         "number != seq + 1",
         "number <= seq",
-        LOST,
+        ("no exception escapes", *LOST),
         schedule="planted/lost-message.txt",
     ),
     Mutation(
@@ -373,7 +373,8 @@ MUTATIONS = (
         terms,
         "_begin_term",
         "    submitting.take_back(core)\n",
-        "    submitting.take_back(core)\n    sequencer = sequencer and (core.me if appointment.sender == core.me else sequencer)\n",
+        "    submitting.take_back(core)\n"
+        "    sequencer = sequencer and (core.me if appointment.sender == core.me else sequencer)\n",
         "hand-overs",
         ("agreed order", *LOST),
     ),
@@ -454,7 +455,9 @@ MUTATIONS = (
         totem.membership.recovery,
         "enter_recovery",
         "    recovery.resent.clear()\n",
-        "    recovery.resent.clear()\n    core.ordering.put_back([each.outgoing for each in core.sequencing.term.pending])\n    core.sequencing.term.pending.clear()\n",
+        "    recovery.resent.clear()\n"
+        "    core.ordering.put_back([each.outgoing for each in core.sequencing.term.pending])\n"
+        "    core.sequencing.term.pending.clear()\n",
         "cut-off",
         ("one configuration", "agreed order"),
     ),

@@ -10,6 +10,7 @@ from totemd.sim.schedules.lock_runs import LockRun
 from totemd.sim.schedules.long_runs import LongRunGenerator
 from totemd.sim.schedules.path_faults import with_path_faults
 from totemd.sim.schedules.schedule import Schedule
+from totemd.sim.schedules.sequencer_faults import with_lost_sequencer
 from totemd.sim.schedules.service_runs import ServiceRun, service_run
 from totemd.sim.schedules.witness_file_runs import WitnessFileRun
 from totemd.sim.schedules.witness_runs import WitnessRun
@@ -35,4 +36,6 @@ def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     generator = Generator(seed, nodes, faults)
     if faults.locks or (faults == PRESETS["files"] and seed % 4 == 3 and generator.count > 2):
         return LockRun(seed, generator.count).schedule()
-    return disturbed(seed, generator.count) if faults.disturbed else generator.schedule()
+    if faults.disturbed:
+        return disturbed(seed, generator.count)
+    return with_lost_sequencer(generator.schedule(), faults, generator.token_ms / 1000)
