@@ -37,8 +37,9 @@ class CommitLossWorld(World):
         super().transmit(host, target, data, unicast=unicast)
 
 
-def formed(**path):
-    world = LossyWorld(NODES, totem=SLOW_TIMEOUT)
+def formed(direct_token="yes", **path):
+    """Only without a sequencer does the messages' latency show the token's delay."""
+    world = LossyWorld(NODES, totem=(*SLOW_TIMEOUT, ("direct_token", direct_token)))
     for nodeid in world.hosts:
         world.start(nodeid)
     assert world.run(60, world.whole)
@@ -58,7 +59,7 @@ def waits(world):
 @pytest.mark.parametrize("loser", range(1, NODES + 1))
 @pytest.mark.parametrize("sender", [1, 3])
 def test_a_lost_token_is_recovered(loser, sender):
-    world = formed()
+    world = formed("no")
     for _ in range(10):
         world.loser = loser
         # Two concurrent senders keep the token rotating.
@@ -67,6 +68,21 @@ def test_a_lost_token_is_recovered(loser, sender):
         world.run(0.2)
         assert world.loser == 0
     assert max(waits(world)) < 0.1
+
+
+@pytest.mark.parametrize("loser", range(1, NODES + 1))
+def test_a_token_lost_beside_a_sequencer_is_recovered_and_delays_no_message(loser):
+    world = formed()
+    ordering = world.lives[1].node.ring.core.ordering
+    for _ in range(5):
+        world.loser = loser
+        world.run_until(ordering.hold_deadline + 0.005)
+        assert world.loser == 0
+        world.send(3, count=3)
+        assert not ordering.parked
+        assert world.run(0.1, lambda: ordering.parked)
+    # The search begins 20 ms after the messages were sent.
+    assert max(waits(world)) < 0.015
 
 
 @pytest.mark.parametrize("lost", range(2 * NODES))
@@ -83,8 +99,9 @@ def test_a_lost_commit_token_is_sent_again_soon(lost):
     assert world.run(0.3, lambda: world.passing < 0 and world.whole())
 
 
-def test_a_lost_token_is_recovered_as_fast_after_a_stall():
-    world = formed()
+@pytest.mark.parametrize("direct_token", ["yes", "no"])
+def test_a_lost_token_is_recovered_as_fast_after_a_stall(direct_token):
+    world = formed(direct_token)
     world.hosts[3].busy_until = world.now + 3
     # The node finds many duplicate tokens when it resumes. They must not slow the ring down.
     world.run(4)
@@ -123,8 +140,9 @@ def test_a_token_is_recovered_fast_even_if_searches_are_lost():
     assert world.run(0.11, lambda: stats.orf_token_rx > visits)
 
 
-def test_messages_wait_little_where_packets_are_lost():
-    world = formed(loss=0.01)
+@pytest.mark.parametrize("direct_token", ["yes", "no"])
+def test_messages_wait_little_where_packets_are_lost(direct_token):
+    world = formed(direct_token, loss=0.01)
     for turn in range(300):
         world.send(turn % NODES + 1)
         world.run(0.1)
