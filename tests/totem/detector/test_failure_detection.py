@@ -371,7 +371,8 @@ def test_a_node_that_failed_to_receive_survives_a_stall():
 
     world.transmit = without_messages
     world.send(1, 100, count=5)
-    assert world.run(8, lambda: ring.core.membership.failures_to_receive)
+    # It waits for three leases ([LATE-24]).
+    assert world.run(4 * TOKEN_MS / 1000, lambda: ring.core.membership.failures_to_receive)
     world.run(min(PATIENCE_S, ring.core.membership.consensus_deadline - world.now - 0.01))
     stall(world, 3, 0.02)
     world.run(5)
