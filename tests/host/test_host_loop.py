@@ -37,7 +37,7 @@ class Bare:
         self.unannounced: dict[object, None] = {}
         self.busy = False
         self.listen_at = inf
-        sequencing, membership = SimpleNamespace(wanted=False), SimpleNamespace(merge_deadline=inf)
+        sequencing, membership = SimpleNamespace(wanted=False, deadline=inf), SimpleNamespace(merge_deadline=inf)
         self.ring = SimpleNamespace(core=SimpleNamespace(sequencing=sequencing, membership=membership))
         self.api = self
         self.backlog = SimpleNamespace(over_limit=False)

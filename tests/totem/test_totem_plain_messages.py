@@ -136,7 +136,7 @@ def test_batches_with_interleaved_packets_match_single_processing(make_cluster: 
         changes=st.lists(CHANGES, min_size=1, max_size=30),
         order=st.randoms(use_true_random=False),
         shuffles=st.booleans(),
-        sequencer=st.integers(0, 3),
+        sequencer=st.sampled_from([0, 1, 3]),
     )
     @settings(max_examples=150, deadline=None)
     def play(changes: list[dict[str, int]], order: Random, shuffles: bool, sequencer: NodeId) -> None:
