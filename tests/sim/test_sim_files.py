@@ -7,6 +7,7 @@ from totemd.sim.run import run_seed, settle_bound_s
 from totemd.sim.schedules.faults import preset
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
+from totemd.totem.sequencing.timers import PATIENCE_S
 
 pytestmark = pytest.mark.gate
 
@@ -50,11 +51,11 @@ def play(*actions):
     return world
 
 
-@pytest.mark.parametrize("late_s", [0.0001, 0.001, 0.1])
+@pytest.mark.parametrize("late_s", [0.0001, 0.001, 2 * PATIENCE_S])
 def test_writes_of_a_node_before_it_detects_its_isolation(late_s):
-    """Node 1 has the token as its links are cut: no other node receives its last messages."""
+    """Node 1 is the sequencer as its links are cut, and orders its own messages until the token is overdue."""
     world = play("0.9 work 1 5", "1 split 1|2,3", f"{1 + late_s} work 1 8", "1.5 work 2 3", "2 heal")
-    assert (world.file_checker.aside > 0) == (late_s < 0.01)
+    assert (world.file_checker.aside > 0) == (late_s < PATIENCE_S)
     digests = {life.store.replica.state.digest() for life in world.living}
     assert len(digests) == 1
 

@@ -19,6 +19,7 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.generate import generate
 from totemd.sim.schedules.schedule import LINK_VERBS, Schedule, decode_schedule, encode_schedule
 from totemd.sim.schedules.shrink import without_link, without_node
+from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
 from totemd.totem.api import MembershipKind
@@ -138,7 +139,7 @@ def test_a_node_cut_off_on_all_links_is_excluded() -> None:
     """The links are cut one at a time, and the node is excluded after the last cut."""
     outcome = play("12 cut 0 1>2,2>1,1>3,3>1", "14 cut 1 1>2,2>1,1>3,3>1")
     ring = next(event for event in outcome.history if isinstance(event, Configured) and event.members == (2, 3))
-    assert 14 < ring.time < 18
+    assert 14 < ring.time < 14.1 + timeouts_of(outcome.schedule).lease_s
 
 
 def test_a_stalled_daemon_is_waited_for_whichever_link_fails() -> None:
