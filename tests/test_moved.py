@@ -49,7 +49,7 @@ def test_the_source_uses_only_current_paths():
 
 CHECK_NAMES = """
 from importlib import import_module
-from totemd._moved import RENAMED
+from totemd._moved import MOVED_NAMES, RENAMED
 
 for path, names in sorted(RENAMED.items(), reverse=REVERSE):
     module = import_module(f"totemd.{path}")
@@ -57,6 +57,17 @@ for path, names in sorted(RENAMED.items(), reverse=REVERSE):
         owner, _, former = former.rpartition(".")
         members = vars(getattr(module, owner) if owner else module)
         assert members[former] is members[current] if current in members else isinstance(members[former], property)
+
+for path, homes in MOVED_NAMES.items():
+    module = import_module(f"totemd.{path}")
+    assert not hasattr(module, "unknown")
+    for home, names in homes.items():
+        for name in names.split():
+            assert getattr(module, name) is getattr(import_module(f"totemd.{home}"), name)
+
+from totemd.files.core.round import LOST_EPOCHS
+from totemd.files.core.state import EPOCH_BITS, EPOCH_MAX, first_version
+assert (LOST_EPOCHS, EPOCH_BITS, EPOCH_MAX, first_version(3)) == (100_000, 36, 2**27 - 1, 3 << 36)
 """
 
 

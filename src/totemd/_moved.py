@@ -429,6 +429,7 @@ RENAMED = {
     "cli.secret_words": {"secret_word": "read_secret"},
     "client._async": {"Among": "MergedSubscription", "GOODBYE_TIMEOUT_S": "UNSUBSCRIBE_TIMEOUT_S"},
     "client._connection": {"Connection.tell_refusal": "raise_rejected_post"},
+    "client._files_async": {"Watch": "AsyncWatch"},
     "client._local_stream": {"AGAIN_S": "RETRY_DELAY_S"},
     "client._plans": {
         "AGAIN_S": "RETRY_DELAY_S",
@@ -777,7 +778,43 @@ RENAMED = {
 The old name of a class member is written as "CurrentClassName.old_name".
 """
 
+MOVED_NAMES = {
+    "admin.files.tree_upload": {"cli.files.progress": "report_refused"},
+    "cli.files.command": {"admin.files.paths": "kind_of"},
+    "cli.files.paths": {"admin.files.paths": "below parent"},
+    "cli.files.progress": {"admin.progress": "INTERVAL_S"},
+    "cli.services.changing": {"cli.services.defining": "add"},
+    "client._plans": {"client._locks.acquisition": "Lease TRANSIENT_CODES", "host.clock": "clock"},
+    "files.core.round": {"_retired": "LOST_EPOCHS"},
+    "files.core.state": {"_retired": "EPOCH_BITS EPOCH_MAX first_version"},
+    "ha.admin": {"ha.admin.access": "ATTEMPTS_MAX Writes", "ha.admin.operations": "POLL_S REPORTS_S"},
+    "ha.core.model": {"ha.core.snapshot": "Snapshot"},
+    "ha.core.runner": {"ha.core.reporter": "INVALID_REPORT_S"},
+    "ha.core.service": {"ha.core.incidents": "FAILURES_MAX FAILURE_EXPIRY_S LAST_RESORT_S"},
+    "ha.runner.addresses": {"ha.runner.floating": "EXPIRY_DELAY_S"},
+    "ha.runner.process": {"ha.runner.deadman": "HANG_S"},
+    "host.addresses": {
+        "ha.runner.floating": "FOREVER",
+        "host.netlink": "IFA_ADDRESS IFA_CACHEINFO IFA_FLAGS IFA_F_NODAD IFA_F_NOPREFIXROUTE IFA_LOCAL NLMSG_DONE "
+        "NLMSG_ERROR NLM_F_ACK NLM_F_CREATE NLM_F_DUMP NLM_F_REPLACE NLM_F_REQUEST RTM_DELADDR RTM_GETADDR "
+        "RTM_GETNEIGH RTM_NEWADDR",
+    },
+}
+"""The objects that have left a module, as {that module: {current module: names, separated by spaces}}."""
+
 _PREFIX = "totemd."
+
+
+def _forward_names(module: ModuleType, homes: dict[str, str]) -> None:
+    """Let `module` look up its former names in `homes`. That happens on use, because those modules may import it."""
+
+    def find(name: str) -> object:
+        for home, names in homes.items():
+            if name in names.split():
+                return getattr(import_module(_PREFIX + home), name)
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+    vars(module).setdefault("__getattr__", find)
 
 
 def _add_alias(module: ModuleType, former: str, current: str) -> None:
@@ -799,7 +836,7 @@ class _NameAliaser:
     """An import hook that keeps the old names of renamed objects working, by adding aliases to loaded modules."""
 
     def __init__(self) -> None:
-        self._pending = {_PREFIX + module: names for module, names in RENAMED.items()}
+        self._pending = {_PREFIX + module: RENAMED.get(module, {}) for module in (*RENAMED, *MOVED_NAMES)}
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         spec = PathFinder.find_spec(name, path) if name.startswith(_PREFIX) else None
@@ -816,6 +853,8 @@ class _NameAliaser:
 
     def _add_aliases(self) -> None:
         for name in self._pending.keys() & sys.modules.keys():
+            if homes := MOVED_NAMES.get(name.removeprefix(_PREFIX)):
+                _forward_names(sys.modules[name], homes)
             try:
                 for former, current in self._pending.get(name, {}).items():
                     _add_alias(sys.modules[name], former, current)

@@ -13,7 +13,7 @@ from service_site import running_site
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.ha import admin
-from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT
+from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Resources
 from totemd.ha.status import STATES
 
 # The long grace period keeps a busy test machine from stopping the service.
@@ -202,9 +202,7 @@ def test_of_concurrent_adds_with_one_unit_only_one_succeeds(site):
         host = site.hosts[number % 3]
         with blocking.connect(host.node.socket) as daemon, open_files(host.store.socket) as files:
             try:
-                return (
-                    admin.Admin(daemon, files).define(admin.Proposal(f"s{number}", {"units": ("a.service",)})).changed
-                )
+                return admin.Admin(daemon, files).add(f"s{number}", Definition(Resources(("a.service",)))).changed
             except Refused as error:
                 return error.code
 

@@ -23,6 +23,7 @@ from totemd.ha.admin.requests import (
     summary,
     why_pending,
 )
+from totemd.ha.admin.settings import settings_of
 from totemd.ha.core.model import (
     DEFINITIONS,
     ESCAPES,
@@ -127,6 +128,10 @@ class Admin:
             return why_pending(name, version, view)
 
         return Operation(done.changes, pending, done.preview)
+
+    def add(self, name: str, settings: Definition, *, replaces: bool = False) -> Operation:
+        """Call `define` with all settings of a definition."""
+        return self.define(Proposal(name, settings_of(settings), replaces=replaces))
 
     def start(self, name: str) -> Operation:
         """Start a stopped service, and reset its failure counts on all nodes."""
