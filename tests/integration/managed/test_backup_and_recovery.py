@@ -1,6 +1,7 @@
 """Backup, restore, import and recovery on real daemons and file stores on loopback."""
 
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -9,7 +10,7 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 
 from store_process import StoreProcess
-from totemd.client import Refused, open_files
+from totemd.client import CannotConnect, Refused, open_files
 from totemd.client.blocking import connect
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, ROOT, Definition, Resources
@@ -142,3 +143,40 @@ def test_recovery_overcomes_wait_for_all_and_a_fixed_number_of_expected_votes(si
     assert hake.status()["forced"] is None
     assert site.files(hake).get("/before").data == b"x"
     assert site.files(hake).put("/after", b"x") > 2**52
+
+
+@pytest.mark.parametrize("names", [("hake", "tope"), ("hake", "ling", "tope")], ids=["forced", "majority"])
+def test_empty_stores_give_up_the_only_replica_only_in_a_recovery(site, names):
+    *survivors, tope = site.create(*names)
+    hake = survivors[0]
+    old_version = site.files(tope).put("/before", b"x")
+    site.power_off(tope)
+    for host in survivors:
+        site.stores[host].close()
+        shutil.rmtree(host.directory / "f/state")
+    wait_until(lambda: len(hake.status()["members"]) == len(survivors), 30, "tope is absent")
+    if len(survivors) == 1:
+        hake.run("expected", "1", "--yes")
+    for host in survivors:
+        site.start_store(host)
+
+    def are_empty():
+        with suppress(CannotConnect, OSError):
+            return all(site.stores[host].status()["reason"] == "no_store" for host in survivors)
+
+    wait_until(are_empty, 30, "the stores have found no files")
+    refusal = hake.run("remove", "tope", status=1)
+    assert "tope may have the only one" in refusal
+    wait_until(are_empty, 30, "the stores are still empty")
+
+    advice = *refusal.partition("run: totemctl cluster ")[2].partition(".")[0].split(), *store_option(hake)
+    wait_until(lambda: "all shared files" in hake.run(*advice, status=None), 30, "the preview names the loss")
+    assert ("unless another survivor" in hake.run(*advice, status=None)) == (len(survivors) > 1)
+    assert "creating empty shared files" in hake.run(*advice, "--yes", "--powered-off")
+    settled(survivors)
+    assert hake.status()["forced"] is None
+    for host in survivors:
+        files = site.files(host)
+        assert files.put(f"/{host.name}", b"x") > old_version
+        assert "/before" not in tree_of(files)
+    wait_until(lambda: len(files.status()["copies"]) == len(survivors), 30, "each survivor has a replica")

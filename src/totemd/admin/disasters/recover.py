@@ -93,7 +93,7 @@ class Preview:
     """The id of the witness that is removed, or ""."""
     loses_writes: bool
     has_no_files: bool
-    """Whether no survivor has a replica, so that the shared files start empty."""
+    """Whether this node has no replica. The shared files start empty unless another survivor has one."""
     moved_services: tuple[str, ...]
     stranded_services: tuple[str, ...]
     """The services that no survivor is allowed to run."""

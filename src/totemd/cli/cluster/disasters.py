@@ -228,9 +228,11 @@ def _losses(preview: Preview) -> Iterator[str]:
         yield f"the node {node.name} ({node.nodeid}) at {node.address}, for good{up}"
     if preview.witness:
         yield "the witness"
-    if preview.has_no_files:
+    if preview.has_no_files and len(preview.survivors) > 1:
+        yield "all shared files and services, unless another survivor has a replica; this node has none"
+    elif preview.has_no_files:
         yield "all shared files and services, because no surviving node has a replica; consider restoring a backup"
-    elif preview.loses_writes:
+    if preview.loses_writes:
         yield "any writes to the shared files that the surviving disks do not have"
     if preview.lost:
         yield "any changes to the configuration and the API tokens that only the lost nodes know"
