@@ -1,5 +1,6 @@
 """The sequencer numbers and multicasts the members' submissions and its own packets."""
 
+from bisect import insort
 from math import inf
 from typing import Final
 
@@ -83,7 +84,9 @@ def accept_arrived(core: Core) -> None:
     if not term.arrived:
         return
     refused: dict[NodeId, None] = {}
-    for submission in _take_due(term, core.now):
+    due = _take_due(term, core.now)
+    while due:
+        submission = due.pop(0)
         sender = submission.sender
         expected = term.expected.get(sender, 0)
         if submission.index == expected and submission.stamp > term.last_stamp:
@@ -91,10 +94,15 @@ def accept_arrived(core: Core) -> None:
             term.accepted.append(submission)
             term.collect_s /= 1 + 1 / COLLECT_SUBMISSIONS + (core.now - term.accepted_at) / COLLECT_MEMORY_S
             term.accepted_at = core.now
+            following = term.early.pop((sender, expected + 1), None) if term.early else None
+            if following is not None and following.stamp > term.last_stamp:
+                insort(due, following, key=_stamp_of)
         elif submission.index >= expected:
             refused[sender] = None
             if submission.index == expected:
                 _note_overtaken(core, submission)
+            elif submission.index < expected + PENDING_MAX:
+                term.early[sender, submission.index] = submission
     for sender in refused:
         refusal = Refusal(core.me, core.membership.ring, term.number, term.expected.get(sender, 0), term.last_stamp)
         core.unicast(sender, encode_refusal(refusal))

@@ -48,6 +48,8 @@ class Term:
         # On the sequencer
         self.arrived: list[tuple[float, Submission]] = []
         """The submissions that wait for others with lower stamps, each with its time of arrival."""
+        self.early: dict[tuple[NodeId, int], Submission] = {}
+        """The submissions that have overtaken an earlier one of their sender, by sender and index."""
         self.accepted: deque[Submission] = deque()
         self.expected: dict[NodeId, int] = {}
         """The index of each member's next submission."""
