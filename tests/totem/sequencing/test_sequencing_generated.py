@@ -164,7 +164,8 @@ def arbitrary_packet(random, sender, core):
 @settings(max_examples=40, deadline=None)
 def test_the_ring_continues_or_reforms_whatever_a_member_claims(make_cluster, seed, count):
     random = Random(seed)
-    ring = WatchedRing(make_cluster, silence_s=random.choice((0.0, 1.0)))
+    # A false acknowledgement releases a message that a member lacks. Only [ORD-14] or the detector ends that ring.
+    ring = WatchedRing(make_cluster, silence_s=random.choice((0.0, 1.0)), fail_recv_const_rotations=100)
     for _ in range(count):
         sender, target = random.sample(ring.nodes, 2)
         ring.inject(target, arbitrary_packet(random, sender, ring.core(target)))

@@ -162,7 +162,7 @@ def test_returned_submissions_take_no_free_space(ring):
 def test_implausible_submissions_are_not_ordered(ring):
     core = ring.core(1)
     valid = Submission(2, core.membership.ring, core.sequencing.term.number, 0, 1, 0, False, False, b"0")
-    wrong = {"sender": (1, 77), "ring": [RingId(9, 9)], "term": [valid.term - 1], "index": [1], "stamp": (0, STAMP_MAX)}
+    wrong = {"sender": (1, 77), "ring": [RingId(9, 9)], "term": [valid.term - 1], "index": [2], "stamp": (0, STAMP_MAX)}
     for field, values in wrong.items():
         for value in values:
             ring.inject(1, replace(valid, **{field: value}))
@@ -181,6 +181,12 @@ def test_an_overtaken_submission_gets_a_new_stamp(ring):
         ring.run(HOP_S / 2)
     assert ring.run(REPAIR_S, ring.all_delivered)
     assert ring.seen(Refusal)
+
+
+def test_a_reordered_burst_needs_no_repetition(ring):
+    ring.cluster.delays_s = (HOP_S, 2 * HOP_S)
+    ring.send(2, PENDING_MAX - 1)
+    assert ring.run(8 * HOP_S, ring.all_delivered)
 
 
 # Acknowledgements and repair
