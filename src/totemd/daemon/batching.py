@@ -37,6 +37,8 @@ At such a low rate, batching would save few wake-ups.
 
 CONTENTION_THRESHOLD: Final = 0.1
 """On a fully loaded host, the daemon starts to read in batches if it waits for a CPU this fraction of the time."""
+CONTENTION_SEVERE: Final = 0.6
+"""From this fraction on, batching starts with its longest interval."""
 CONTENTION_NEGLIGIBLE: Final = 0.002
 """The fraction of time spent waiting for a CPU below which the daemon reduces its batching of messages.
 
@@ -118,5 +120,6 @@ class Batching:
         target = IDLE_CPUS_TARGET - (IDLE_CPUS_TARGET - IDLE_CPUS_MIN) * self._interval_s / BATCH_S
         interval_s = self._interval_s * (1 + ADJUSTMENT_GAIN * (target - idle_cpus))
         if contention > CONTENTION_THRESHOLD and idle_cpus < IDLE_CPUS_MIN:
-            interval_s = max(interval_s, 2 * BATCH_MIN_S)
+            # A slow start would leave the clients a backlog that takes seconds to drain.
+            interval_s = max(interval_s, 2 * BATCH_MIN_S, BATCH_S * contention / CONTENTION_SEVERE)
         self._interval_s = min(BATCH_S, interval_s) if interval_s >= BATCH_MIN_S else 0.0

@@ -155,10 +155,12 @@ class Driver:
         """
         core = self._node.ring.core
         sequencing = core.sequencing
-        if not sequencing.capable or core.membership.state is not State.OPERATIONAL or core.ordering.waiting_trans_ack:
+        if not sequencing.capable or core.membership.state is not State.OPERATIONAL:
             return False
         if self._transport.has_token_socket:
             return True
+        if core.ordering.waiting_trans_ack:
+            return False
         # The token shares the sockets, so it waits too, possibly at every member. Stop before that makes it late.
         timing = core.detector.timing
         due_at = sequencing.visited_at + (core.rest_s if core.ordering.held else 0.0)

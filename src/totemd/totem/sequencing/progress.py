@@ -12,6 +12,7 @@ from totemd.limits import SEQUENCE_WINDOW
 from totemd.totem.core import Core
 from totemd.totem.ordering import delivery, gaps
 from totemd.totem.sequencing import fallback
+from totemd.totem.sequencing.state import CLEAN_DELIVERIES, SPACING_MAX
 from totemd.wire.packets import encode_progress
 from totemd.wire.sequencing import Progress
 
@@ -20,9 +21,6 @@ WINDOW_PACKETS: Final = 512
 WINDOW_BYTES: Final = 1 << 20
 ACKS_PER_WINDOW: Final = 4
 
-# A tail probe wakes every member, so probes are spaced: by one round trip for each CLEAN_DELIVERIES without a loss.
-CLEAN_DELIVERIES: Final = 200
-SPACING_MAX: Final = 64
 TAIL_REPEAT_ROUND_TRIPS: Final = 8
 
 
@@ -154,7 +152,7 @@ def guard_tail(core: Core, *, is_urgent: bool) -> None:
         round_trip_s = state.round_trip.seconds
         spacing_s = 0.0 if is_urgent else round_trip_s * state.clean_deliveries / CLEAN_DELIVERIES
         state.tail_deadline = max(core.now + round_trip_s, state.tail_sent_at + spacing_s)
-        state.tail_repeats = state.clean_deliveries < SPACING_MAX * CLEAN_DELIVERIES
+        state.tail_repeats = is_urgent or state.clean_deliveries < SPACING_MAX * CLEAN_DELIVERIES
 
 
 def probe_tail(core: Core) -> None:

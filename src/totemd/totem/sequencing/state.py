@@ -17,6 +17,10 @@ PENDING_MAX: Final = BURST_PACKETS
 RANK_BITS: Final = 9
 """A stamp is a time in microseconds, followed by this many bits with the sender's place in the ring."""
 
+# A tail probe wakes every member, so probes are spaced: by one round trip for each CLEAN_DELIVERIES without a loss.
+CLEAN_DELIVERIES: Final = 200
+SPACING_MAX: Final = 64
+
 
 class Pending:
     """A submitted packet whose place in the order this node does not know yet."""
@@ -71,7 +75,7 @@ class Sequencing:
     def __init__(self) -> None:
         self.detours: frozenset[NodeId] = frozenset()
         """The members that do not answer unicast echoes."""
-        self.clean_deliveries = 0
+        self.clean_deliveries = SPACING_MAX * CLEAN_DELIVERIES
         """Grows with each copy of a message that this node sends as the sequencer, and shrinks with each loss."""
         self.begin_ring(0, 0, capable=False)
 
@@ -142,7 +146,7 @@ class Sequencing:
             retry.stop()
 
     def note_loss(self) -> None:
-        self.clean_deliveries //= 4
+        self.clean_deliveries //= 8
 
     def set_detours(self, nodes: Collection[NodeId]) -> None:
         """Replace the set of members to which unicast is lost."""
