@@ -799,6 +799,8 @@ MOVED_NAMES = {
         "NLMSG_ERROR NLM_F_ACK NLM_F_CREATE NLM_F_DUMP NLM_F_REPLACE NLM_F_REQUEST RTM_DELADDR RTM_GETADDR "
         "RTM_GETNEIGH RTM_NEWADDR",
     },
+    "totem.ordering.hold": {"totem.ordering.token": "update_token_aru"},
+    "totem.sequencing.events": {"totem.ordering.hold": "cancel_hold handle_hold_cancel"},
 }
 """The objects that have left a module, as {that module: {current module: names, separated by spaces}}."""
 

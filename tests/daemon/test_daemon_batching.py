@@ -264,7 +264,7 @@ def test_every_wake_up_reads_the_delayed_messages(cause, events):
     ("part", "field", "value", "concerns_only_the_token"),
     [
         ("membership", "state", State.GATHER, False),
-        ("ordering", "waiting_trans_ack", True, False),
+        ("ordering", "waiting_trans_ack", True, True),
         ("sequencing", "capable", False, False),
         ("sequencing", "term", Term(1, 2, 0.0), True),
         ("sequencing", "visited_at", 0.0, True),

@@ -7,7 +7,6 @@ import pytest
 
 from totemd.sim.history import Accepted, Delivered
 from totemd.sim.schedules.schedule import NetworkPath
-from totemd.totem.sequencing.progress import CLEAN_DELIVERIES, SPACING_MAX
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
 from worlds.detector_world import events, just_formed, rings
 
@@ -54,9 +53,9 @@ def test_hops_do_not_depend_on_size_or_rate(nodes, rate, delay_s):
     world, count = ring_with_delay(nodes, delay_s), min(600, 40 * rate)
     everybody = list(world.hosts)
     # A simulated daemon's own work takes a fraction of a hop.
-    assert [int(hops) for hops in measure(world, everybody, rate, count)] == [2, 2]
-    assert int(measure(world, everybody, rate, count // 2, safe=True)[1]) == 4
-    assert [int(hops) for hops in measure(world, [nodes], rate, count)] == [1, 2]
+    assert [round(hops) for hops in measure(world, everybody, rate, count)] == [2, 2]
+    assert round(measure(world, everybody, rate, count // 2, safe=True)[1]) == 4
+    assert [round(hops) for hops in measure(world, [nodes], rate, count)] == [1, 2]
     world.check()
 
 
@@ -84,7 +83,6 @@ def test_one_percent_of_loss_costs_a_few_hops(delay_s, senders):
 @pytest.mark.parametrize("burst", [1, 7])
 def test_the_last_message_of_a_burst_is_repaired_within_two_round_trips(delay_s, burst):
     world = ring_with_delay(4, delay_s)
-    world.lives[1].node.ring.core.sequencing.clean_deliveries = SPACING_MAX * CLEAN_DELIVERIES
     began = world.now
     for left in reversed(range(burst)):
         world.run(delay_s)

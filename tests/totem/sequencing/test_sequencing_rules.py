@@ -240,6 +240,8 @@ def test_gap_answers_are_limited_and_only_for_members(ring):
 
 
 def test_a_probe_reveals_the_loss_of_the_last_message(ring):
+    # The probes for the appointment must be long enough ago.
+    ring.run(0.1)
     lose_one_message(ring)
     assert ring.run(REPAIR_S, ring.all_delivered)
 
