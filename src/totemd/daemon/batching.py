@@ -46,7 +46,7 @@ This applies even on a fully loaded host.
 """
 IDLE_CPUS_MIN: Final = 0.1
 """A host with fewer idle CPUs than this, on average, counts as fully loaded."""
-IDLE_CPUS_TARGET: Final = 0.7
+IDLE_CPUS_TARGET: Final = 0.35
 """How many CPUs the daemon tries to leave idle, on average, by reading messages in batches.
 
 The target is lowered as the delay between batches grows, down to IDLE_CPUS_MIN at the longest delay.
@@ -78,6 +78,7 @@ class Batching:
         self._sampled_at = -inf
         self._waited_before_s = self._idle_before_s = 0.0
         self._datagrams = 0
+        self._is_loaded = False
         self._interval_s = 0.0
         self.read_at = inf
         """The time at which the next batch must be read from the sockets; inf while each message wakes the daemon."""
@@ -116,10 +117,12 @@ class Batching:
 
     def _adapt(self, contention: float, idle_cpus: float) -> None:
         if contention < CONTENTION_NEGLIGIBLE:
-            idle_cpus = max(idle_cpus, IDLE_CPUS_TARGET)
+            idle_cpus = max(idle_cpus, 2 * IDLE_CPUS_TARGET)
         target = IDLE_CPUS_TARGET - (IDLE_CPUS_TARGET - IDLE_CPUS_MIN) * self._interval_s / BATCH_S
         interval_s = self._interval_s * (1 + ADJUSTMENT_GAIN * (target - idle_cpus))
-        if contention > CONTENTION_THRESHOLD and idle_cpus < IDLE_CPUS_MIN:
+        was_loaded, self._is_loaded = self._is_loaded, contention > CONTENTION_THRESHOLD and idle_cpus < IDLE_CPUS_MIN
+        # The idle time is too coarse to tell from one sample that a busy host is fully loaded.
+        if self._is_loaded and (was_loaded or contention >= CONTENTION_SEVERE):
             # A slow start would leave the clients a backlog that takes seconds to drain.
             interval_s = max(interval_s, 2 * BATCH_MIN_S, BATCH_S * contention / CONTENTION_SEVERE)
         self._interval_s = min(BATCH_S, interval_s) if interval_s >= BATCH_MIN_S else 0.0

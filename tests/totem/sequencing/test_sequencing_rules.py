@@ -240,8 +240,10 @@ def test_gap_answers_are_limited_and_only_for_members(ring):
 
 
 def test_a_probe_reveals_the_loss_of_the_last_message(ring):
-    # The probes for the appointment must be long enough ago.
-    ring.run(0.1)
+    # The probes for the appointment must be long ago, and the token's next rotation far away.
+    ring.run(0.5)
+    assert ring.run(1.0, lambda: not ring.core(1).ordering.parked)
+    assert ring.run(1.0, lambda: ring.core(1).ordering.parked)
     lose_one_message(ring)
     assert ring.run(REPAIR_S, ring.all_delivered)
 

@@ -31,7 +31,7 @@ def pass_on(core: Core, data: bytes, *, is_complete: bool) -> None:
     ordering.parked, ordering.hold_deadline = False, inf
     if core.membership.is_representative:
         end_lap(core)
-        if not _must_renew_leases(core) and ordering.held and not ordering.hold_cancelled:
+        if not ordering.hurried_laps and ordering.held and not ordering.hold_cancelled:
             is_needed = not is_complete and not core.sequencing.token_is_idle
             _park(core, data, min(core.rest_s, INCOMPLETE_REST_S) if is_needed else core.rest_s)
             return
@@ -40,13 +40,11 @@ def pass_on(core: Core, data: bytes, *, is_complete: bool) -> None:
     start_heartbeat_timer(core)
 
 
-def _must_renew_leases(core: Core) -> bool:
-    """Return whether a slow rotation has used up much of the quorum lease. Call this once per rotation."""
+def note_lap(core: Core, lap_s: float) -> None:
+    """Count the rotations without a rest that follow a slow one, which has used up much of the quorum lease."""
     ordering, detector = core.ordering, core.detector
-    slow_s = detector.timing.late_s - detector.timing.rest_s
-    was_held_up = detector.guards and core.now - detector.lease.lap_begun_at > slow_s
+    was_held_up = detector.guards and lap_s > detector.timing.late_s - detector.timing.rest_s
     ordering.hurried_laps = HURRIED_LAPS if was_held_up else max(0, ordering.hurried_laps - 1)
-    return ordering.hurried_laps > 0
 
 
 def _park(core: Core, data: bytes, rest_s: float) -> None:

@@ -177,6 +177,7 @@ def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
     if is_settled and detector.guards:
         detector.note_progress(core.now, aru, seq, rested_s)
     lap_s = core.now - detector.lease.lap_begun_at - rested_s
+    hold.note_lap(core, lap_s)
     if 0 < lap_s < inf:
         core.sequencing.round_trip.note_lap(lap_s, len(membership.new_memb))
     return retrans_flg

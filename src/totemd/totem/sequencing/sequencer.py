@@ -18,6 +18,9 @@ from totemd.wire.sequencing import Refusal, Submission
 STAMP_AHEAD_MAX_S: Final = 10.0
 """A stamp further ahead would keep the other members' submissions out."""
 
+TURN_S: Final = 0.025
+"""For how long after a visit the sequencer sends from a long queue while the token rotates without rests."""
+
 COLLECT_MIN_S: Final = 0.00002
 """A shorter wait is not worth a timer."""
 # The wait decays over this many submissions, and over this time.
@@ -147,7 +150,9 @@ def _order_own(core: Core, clock_us: int) -> None:
     if len(ordering.queue) >= BURST_PACKETS:
         state.term.own_backlog_at = core.now
         # The token would wait behind a full window of messages at every member.
-        if not ordering.parked and core.now > state.visited_at + core.rest_s:
+        if not ordering.parked and core.now > state.visited_at + (TURN_S if ordering.hurried_laps else core.rest_s):
+            if ordering.hurried_laps:
+                hold.cancel_hold(core)
             return
     _score(state.term, core.me)
     for _ in range(min(len(ordering.queue), BURST_PACKETS)):

@@ -18,7 +18,7 @@ RANK_BITS: Final = 9
 """A stamp is a time in microseconds, followed by this many bits with the sender's place in the ring."""
 
 # A tail probe wakes every member, so probes are spaced: by one round trip for each CLEAN_DELIVERIES without a loss.
-CLEAN_DELIVERIES: Final = 200
+CLEAN_DELIVERIES: Final = 40
 SPACING_MAX: Final = 64
 
 
