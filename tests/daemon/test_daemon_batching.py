@@ -123,7 +123,7 @@ def test_the_interval_grows_during_a_cpu_shortage_and_then_shrinks_to_zero(conte
 @pytest.mark.parametrize("share", [0.25, 0.5, 0.75])
 def test_daemons_on_one_host_settle_on_the_same_interval(contended, share):
     newcomer = Reader()
-    assert 0 < [newcomer.read(HIGH) for _ in range(2)][-1] < BATCH_S
+    assert 0 < [newcomer.read(HIGH) for _ in range(3)][-1] < BATCH_S
     contended.idle_cpus = newcomer.idle_cpus = IDLE_CPUS_TARGET - share * (IDLE_CPUS_TARGET - IDLE_CPUS_MIN)
     assert contended.run(MODERATE)[-1] == newcomer.run(MODERATE)[-1] == pytest.approx(share * BATCH_S)
 
