@@ -141,7 +141,7 @@ class Incarnation(Daemon):
             configuration = env.files.load_on(host, Change.decode(stored[COMMITTED_FILE]).text)
         else:
             configuration = env.files.configuration(self.nodeid)
-        self.replicated = Replicated(self, env.files) if stored else None
+        self.replicated = Replicated(self, env.files, configuration) if stored else None
         self.node = Node(
             configuration,
             stored_ring_seq=host.ring_seq or 0,

@@ -52,7 +52,8 @@ def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
 class Replicated:
     """The simulated storage of one daemon's replicated configuration, and the clients that propose changes to it."""
 
-    def __init__(self, life: Daemon, files: ConfigFiles) -> None:
+    def __init__(self, life: Daemon, files: ConfigFiles, at_start: Configuration) -> None:
+        self._at_start = at_start
         self.life = life
         self._files = files
         self._disk: deque[StoreChange] = deque()
@@ -79,7 +80,8 @@ class Replicated:
 
     def open_box(self, change: Change) -> bytes | None:
         """Decrypt the new cluster keys that come with a change. Raise BadPacket if that fails."""
-        configuration = self.life.node.configuration
+        # A node opens the box of an accepted change while it is being constructed.
+        configuration = self.life.node.configuration if hasattr(self.life, "node") else self._at_start
         sender = configuration.node(change.proposer)
         if sender is None or sender.public_key is None or configuration.cluster_id is None:
             raise BadPacket("bad box", text=f"the public key of node {change.proposer} is unknown")
