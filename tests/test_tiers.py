@@ -1,6 +1,8 @@
 """`.ci/run --full` runs every test once, and `.ci/run` runs the basic suite and the main system tests."""
 
+import ast
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -59,6 +61,16 @@ def test_the_short_tier_has_the_basic_suite_and_system_tests_of_each_main_area()
     assert basic == full_basic
     assert set(collected(*gate)) < set(collected(*system))
     assert [area for area, part in GATED.items() if not any(part in test for test in collected(*gate))] == []
+
+
+def test_importing_a_probe_does_not_run_it():
+    """Collecting the tests would otherwise change whichever daemon serves corosync's libraries on this host."""
+    sources = "".join(path.read_text() for path in ROOT.glob("tests/**/test_*.py"))
+    imported = set(re.findall(r"^from probes(?:\.| import )(\w+)", sources, re.MULTILINE))
+    assert imported
+    for name in imported:
+        body = ast.parse((ROOT / f"tests/lab/probes/{name}.py").read_text()).body
+        assert not [node for node in body[1:] if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call)], name
 
 
 def test_paths_select_their_tests_of_both_suites():

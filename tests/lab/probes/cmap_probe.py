@@ -275,4 +275,5 @@ def main() -> None:
     probe.report("finalize", probe.lib.cmap_finalize(probe.handle))
 
 
-main()
+if __name__ == "__main__":
+    main()
