@@ -15,7 +15,9 @@ from typing import Final
 BATCH_MIN_S: Final = 0.002
 """The shortest interval between batches of ring messages. A shorter one would save too little to pay for its timer."""
 BATCH_S: Final = 0.012
-"""The longest time that received ring messages may wait in the socket while the daemon reads them in batches."""
+"""The longest time that received ring messages may wait in the socket, if the token waits with them."""
+BATCH_BESIDE_TOKEN_S: Final = 0.024
+"""The same if the token has a socket of its own."""
 BATCH_BYTES: Final = 16 * 1024
 """If one read from the ring sockets yields at least this many bytes, the daemon does not delay the next read.
 
@@ -79,6 +81,7 @@ class Batching:
         self._waited_before_s = self._idle_before_s = 0.0
         self._datagrams = 0
         self._is_loaded = False
+        self.longest_s = BATCH_S
         self._interval_s = 0.0
         self.read_at = inf
         """The time at which the next batch must be read from the sockets; inf while each message wakes the daemon."""
@@ -118,11 +121,11 @@ class Batching:
     def _adapt(self, contention: float, idle_cpus: float) -> None:
         if contention < CONTENTION_NEGLIGIBLE:
             idle_cpus = max(idle_cpus, 2 * IDLE_CPUS_TARGET)
-        target = IDLE_CPUS_TARGET - (IDLE_CPUS_TARGET - IDLE_CPUS_MIN) * self._interval_s / BATCH_S
+        target = IDLE_CPUS_TARGET - (IDLE_CPUS_TARGET - IDLE_CPUS_MIN) * self._interval_s / self.longest_s
         interval_s = self._interval_s * (1 + ADJUSTMENT_GAIN * (target - idle_cpus))
         was_loaded, self._is_loaded = self._is_loaded, contention > CONTENTION_THRESHOLD and idle_cpus < IDLE_CPUS_MIN
         # The idle time is too coarse to tell from one sample that a busy host is fully loaded.
         if self._is_loaded and (was_loaded or contention >= CONTENTION_SEVERE):
             # A slow start would leave the clients a backlog that takes seconds to drain.
-            interval_s = max(interval_s, 2 * BATCH_MIN_S, BATCH_S * contention / CONTENTION_SEVERE)
-        self._interval_s = min(BATCH_S, interval_s) if interval_s >= BATCH_MIN_S else 0.0
+            interval_s = max(interval_s, 2 * BATCH_MIN_S, self.longest_s * (contention / CONTENTION_SEVERE) ** 2)
+        self._interval_s = min(self.longest_s, interval_s) if interval_s >= BATCH_MIN_S else 0.0

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from totemd.daemon.batching import BATCH_S, Batching
+from totemd.daemon.batching import BATCH_BESIDE_TOKEN_S, BATCH_S, Batching
 from totemd.daemon.clients.native import Clients
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
 from totemd.daemon.net.transport import Transport
@@ -209,6 +209,7 @@ class Driver:
         # After a lone token, the message sockets are still unread.
         if data and (exhausted or len(datagrams) != 1):
             size_bytes = sum(len(datagram[0]) for datagram in datagrams)
+            batching.longest_s = BATCH_BESIDE_TOKEN_S if self._transport.has_token_socket else BATCH_S
             batching.was_read(
                 now, len(datagrams), size_bytes, may_delay=batching.is_wanted and self._may_delay_messages(now)
             )
