@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.daemon.batching import (
+    BATCH_BESIDE_TOKEN_S,
     BATCH_BYTES,
     BATCH_MIN_S,
     BATCH_S,
@@ -183,7 +184,7 @@ class Surroundings(Host):
     def stream(self):
         """Serve a dense stream of small messages, and return the longest time that one of them has waited."""
         self.delays.clear()
-        duration_s = 30 * max(SAMPLE_INTERVAL_S, BATCH_S)
+        duration_s = 60 * max(SAMPLE_INTERVAL_S, BATCH_BESIDE_TOKEN_S)
         self.arrivals += [self.now + DENSE_GAP_S * count for count in range(round(duration_s / DENSE_GAP_S))]
         self.driver.serve(self.arrivals[-1] - self.now + ROUNDING_S)
         assert not self.arrivals
@@ -226,8 +227,10 @@ class Surroundings(Host):
         pass
 
 
-@pytest.mark.parametrize("has_token_socket", [False, True])
-@pytest.mark.parametrize(("contention", "delay_s"), [(LOW, 0), (HIGH, BATCH_S)])
+@pytest.mark.parametrize(
+    ("has_token_socket", "contention", "delay_s"),
+    [(False, LOW, 0), (True, LOW, 0), (False, HIGH, BATCH_S), (True, HIGH, BATCH_BESIDE_TOKEN_S)],
+)
 def test_the_driver_delays_messages_only_under_contention(has_token_socket, contention, delay_s):
     around = Surroundings(has_token_socket=has_token_socket, contention=contention)
     assert delay_s - DENSE_GAP_S <= around.stream() <= delay_s + ROUNDING_S
@@ -243,8 +246,8 @@ def test_the_driver_reads_the_last_message_and_then_stops_polling():
     around = Surroundings()
     around.stream()
     around.arrivals.append(around.now)
-    around.driver.serve(3 * BATCH_S)
-    assert around.delays[-1] == pytest.approx(BATCH_S)
+    around.driver.serve(3 * BATCH_BESIDE_TOKEN_S)
+    assert around.delays[-1] == pytest.approx(BATCH_BESIDE_TOKEN_S)
     assert around.wakes
 
 
