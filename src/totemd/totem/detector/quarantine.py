@@ -114,6 +114,7 @@ class Quarantine:
         case = Case(reason, now)
         if nodeid in self.cases:
             case.strikes = self.cases[nodeid].strikes
+            case.not_before = max(now, self.cases[nodeid].not_before)
         elif nodeid in self._records:
             strikes, returned_at = self._records.pop(nodeid)
             case.strikes = max(0, strikes - int((now - returned_at) / FORGIVEN_AFTER_S))

@@ -106,8 +106,9 @@ def _start_quarantine(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measure
     case = detector.quarantine.exclude(nodeid, reason, core.now)
     admission.take_evidence(core, case, reason, evidence.faults_of(nodeid, links))
     # The eviction counts against the node, and lengthens its quarantines, only if there is evidence of the fault and
-    # the remaining nodes are a majority.
-    if (case.evidence or marks) and detector.is_majority(ring):
+    # the remaining nodes are a majority. A ring without quorum tries a node again before its wait is over, several
+    # times a second. That is still the same fault.
+    if (case.evidence or marks) and detector.is_majority(ring) and core.now >= case.not_before:
         detector.quarantine.strike(nodeid, core.now, detector.timing)
     return reason
 
