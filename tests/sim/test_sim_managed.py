@@ -10,7 +10,7 @@ import pytest
 
 from totemd.errors import ServiceError
 from totemd.sim.checkers import check_all
-from totemd.sim.history import ChangeAnswered, End, Ended, Limits, QuorumChanged, VersionInForce
+from totemd.sim.history import ChangeAnswered, Configured, End, Ended, Limits, QuorumChanged, VersionInForce
 from totemd.sim.run import Outcome, quorum_gives_up, run_seed, settle_bound_s
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
@@ -134,3 +134,12 @@ def test_components_quorate_only_through_a_device_commit_nothing() -> None:
     quorate = {event.members for event in world.history if isinstance(event, QuorumChanged) and event.quorate}
     assert {(1,), (2,)} <= quorate
     assert not [e for e in world.history if isinstance(e, VersionInForce) and e.version > 1 and e.time < 10.5]
+
+
+@pytest.mark.parametrize("late", [1, 2])
+@pytest.mark.parametrize("step", range(8))
+def test_a_member_that_learns_late_of_a_removal_does_not_bring_the_node_back(late: int, step: int) -> None:
+    """Its join still lists the removed node, for which the others must not wait."""
+    outcome = play("1 unlist 1 3", f"{1.014 + step * 0.002:.3f} pause {late} 0.15", calm_s=1.5)
+    formed = [event.time for event in outcome.history if isinstance(event, Configured) and len(event.members) == 2]
+    assert min(time for time in formed if time > 1) < 1.6

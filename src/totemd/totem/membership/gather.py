@@ -169,7 +169,9 @@ def add_candidate(core: Core, nodeid: NodeId) -> None:
     """Add a node to the proc set, if it is not there yet. The failure detector then treats it as just heard from."""
     if nodeid not in core.membership.proc:
         core.membership.proc[nodeid] = None
-        if nodeid in core.membership.recovery.left_behind:
+        # A member that learns late of a removal still proposes the removed node, which will never agree.
+        is_removed = nodeid in core.membership.barred and nodeid != core.me and core.detector.guards
+        if is_removed or nodeid in core.membership.recovery.left_behind:
             core.membership.failed[nodeid] = None
         heartbeats.note_heard(core, nodeid)
 
