@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from totemd.cli.command import CommandError
 from totemd.cli.corosync_stack import check_no_locks, resources, votes
 from totemd.cli.replace_corosync import _check_safe_to_stop
+from totemd.presentation.terminal.command import CommandError
 
 QUORUM = """\
 Quorum information

@@ -16,7 +16,7 @@ import manuals
 from fake_daemon import SILENCE, STATUS, FakeConnection, FakeDaemon, FakeRefusal, Frame
 from totemd import __version__
 from totemd.cli import ctl
-from totemd.cli.command_line import seconds
+from totemd.presentation.terminal.command_line import seconds
 
 Run = Callable[..., int]
 RING = {"rep": 1, "seq": 13, "id": "1.d"}

@@ -7,7 +7,7 @@ import pytest
 
 from fake_daemon import SILENCE, FakeDaemon
 from totemd.cli import ctl
-from totemd.cli.monitoring.history import with_names
+from totemd.diagnosis.names import with_names
 from totemd.services.history.event import EventKind
 
 EVENTS = [

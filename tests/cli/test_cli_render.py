@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fake_daemon import NODES, STATUS, Frame
-from totemd.cli import render
 from totemd.client.records import CmapValue, Status, decode_nodes, decode_status
 from totemd.ids import RingId
+from totemd.presentation import render
 
 DATE = "Sat Feb  3 04:05:06 2024"
 

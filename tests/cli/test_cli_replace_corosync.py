@@ -6,8 +6,8 @@ from argparse import Namespace
 import pytest
 
 from totemd.cli import replace_corosync as module
-from totemd.cli.command import CommandError
 from totemd.cli.corosync_stack import Votes
+from totemd.presentation.terminal.command import CommandError
 
 UNITS = ("corosync.service", "pacemaker.service")
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from totemd.cli.secret_words import without_secrets
+from totemd.presentation.terminal.secret_words import without_secrets
 from worlds.joining_world import World
 
-JOIN = "from totemd.cli.secret_words import read_secret\nimport sys, time\n"
+JOIN = "from totemd.presentation.terminal.secret_words import read_secret\nimport sys, time\n"
 
 
 def started(code: str, *words: str, **more: int) -> subprocess.Popen[str]:

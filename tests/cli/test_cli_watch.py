@@ -7,9 +7,10 @@ import pytest
 
 from fake_daemon import SILENCE, FakeDaemon
 from totemd.cli import ctl
-from totemd.cli.colours import Colour, Painter
 from totemd.cli.monitoring import watch
-from totemd.cli.monitoring.history import reason_text, with_names
+from totemd.cli.monitoring.history import reason_text
+from totemd.diagnosis.names import with_names
+from totemd.presentation.terminal.colours import Colour, Painter
 
 RING = {"rep": 1, "seq": 13, "id": "1.d"}
 QUORUM = {"quorate": True, "ring": RING, "expected_votes": 3, "total_votes": 3, "quorum": 2, "nodes": []}

@@ -14,7 +14,6 @@ import trio
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
 from totemd.admin import service_units
 from totemd.cli.monitoring import health_state
-from totemd.cli.render import jsonable
 from totemd.client.records import (
     ClusterWarning,
     HistoryEvent,
@@ -39,6 +38,7 @@ from totemd.diagnosis.health.model import (
 from totemd.diagnosis.health.registry import CHECKS, Verdict, concerns, diagnose, evaluate, verdict
 from totemd.files.store import disk
 from totemd.files.store.unwritten import Unwritten
+from totemd.presentation.render import jsonable
 from totemd.sim.verbs import NETWORK_ACTIONS
 from totemd.web import source
 from worlds.noting import Cluster

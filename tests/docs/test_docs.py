@@ -17,9 +17,9 @@ import pages
 from totemd import __version__
 from totemd.cli import ctl
 from totemd.cli import daemon as totemd
-from totemd.cli.command_line import WrongUsage
 from totemd.config.directives import SCHEMA
 from totemd.config.schema import Status
+from totemd.presentation.terminal.command_line import WrongUsage
 
 ROOT = Path(__file__).parents[2]
 

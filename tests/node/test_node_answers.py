@@ -1,7 +1,7 @@
 """Every field that the daemon sends reaches the client's records, and `totemctl --json`."""
 
-from totemd.cli.render import jsonable
 from totemd.client.records import decode_nodes, decode_status
+from totemd.presentation.render import jsonable
 
 
 def lost(sent, shown, at=""):

@@ -11,10 +11,11 @@ import trio
 from totemd.alerts import delivery
 from totemd.alerts.document import sample_alert
 from totemd.alerts.programs import Outcome, outcome_lines, programs
-from totemd.cli.command import CommandError, connect, names_of, print_json
-from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.client.errors import CannotConnect, Refused
+from totemd.diagnosis.names import names_of
 from totemd.errors import printable
+from totemd.presentation.terminal.command import CommandError, connect, print_json
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 
 
 def alerts(arguments: Namespace) -> int:

@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from totemd.alerts.policy import Alert
-from totemd.cli.monitoring.history import with_names
 from totemd.cli.monitoring.why import explanation_lines, sentence, with_daemon_unit
 from totemd.client.records import Status
 from totemd.diagnosis.explanation import Explanation
+from totemd.diagnosis.names import with_names
 
 OTHERS_MAX: Final = 20
 

@@ -15,7 +15,6 @@ import trio
 from totemd.alerts.document import document
 from totemd.alerts.policy import Alert, AlertPolicy
 from totemd.alerts.programs import Outcome, outcome_lines
-from totemd.cli.command import counted, names_of
 from totemd.cli.monitoring.health_state import store_socket
 from totemd.client import Client, Subscription, open_client
 from totemd.client.errors import CannotConnect, ConnectionLost
@@ -23,6 +22,7 @@ from totemd.client.records import HistoryEvent, MembersChanged, Node, Status, Wa
 from totemd.diagnosis.health import model
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.registry import evaluate, without_daemon
+from totemd.diagnosis.names import counted, names_of
 from totemd.errors import MachineError, OperatorError, printable
 from totemd.ipc.native.access import ALERTS
 from totemd.record import replace

@@ -4,7 +4,7 @@ import argparse
 from pathlib import Path
 from typing import Final
 
-from totemd.cli.command_line import Commands
+from totemd.presentation.terminal.command_line import Commands
 
 DIRECTORY: Final = "/etc/totemd/alerts.d"
 STATE: Final = "/var/lib/totemd-alerts"

@@ -1,7 +1,7 @@
 """Argument parsers and help texts for `totemctl token`, which manages API tokens."""
 
-from totemd.cli.command_line import Commands, time_up_to
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
+from totemd.presentation.terminal.command_line import Commands, time_up_to
 
 
 def add_commands(commands: Commands) -> None:

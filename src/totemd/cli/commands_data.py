@@ -5,11 +5,12 @@ import time
 from argparse import Namespace
 from collections.abc import Iterable
 
-from totemd.cli import render
-from totemd.cli.command import CommandError, connect, counted, names_of, print_json, print_result
 from totemd.client.blocking import BlockingGroup
 from totemd.client.errors import Refused, TryAgain
 from totemd.client.records import Delivered, GroupChange, GroupMember, MembersChanged, Scalar
+from totemd.diagnosis.names import counted, names_of
+from totemd.presentation import render
+from totemd.presentation.terminal.command import CommandError, connect, print_json, print_result
 
 
 def cpg_groups(arguments: Namespace) -> int:

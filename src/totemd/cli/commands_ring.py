@@ -8,32 +8,30 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from totemd.admin.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
-from totemd.cli import render
-from totemd.cli.command import (
-    NOT_QUORATE,
-    QUORATE,
-    CommandError,
-    configured_votes,
-    connect,
-    counted,
-    find_node,
-    forced_text,
-    names_of,
-    print_json,
-    print_result,
-    progress,
-)
-from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
 from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
-from totemd.cli.monitoring.history import with_names
 from totemd.client import blocking
 from totemd.client.errors import Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Status, Synchronized
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.health.model import Result
+from totemd.diagnosis.names import counted, names_of, node_label, with_names
 from totemd.errors import printable
+from totemd.presentation import render
+from totemd.presentation.terminal.command import (
+    NOT_QUORATE,
+    QUORATE,
+    CommandError,
+    configured_votes,
+    connect,
+    find_node,
+    forced_text,
+    print_json,
+    print_result,
+    progress,
+)
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 
 
 def status(arguments: Namespace) -> int:
@@ -116,7 +114,7 @@ def votes(arguments: Namespace) -> int:
         known = client.nodes()
         node = find_node(known, arguments.node)
         client.set_votes(node.nodeid, arguments.votes)
-    label = render.node_label(node.nodeid, names_of(known))
+    label = node_label(node.nodeid, names_of(known))
     print_result(
         arguments,
         f"Node {label} has {counted(arguments.votes, 'vote')} now.",
@@ -131,7 +129,7 @@ def kill(arguments: Namespace) -> int:
     with connect(arguments) as client:
         known = client.nodes()
         node = find_node(known, arguments.node)
-        label = render.node_label(node.nodeid, names_of(known))
+        label = node_label(node.nodeid, names_of(known))
         if node.state not in ("member", "leaving"):
             raise CommandError(f"cannot kill node {label}: it is not a member")
         tracker = client.track()
@@ -222,7 +220,7 @@ def reload(arguments: Namespace) -> int:
     else:
         text = "The configuration file was reloaded and is in effect."
     if others.silent:
-        unknown = ", ".join(render.node_label(nodeid, names) for nodeid in others.silent)
+        unknown = ", ".join(node_label(nodeid, names) for nodeid in others.silent)
         waiting.append(f"No reload result from {unknown}. Check the log there to see whether the file was reloaded.")
     after_restart, all_at_once = (configuration.after_restart, configuration.all_at_once) if configuration else ((), ())
     facts = {"reloaded": True, "after_restart": after_restart, "all_at_once": all_at_once}
@@ -230,7 +228,7 @@ def reload(arguments: Namespace) -> int:
     print_result(arguments, "\n".join([text, *waiting]), **facts, refused=refused, silent=others.silent, changed=True)
     for nodeid, reason in () if arguments.json else others.refused:
         print(
-            f"totemctl: {render.node_label(nodeid, names)} rejected its configuration file and keeps its "
+            f"totemctl: {node_label(nodeid, names)} rejected its configuration file and keeps its "
             f"previous settings: {printable(reason)}",
             file=sys.stderr,
         )

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
 
-from totemd.cli.command import CommandError, counted
+from totemd.diagnosis.names import counted
+from totemd.presentation.terminal.command import CommandError
 from totemd.record import record
 
 TOOL_TIMEOUT_S: Final = 30.0

@@ -11,7 +11,9 @@ from importlib import import_module
 from itertools import takewhile
 from typing import Final
 
-from totemd.cli.command_line import (
+from totemd.cli.files.times import parse_time
+from totemd.errors import TotemdError
+from totemd.presentation.terminal.command_line import (
     EXIT_ERROR,
     EXIT_HELP,
     EXIT_PIPE_CLOSED,
@@ -32,8 +34,6 @@ from totemd.cli.command_line import (
     seconds,
     time_up_to,
 )
-from totemd.cli.files.times import parse_time
-from totemd.errors import TotemdError
 
 _EPILOG: Final = f"""\
 examples:

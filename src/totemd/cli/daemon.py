@@ -10,7 +10,6 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
-from totemd.cli.command_line import Help, Version, flush_or_discard_output, os_error_text, prepare_streams, print_error
 from totemd.cli.deferred import defer
 from totemd.config import Configuration
 from totemd.config.document import Document
@@ -20,6 +19,14 @@ from totemd.host.configuration import DEFAULT_FILE, FIRST_STEPS, read_configurat
 from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
 from totemd.host.start_error import clear_start_error, note_start_error
 from totemd.host.state import DEFAULT_STATE_DIR as DEFAULT_STATE_DIR
+from totemd.presentation.terminal.command_line import (
+    Help,
+    Version,
+    flush_or_discard_output,
+    os_error_text,
+    prepare_streams,
+    print_error,
+)
 
 if TYPE_CHECKING:
     import trio
@@ -153,8 +160,8 @@ def _explained(error: Exception, options: argparse.Namespace) -> str:
 
 def _test(options: argparse.Namespace) -> int:
     # Imported here because only `totemd -t` needs them.
-    from totemd.cli.command import print_json
     from totemd.cli.failure_timeout import configured, timeout_lines
+    from totemd.presentation.terminal.command import print_json
 
     configuration = read_configuration(options.config, options.node, keyfile=options.keyfile)
     _check_state_dir(_state_dir(options, configuration))

@@ -12,7 +12,7 @@ if _CATCHES:
 
 from collections.abc import Callable  # noqa: E402
 
-from totemd.cli.command_line import EXIT_INTERRUPTED  # noqa: E402
+from totemd.presentation.terminal.command_line import EXIT_INTERRUPTED  # noqa: E402
 
 
 def totemctl() -> int:

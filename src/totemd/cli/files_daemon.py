@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from totemd import __version__
-from totemd.cli.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.errors import MachineError, OperatorError
+from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
 
 if TYPE_CHECKING:
     from totemd.files.store.store import FileStore

@@ -5,8 +5,8 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from totemd.cli.command import counted
 from totemd.client.records import Node, Status
+from totemd.diagnosis.names import counted
 from totemd.record import record
 
 NODE: Final = "NODE"

@@ -4,16 +4,17 @@ from collections.abc import Sequence
 
 import trio
 
-from totemd.cli import render
 from totemd.cli.cluster.config import read_text
 from totemd.cli.cluster.status import change_lines
-from totemd.cli.command import CommandError, names_of
-from totemd.cli.secret_words import without_secrets
 from totemd.client.config_records import ConfigurationVersion, HistoryEntry
 from totemd.client.errors import Refused
 from totemd.client.records import Status
+from totemd.diagnosis.names import names_of
 from totemd.errors import ConfigError
 from totemd.managed.text import difference
+from totemd.presentation import render
+from totemd.presentation.terminal.command import CommandError
+from totemd.presentation.terminal.secret_words import without_secrets
 from totemd.web.callers import ANONYMOUS, Caller
 from totemd.web.source import Source
 from totemd.web.view import Query, ViewResult, message_page, number

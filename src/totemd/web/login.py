@@ -9,8 +9,8 @@ from argparse import Namespace
 from collections.abc import Mapping
 from typing import Any, Final, Self
 
-from totemd.cli.command import CommandError, print_json, progress
-from totemd.cli.secret_words import read_secret
+from totemd.presentation.terminal.command import CommandError, print_json, progress
+from totemd.presentation.terminal.secret_words import read_secret
 from totemd.web.paths import GROUP, LOGIN_SOCKET, SOCKET_VARIABLE
 
 REPLY_TIMEOUT_S: Final = 10.0

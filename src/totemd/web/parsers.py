@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from totemd.cli.command_line import Commands, common_options, number
 from totemd.limits import API_ROLES
+from totemd.presentation.terminal.command_line import Commands, common_options, number
 from totemd.web.paths import LOGIN_SOCKET, PORT, RUN, SOCKET_VARIABLE, STATE
 
 

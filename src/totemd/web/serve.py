@@ -15,8 +15,8 @@ from pathlib import Path
 from secrets import token_urlsafe
 from typing import Any, Final
 
-from totemd.cli.command import CommandError
 from totemd.errors import MachineError
+from totemd.presentation.terminal.command import CommandError
 from totemd.record import record
 from totemd.web.api.limits import REQUEST_TIMEOUT_S, STREAM_S
 

@@ -6,9 +6,10 @@ They run on the witness: an external host that casts the tie-breaking vote for a
 from argparse import Namespace
 from typing import Any
 
-from totemd.cli.command import CommandError, ask_yes_no, counted, print_result
-from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
+from totemd.diagnosis.names import counted
 from totemd.errors import printable
+from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 from totemd.witness.control import ask_server
 
 

@@ -9,9 +9,6 @@ from typing import Final
 
 from totemd.admin.service_units import has_systemd, is_installed, systemctl
 from totemd.cli.cluster.join import RETRY_S, JoinFailed, connect_to_member, rejection
-from totemd.cli.command import CommandError, print_result, progress
-from totemd.cli.interrupted import report_interrupt
-from totemd.cli.secret_words import read_secret
 from totemd.errors import BadPacket, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.tls_frames import receive_frame
@@ -28,6 +25,9 @@ from totemd.managed.join.messages import (
     encode,
 )
 from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
+from totemd.presentation.terminal.command import CommandError, print_result, progress
+from totemd.presentation.terminal.interrupted import report_interrupt
+from totemd.presentation.terminal.secret_words import read_secret
 from totemd.witness.control import ask_server
 from totemd.witness.parsers import STATE_DIR
 

@@ -3,11 +3,12 @@
 from argparse import Namespace
 
 from totemd.cli.cluster.members import ask, check_witness_support
-from totemd.cli.command import CommandError, ask_yes_no, connect, names_of, print_result, progress
-from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
-from totemd.cli.interrupted import report_pending_change
 from totemd.client import requests
+from totemd.diagnosis.names import names_of
 from totemd.errors import printable
+from totemd.presentation.terminal.command import CommandError, ask_yes_no, connect, print_result, progress
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
+from totemd.presentation.terminal.interrupted import report_pending_change
 
 
 def remove(arguments: Namespace) -> int:

@@ -5,8 +5,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-from totemd.cli.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
 from totemd.limits import WITNESS_CLUSTERS_MAX, WITNESS_PORT_DEFAULT
+from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
 
 STATE_DIR: Final = Path("/var/lib/totemd-witness")
 

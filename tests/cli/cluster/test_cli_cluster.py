@@ -15,9 +15,9 @@ from fake_daemon import SILENCE, STATUS, FakeConnection, FakeDaemon, FakeRefusal
 from totemd.cli import ctl
 from totemd.cli import daemon as totemd
 from totemd.cli.cluster import status as cluster_status
-from totemd.cli.command_line import Parser
 from totemd.client.blocking import ANSWER_TIMEOUT_S
 from totemd.client.records import decode_status
+from totemd.presentation.terminal.command_line import Parser
 
 Run = Callable[..., int]
 CONFIGURATION: Frame = {

@@ -10,8 +10,8 @@ import pytest
 from totemd.cli import ctl
 from totemd.cli.cluster import adopt as cluster_adopt
 from totemd.cli.cluster.adoption_node import _check_quorum
-from totemd.cli.command import CommandError
 from totemd.config.model import QuorumSettings, TieBreaker
+from totemd.presentation.terminal.command import CommandError
 
 PLAIN = QuorumSettings("corosync_votequorum", expected_votes=4)
 

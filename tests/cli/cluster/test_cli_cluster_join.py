@@ -15,9 +15,9 @@ from totemd.cli import ctl
 from totemd.cli.cluster import join as cluster_join
 from totemd.cli.cluster.files import NodeFiles
 from totemd.cli.cluster.join import JoinFailed
-from totemd.cli.command import CommandError
 from totemd.managed.join.joiner import Finish, Joiner, Send, Store
 from totemd.managed.join.messages import Report, Reservation
+from totemd.presentation.terminal.command import CommandError
 from totemd.seal.keys import KeyRing
 from worlds.joining_world import World, identity, loaded, new_text
 

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from fake_daemon import SILENCE, FakeDaemon
 from totemd.admin import replica_setup
 from totemd.admin.service_units import FILES_UNIT, OWN_UNIT, REPLACING_UNIT
-from totemd.cli.command_line import DEFAULT_FILE
 from totemd.cli.ctl import main
 from totemd.cli.doctor import files as doctor
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.diagnosis.doctor.report import OK, PROBLEM
+from totemd.presentation.terminal.command_line import DEFAULT_FILE
 
 
 class Machine:

@@ -15,7 +15,6 @@ from fake_daemon import FakeDaemon
 from lonely_files import LonelyFiles
 from totemd.admin.files import uploading
 from totemd.admin.files.sources import open_source
-from totemd.cli.command import CommandError
 from totemd.cli.ctl import main
 from totemd.cli.files import restoring
 from totemd.cli.files.times import format_time, parse_time
@@ -24,6 +23,7 @@ from totemd.client.errors import Refused
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.files.core.rights import Caller
 from totemd.files.store import server
+from totemd.presentation.terminal.command import CommandError
 from totemd_lab.ring import wait_until
 
 

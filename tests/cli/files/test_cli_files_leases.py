@@ -11,12 +11,12 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from lonely_files import LonelyFiles
-from totemd.cli.command import CommandError
 from totemd.cli.ctl import main
 from totemd.client import open_files
 from totemd.client.errors import Refused
 from totemd.files.core.rights import Caller
 from totemd.files.store import server
+from totemd.presentation.terminal.command import CommandError
 from worlds.file_trees import is_in, restore_at, totemctl
 
 LEASED = b"leased"

@@ -9,7 +9,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from lonely_files import LonelyFiles
-from totemd.cli.command import CommandError
 from totemd.cli.files import restoring
 from totemd.client import open_files
 from totemd.client.errors import Refused
@@ -21,6 +20,7 @@ from totemd.files.store.arguments import step_from
 from totemd.files.store.database import Database
 from totemd.files.store.requests import KINDS
 from totemd.files.store.unwritten import Unwritten
+from totemd.presentation.terminal.command import CommandError
 from worlds.file_trees import is_in, restore_at, totemctl, tree_of
 
 HOUR_NS = 3600 * 10**9

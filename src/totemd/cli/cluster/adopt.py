@@ -19,9 +19,6 @@ from totemd.admin.service_units import daemon_unit
 from totemd.cli.cluster.adoption_files import AdoptionFiles
 from totemd.cli.cluster.adoption_group import AdoptionFollower, AdoptionLeader
 from totemd.cli.cluster.adoption_node import AdoptedHost, check_pacemaker
-from totemd.cli.command import CommandError, NoQuorumError, ask_yes_no, connect, print_result, progress
-from totemd.cli.command_line import EXIT_INTERRUPTED, print_error
-from totemd.cli.secret_words import read_secret
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Status
@@ -32,6 +29,16 @@ from totemd.errors import ConfigError, printable
 from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
 from totemd.managed.adoption import GROUP, parse_code
+from totemd.presentation.terminal.command import (
+    CommandError,
+    NoQuorumError,
+    ask_yes_no,
+    connect,
+    print_result,
+    progress,
+)
+from totemd.presentation.terminal.command_line import EXIT_INTERRUPTED, print_error
+from totemd.presentation.terminal.secret_words import read_secret
 from totemd.services.changes.majorities import can_go_back
 
 # Only the short secret code is needed. But the user may pipe in the whole output of the first node, which lists all

@@ -14,10 +14,10 @@ from typing import Final
 
 from totemd.cli.cluster.adoption_files import AdoptionFiles
 from totemd.cli.cluster.adoption_node import AdoptedHost
-from totemd.cli.command import CommandError, ask_yes_no, counted, print_result, progress
 from totemd.client.blocking import BlockingGroup
 from totemd.client.records import Delivered, MembersChanged
 from totemd.config.model import TransportKind
+from totemd.diagnosis.names import counted
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.ids import NodeId
 from totemd.managed.adoption import (
@@ -36,6 +36,7 @@ from totemd.managed.adoption import (
     encode,
 )
 from totemd.managed.editing.conversion import AdoptedNode, adopted_text
+from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result, progress
 from totemd.seal.keys import KeyRing, new_key
 
 EXPECTED_PAUSE: Final = "2 to 5 seconds"

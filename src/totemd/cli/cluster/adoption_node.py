@@ -13,7 +13,6 @@ from totemd import __version__
 from totemd.admin.service_units import REPLACING_UNIT, daemon_unit, has_unit
 from totemd.cli.cluster.adoption_files import AdoptionFiles
 from totemd.cli.cluster.files import NodeFiles, default_node_name
-from totemd.cli.command import CommandError
 from totemd.cli.corosync_stack import check_no_locks, resources
 from totemd.client.blocking import BlockingClient
 from totemd.client.records import Status
@@ -24,6 +23,7 @@ from totemd.ids import NodeId
 from totemd.managed.adoption import Offer, Registration, keys_in
 from totemd.managed.identity import new_identity
 from totemd.managed.text import digest
+from totemd.presentation.terminal.command import CommandError
 from totemd.seal.keys import KeyRing
 
 # `totemctl cluster adopt` refuses to start while the daemon has one of these warnings.

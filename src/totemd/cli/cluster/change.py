@@ -24,15 +24,16 @@ from totemd.cli.cluster.config import (
     read_text,
     shown,
 )
-from totemd.cli.command import CommandError, ask_yes_no, connect, names_of, print_json, print_result
-from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
-from totemd.cli.interrupted import report_pending_change
 from totemd.client import Client, open_client
 from totemd.client.config_records import ChangeOutcome, ChangeProgress, ConfigurationVersion
 from totemd.client.errors import TotemdClientError
 from totemd.config.parser import parse, value_of
+from totemd.diagnosis.names import names_of
 from totemd.errors import ConfigError, TotemdError, printable, printable_lines
 from totemd.managed.text import difference, digest
+from totemd.presentation.terminal.command import CommandError, ask_yes_no, connect, print_json, print_result
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
+from totemd.presentation.terminal.interrupted import report_pending_change
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0

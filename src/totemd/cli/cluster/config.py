@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Final
 
 from totemd.admin.votes import quorum_warnings
-from totemd.cli.command import CommandError, connect, print_json
-from totemd.cli.table import Table
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
 from totemd.config.document import Document
@@ -23,6 +21,8 @@ from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory
 from totemd.managed.text import difference, digest
+from totemd.presentation.table import Table
+from totemd.presentation.terminal.command import CommandError, connect, print_json
 
 SAME: Final = 0
 DIFFERENT: Final = 1

@@ -6,7 +6,7 @@ These are `config`, `rotate-key`, `renew-session` and `keygen`.
 import argparse
 from typing import Final
 
-from totemd.cli.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
+from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
 
 _FILE_HELP: Final = "a corosync.conf, - for standard input (default: this node's)"
 

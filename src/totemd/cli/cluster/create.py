@@ -13,12 +13,12 @@ from totemd.admin import replica_setup
 from totemd.admin.addresses import own_addresses
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
 from totemd.cli.cluster.unattended.existing_node import report_existing_node
-from totemd.cli.command import print_result
 from totemd.config.addresses import multicast_address
 from totemd.config.knet import DEFAULT_PORT
 from totemd.host.core_files import disable_core_dumps
 from totemd.managed.editing.nodelist import ListedNode, check_cluster_name, new_cluster
 from totemd.managed.identity import new_identity
+from totemd.presentation.terminal.command import print_result
 
 # A short time is enough, because a running ring sends several packets per second.
 LISTEN_S: Final = 1.0

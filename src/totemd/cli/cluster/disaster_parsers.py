@@ -3,8 +3,8 @@
 import argparse
 
 from totemd.cli.cluster.join_parsers import add_address, add_files
-from totemd.cli.command_line import Commands, number, seconds
 from totemd.cli.services.parsers import add_files_socket
+from totemd.presentation.terminal.command_line import Commands, number, seconds
 
 
 def add(commands: Commands) -> None:

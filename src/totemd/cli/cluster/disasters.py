@@ -18,15 +18,16 @@ from totemd.admin.disasters.backup_file import Manifest, open_backup
 from totemd.admin.disasters.recover import FORCED_S, Preview, Recovery
 from totemd.admin.disasters.restore import Restore
 from totemd.cli.cluster.files import NodeFiles, given_addresses
-from totemd.cli.command import CommandError, connect, counted, print_result, progress
 from totemd.cli.files.backup import COMPRESSIONS, fsync_directory
 from totemd.cli.files.command import connected
 from totemd.cli.files.progress import Progress
 from totemd.cli.files.trees import replacing
-from totemd.cli.interrupted import report_interrupt
 from totemd.client import Files
+from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.host.core_files import disable_core_dumps
+from totemd.presentation.terminal.command import CommandError, connect, print_result, progress
+from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.wire.epochs import clock_problem
 
 NOT_STARTED: Final = 3

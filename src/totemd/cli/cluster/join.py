@@ -21,10 +21,6 @@ from totemd.admin.service_units import daemon_unit, has_unit, systemctl
 from totemd.cli.cluster import probing as cluster_probing
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
 from totemd.cli.cluster.unattended.existing_node import report_existing_node
-from totemd.cli.command import CommandError, NoQuorumError, print_result, progress
-from totemd.cli.command_line import WrongUsage
-from totemd.cli.interrupted import report_interrupt
-from totemd.cli.secret_words import read_secret
 from totemd.cli.signals import Signals
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
@@ -42,6 +38,10 @@ from totemd.managed.join.link_addresses import choose_links
 from totemd.managed.join.messages import FROM_MEMBER_MAX, TEXTS_MAX, Report, decode, encode
 from totemd.managed.join.probe import ProbeOrder, Proofs
 from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
+from totemd.presentation.terminal.command import CommandError, NoQuorumError, print_result, progress
+from totemd.presentation.terminal.command_line import WrongUsage
+from totemd.presentation.terminal.interrupted import report_interrupt
+from totemd.presentation.terminal.secret_words import read_secret
 from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
 

@@ -2,8 +2,15 @@
 
 import argparse
 
-from totemd.cli.command_line import CHANGE_EXIT_HELP, Commands, add_file_options, number, seconds, time_up_to
 from totemd.limits import TICKET_TTL_MAX_S, TICKET_USES_MAX
+from totemd.presentation.terminal.command_line import (
+    CHANGE_EXIT_HELP,
+    Commands,
+    add_file_options,
+    number,
+    seconds,
+    time_up_to,
+)
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:

@@ -5,15 +5,15 @@ from argparse import Namespace
 from contextlib import suppress
 from typing import Final
 
-from totemd.cli import render
 from totemd.cli.cluster.members import ask
-from totemd.cli.command import connect, print_result, progress
-from totemd.cli.command_line import WrongUsage
-from totemd.cli.interrupted import report_pending_change
-from totemd.cli.table import Table
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, NodeLink
 from totemd.errors import printable
+from totemd.presentation import render
+from totemd.presentation.table import Table
+from totemd.presentation.terminal.command import connect, print_result, progress
+from totemd.presentation.terminal.command_line import WrongUsage
+from totemd.presentation.terminal.interrupted import report_pending_change
 
 LINK_UP_TIMEOUT_S: Final = 5.0
 """How long `totemctl cluster link add` waits for the new link to be reported up, which normally takes a second."""

@@ -2,8 +2,8 @@
 
 import argparse
 
-from totemd.cli.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
 from totemd.limits import LINKS_MAX
+from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:

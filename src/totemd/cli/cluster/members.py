@@ -6,14 +6,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from totemd.admin import replica_setup
 from totemd.admin.service_units import has_runner, release_managed_units, stop_runner
-from totemd.cli.command import CommandError, NoQuorumError, connect, counted, print_result, progress
-from totemd.cli.command_line import WrongUsage
-from totemd.cli.interrupted import report_pending_change
-from totemd.cli.secret_words import read_secret
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
+from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, WITNESS_PREFIX, parse_any_ticket
+from totemd.presentation.terminal.command import CommandError, NoQuorumError, connect, print_result, progress
+from totemd.presentation.terminal.command_line import WrongUsage
+from totemd.presentation.terminal.interrupted import report_pending_change
+from totemd.presentation.terminal.secret_words import read_secret
 
 if TYPE_CHECKING:
     from totemd.client.requests import Request

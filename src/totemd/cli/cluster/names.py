@@ -3,11 +3,11 @@
 import sys
 from argparse import Namespace
 
-from totemd.cli.command import print_json
 from totemd.config.addresses import multicast_address
 from totemd.config.encoding import decode
 from totemd.config.parser import FILE_SIZE_MAX, parse, value_of
 from totemd.errors import ConfigError
+from totemd.presentation.terminal.command import print_json
 
 
 def mcast_addr(arguments: Namespace) -> int:

@@ -10,8 +10,15 @@ from totemd.cli.cluster import disaster_parsers
 from totemd.cli.cluster import join_parsers as cluster_join_parsers
 from totemd.cli.cluster import link_parsers as cluster_link_parsers
 from totemd.cli.cluster.node import parsers as cluster_node_parsers
-from totemd.cli.command_line import Commands, add_config_option, add_file_options, number, seconds, time_up_to
 from totemd.cli.services.parsers import add_cluster_commands as add_drain_commands
+from totemd.presentation.terminal.command_line import (
+    Commands,
+    add_config_option,
+    add_file_options,
+    number,
+    seconds,
+    time_up_to,
+)
 from totemd.witness.parsers import add_cluster_commands as add_witness_commands
 
 _QUORUM_EXIT = "Exit status: 0 quorate, 2 not quorate, 1 error (no daemon ...), 64 usage error."

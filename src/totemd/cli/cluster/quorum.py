@@ -4,9 +4,9 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from totemd.cli import render
-from totemd.cli.command import CommandError, configured_votes, connect, counted, print_json
 from totemd.client.records import Node, Status
+from totemd.diagnosis.names import counted, node_label
+from totemd.presentation.terminal.command import CommandError, configured_votes, connect, print_json
 
 FORCED_S: Final = 600
 """The default time for which `totemctl cluster expected` overrides the expected votes."""
@@ -61,7 +61,7 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
         yield "RISK: if the absent nodes are running but unreachable, they may have quorum as well."
         yield "Both partitions may then change the same data. Make sure that these nodes are powered off and stay off:"
         for node in absent:
-            yield f"  {render.node_label(node.nodeid, names)}, {counted(node.votes, 'vote')}, {node.address}"
+            yield f"  {node_label(node.nodeid, names)}, {counted(node.votes, 'vote')}, {node.address}"
         if not absent:
             yield "  No node is absent now. Split brain becomes possible if the network is partitioned later."
         elif status.witness is not None:

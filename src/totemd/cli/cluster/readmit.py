@@ -2,12 +2,11 @@
 
 from argparse import Namespace
 
-from totemd.cli import render
-from totemd.cli.command import CommandError, connect, find_node, names_of, print_result
-from totemd.cli.command_line import EXIT_OK
-from totemd.cli.monitoring.history import with_names
 from totemd.client.errors import Refused
 from totemd.diagnosis.detector_messages import exclusion_text
+from totemd.diagnosis.names import names_of, node_label, with_names
+from totemd.presentation.terminal.command import CommandError, connect, find_node, print_result
+from totemd.presentation.terminal.command_line import EXIT_OK
 
 
 def readmit(arguments: Namespace) -> int:
@@ -15,7 +14,7 @@ def readmit(arguments: Namespace) -> int:
     with connect(arguments) as client:
         status, known = client.status(), client.nodes()
         node, names = find_node(known, arguments.node), names_of(known)
-        label = render.node_label(node.nodeid, names)
+        label = node_label(node.nodeid, names)
         if status.excluded_by:
             raise CommandError(
                 f"cannot run this command on a quarantined node ({with_names(exclusion_text(status), names)}): "

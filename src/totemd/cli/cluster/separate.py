@@ -10,12 +10,12 @@ from shlex import quote
 
 from totemd.admin.service_units import daemon_unit, release_managed_units
 from totemd.cli.cluster.files import NodeFiles
-from totemd.cli.command import CommandError, print_result
-from totemd.cli.command_line import DEFAULT_FILE
 from totemd.client.protocol import socket_path
 from totemd.config.encoding import decode
 from totemd.config.parser import FILE_SIZE_MAX, Section, parse, value_of
 from totemd.errors import ConfigError
+from totemd.presentation.terminal.command import CommandError, print_result
+from totemd.presentation.terminal.command_line import DEFAULT_FILE
 
 _DEFAULT_KEYFILE = "/etc/corosync/authkey"
 _DEFAULT_STATE_DIR = "/var/lib/totemd"

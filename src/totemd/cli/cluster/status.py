@@ -6,14 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from totemd.cli import render
-from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
 from totemd.cli.monitoring.health_summary import further_failures, service_texts, verdict_facts, verdict_text
-from totemd.cli.monitoring.history import reason_text, with_names
+from totemd.cli.monitoring.history import reason_text
 from totemd.cli.monitoring.top_page import ago
-from totemd.cli.table import Table
 from totemd.client import requests
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
@@ -21,8 +18,12 @@ from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import quorum_blocker, warning_texts
 from totemd.diagnosis.health.model import Result
+from totemd.diagnosis.names import counted, names_of, node_label, with_names
 from totemd.diagnosis.witness import standby_note
 from totemd.errors import printable, refusal_sentence
+from totemd.presentation import render
+from totemd.presentation.table import Table
+from totemd.presentation.terminal.command import NOT_QUORATE, QUORATE, connect, forced_text, print_json
 from totemd.record import replace
 
 _FIELDS: Final = Table({"Label": "<15", "Value": ""})
@@ -96,7 +97,7 @@ def status_text(
     absent = [node for node in known if node.state != "member"]
     if absent:
         names, remarks = names_of(absent), {"never": " never seen", "leaving": " leaving"}
-        listed = ", ".join(render.node_label(node.nodeid, names) + remarks.get(node.state, "") for node in absent)
+        listed = ", ".join(node_label(node.nodeid, names) + remarks.get(node.state, "") for node in absent)
         lines.append(("Absent", listed))
     lines += [("Services", text) for text in service_texts(results)]
     if results:
@@ -152,7 +153,7 @@ def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterabl
         yield "Encryption", configuration.sealed or "none: anyone on the network can read and forge packets"
     own = next((member for member in status.members if member.local), None)
     at = f", {own.address}" if own is not None and own.address else ""
-    yield "This node", f"{render.node_label(status.nodeid, {status.nodeid: status.name})}{at}"
+    yield "This node", f"{node_label(status.nodeid, {status.nodeid: status.name})}{at}"
 
 
 def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
@@ -190,7 +191,7 @@ def _version_lines(status: Status) -> Iterable[tuple[str, str]]:
     for member in sorted(status.members, key=lambda member: member.nodeid):
         version = status.version if member.local else member.version
         words = f"totemd {version}" if version else "unknown (corosync or an older totemd)"
-        by_version[words].append(render.node_label(member.nodeid, names))
+        by_version[words].append(node_label(member.nodeid, names))
     for number, (words, labels) in enumerate(sorted(by_version.items())):
         yield "" if number else "Versions", f"{words}: {', '.join(labels) if len(by_version) > 1 else 'all members'}"
 
@@ -218,7 +219,7 @@ def _ring_lines(status: Status, nodes: list[Node]) -> Iterable[tuple[str, str]]:
         change, names = status.last_change, names_of(nodes or status.members)
         yield "", f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names)}"
     for number, member in enumerate(sorted(status.members, key=lambda member: member.nodeid)):
-        name = render.node_label(member.nodeid, {member.nodeid: member.name or member.address})
+        name = node_label(member.nodeid, {member.nodeid: member.name or member.address})
         here = " (this node)" if member.local else ""
         yield "" if number else "Members", f"{name}, {counted(member.votes, 'vote')}, {member.address}{here}"
     for number, line in enumerate(render.link_lines(status.members)):

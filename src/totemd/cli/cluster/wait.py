@@ -8,13 +8,13 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import Final
 
-from totemd.cli.command import NOT_QUORATE, QUORATE, REMIND_S, CommandError, Reminder, print_json
-from totemd.cli.command_line import WrongUsage
 from totemd.client import blocking
 from totemd.client.blocking import ANSWER_TIMEOUT_S
 from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, Refused
 from totemd.client.records import QuorumStatus
 from totemd.diagnosis.detector_messages import lease_text
+from totemd.presentation.terminal.command import NOT_QUORATE, QUORATE, REMIND_S, CommandError, Reminder, print_json
+from totemd.presentation.terminal.command_line import WrongUsage
 
 RETRY_S: Final = 0.5
 """The interval between attempts to reach a daemon that is not running."""

@@ -15,13 +15,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from totemd.cli import ctl
-from totemd.cli.command_line import EXIT_ERROR, print_error
 from totemd.cli.developer.demo_cluster import Cluster, Daemon, DemoFailed
 from totemd.cli.signals import Interrupted, Signals
 from totemd.client import blocking
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Delivered, MembersChanged, Membership
+from totemd.presentation.terminal.command_line import EXIT_ERROR, print_error
 
 MESSAGES_PER_CLIENT: Final = 300
 GROUP: Final = b"demo"

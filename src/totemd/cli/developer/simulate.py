@@ -18,8 +18,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, TextIO
 
-from totemd.cli.command_line import WrongUsage
 from totemd.errors import OperatorError
+from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.record import record
 from totemd.sim.history import Violation
 from totemd.sim.run import Outcome, run_seed

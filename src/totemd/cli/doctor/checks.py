@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 from totemd.admin.service_units import left_without_corosync
-from totemd.cli.command import counted
 from totemd.cli.daemon import protection
 from totemd.cli.failure_timeout import configured, timeout_lines
 from totemd.client.records import Status
@@ -28,6 +27,7 @@ from totemd.diagnosis.doctor.host import (
     snooping,
 )
 from totemd.diagnosis.doctor.report import Finding, advice, duration, ok, problem, unknown
+from totemd.diagnosis.names import counted
 from totemd.diagnosis.remedies import IF_LOST, is_managed
 from totemd.errors import TotemdError
 from totemd.host.addresses import IFF_UP, Interface, interface_of

@@ -5,9 +5,6 @@ from argparse import Namespace
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 
-from totemd.cli import render
-from totemd.cli.command import connect, print_json, progress
-from totemd.cli.command_line import EXIT_ERROR, EXIT_OK, WrongUsage
 from totemd.cli.daemon import DEFAULT_STATE_DIR, missing_address
 from totemd.cli.doctor.checks import (
     IGMP_TIMEOUT_S,
@@ -44,6 +41,9 @@ from totemd.diagnosis.health.model import Measured
 from totemd.errors import MachineError, OperatorError
 from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
+from totemd.presentation import render
+from totemd.presentation.terminal.command import connect, print_json, progress
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, WrongUsage
 from totemd.record import record
 
 CLOCK_ADVICE_S = 0.5

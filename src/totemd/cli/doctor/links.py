@@ -3,11 +3,12 @@
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
-from totemd.cli import render
 from totemd.client.records import Status
 from totemd.config.model import Configuration, NodeEntry, TransportKind
 from totemd.diagnosis.doctor.report import Finding, ok
+from totemd.diagnosis.names import node_label
 from totemd.knet.link import MTU_MIN
+from totemd.presentation import render
 
 
 def each_link(
@@ -82,6 +83,6 @@ def check_links(networks: Mapping[int, Iterable[render.NodeAndLink]]) -> Iterato
         for node, link in there:
             if node.local or not link.up or link.latency_ms is None:
                 continue
-            name = render.node_label(node.nodeid, {node.nodeid: node.name or node.address})
+            name = node_label(node.nodeid, {node.nodeid: node.name or node.address})
             lost = "" if link.loss_percent is None else f", {render.loss_text(link.loss_percent)} lost"
             yield ok("link", f"link {number} to {name} is up: {render.latency_text(link.latency_ms)}{lost}")

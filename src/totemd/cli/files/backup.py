@@ -38,7 +38,6 @@ from totemd.admin.service_nodes import (
     renumber_for,
     reserve,
 )
-from totemd.cli.command import CommandError, counted, print_result
 from totemd.cli.files.command import connected
 from totemd.cli.files.progress import Progress, report_refused
 from totemd.cli.files.trees import replacing, report_unreadable, unreadable_directories
@@ -46,11 +45,13 @@ from totemd.client import FileEntry, Files, blocking
 from totemd.client.errors import CannotConnect, Refused
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.client.protocol import TOTEMD
+from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, PRIVATE
 from totemd.ha.core.model import ROOT as SERVICES
 from totemd.ha.core.model import is_transient
 from totemd.host.state import sync_directory
+from totemd.presentation.terminal.command import CommandError, print_result
 
 COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
     ".gz": gzip.open,

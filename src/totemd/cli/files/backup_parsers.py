@@ -1,9 +1,9 @@
 """Parsers and help of the `totemctl files` commands for older versions, backup and import."""
 
-from totemd.cli.command_line import FILES_EXIT_HELP as EXIT
-from totemd.cli.command_line import Commands
 from totemd.cli.files.paths import add_path
 from totemd.cli.files.times import parse_time
+from totemd.presentation.terminal.command_line import FILES_EXIT_HELP as EXIT
+from totemd.presentation.terminal.command_line import Commands
 
 
 def add_commands(commands: Commands) -> None:

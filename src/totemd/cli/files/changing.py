@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from totemd.admin.files.paths import below, kind_of, parent
-from totemd.cli.command import CommandError, print_result
-from totemd.cli.command_line import WrongUsage
 from totemd.cli.files.command import connected
 from totemd.errors import printable
 from totemd.files.core.entry import FILE
 from totemd.files.core.round import OVERRIDABLE
 from totemd.files.core.tree import Limits
+from totemd.presentation.terminal.command import CommandError, print_result
+from totemd.presentation.terminal.command_line import WrongUsage
 
 COMPARING_S: Final = 10.0
 """How long `totemctl files forget --lost` waits for the replicas to finish comparing their states."""

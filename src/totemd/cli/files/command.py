@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from totemd.cli.command import CommandError, NoQuorumError
 from totemd.client import Files
 from totemd.client._files import files_at
 from totemd.client.errors import Refused, Undecided
+from totemd.presentation.terminal.command import CommandError, NoQuorumError
 
 
 class OtherVersionError(CommandError):

@@ -18,8 +18,6 @@ from argparse import Namespace
 from contextlib import suppress
 from typing import Final
 
-from totemd.cli.command import CommandError
-from totemd.cli.command_line import Parser, WrongUsage, common_options
 from totemd.cli.files import cgroups, descendants, supervisor
 from totemd.cli.files.command import connected
 from totemd.cli.files.lock_parser import add_lock_options
@@ -27,6 +25,8 @@ from totemd.cli.files.supervisor import KILL_SHARE, PASSED_ON, TERM_SHARE, TERMI
 from totemd.client import Lease, LockLost
 from totemd.client.errors import Refused
 from totemd.host.clock import sleep_s
+from totemd.presentation.terminal.command import CommandError
+from totemd.presentation.terminal.command_line import Parser, WrongUsage, common_options
 
 TAKEN: Final = 75
 """The exit status of `totemctl lock` if another client holds the lock (EX_TEMPFAIL from sysexits.h)."""

@@ -2,7 +2,7 @@
 
 import argparse
 
-from totemd.cli.command_line import time_up_to
+from totemd.presentation.terminal.command_line import time_up_to
 
 
 def add_lock(lock: argparse.ArgumentParser) -> None:

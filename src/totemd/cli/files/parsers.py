@@ -3,10 +3,10 @@
 import argparse
 from typing import Final
 
-from totemd.cli.command_line import FILES_EXIT_HELP as EXIT
-from totemd.cli.command_line import Commands, number, seconds
 from totemd.cli.files import backup_parsers
 from totemd.cli.files.paths import MOUNTPOINT, add_path, shared_path
+from totemd.presentation.terminal.command_line import FILES_EXIT_HELP as EXIT
+from totemd.presentation.terminal.command_line import Commands, number, seconds
 
 _VERSION_MAX: Final = 2**63 - 1
 

@@ -8,8 +8,8 @@ from totemd.admin import progress as operations
 from totemd.admin.files.checks import listed
 from totemd.admin.files.tree_upload import path_of
 from totemd.admin.files.uploading import Uploader
-from totemd.cli.command import progress
 from totemd.errors import printable
+from totemd.presentation.terminal.command import progress
 
 
 class Progress(operations.Progress):

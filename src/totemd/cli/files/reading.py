@@ -9,16 +9,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from totemd.admin.files.staging import is_staged
-from totemd.cli.command import CommandError, counted, print_json
 from totemd.cli.files.command import connected
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.times import format_time
 from totemd.cli.files.trees import local_mode, report_unreadable, write_file, write_tree
-from totemd.cli.render import jsonable
 from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
 from totemd.client.errors import Refused
+from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.files.mount.mountpoint import about_local_files
+from totemd.presentation.render import jsonable
+from totemd.presentation.terminal.command import CommandError, print_json
 
 WRITABLE: Final = 0
 READ_ONLY: Final = 2

@@ -14,7 +14,6 @@ from totemd.admin.files.paths import ancestors, below, kind_of, parent
 from totemd.admin.files.sources import Item, constant
 from totemd.admin.files.tree_upload import path_of, upload_tree
 from totemd.admin.files.uploading import KINDS, TIMEOUT_S, Uploader
-from totemd.cli.command import CommandError, counted, print_result
 from totemd.cli.files.command import connected
 from totemd.cli.files.past import Past, PastTree, current_content
 from totemd.cli.files.progress import Progress
@@ -22,10 +21,12 @@ from totemd.cli.files.times import format_time
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap
+from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.retention import RETENTION_S
 from totemd.ha.core.model import is_runtime_state
+from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.record import record
 
 PRINTED_MAX: Final = 100

@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from totemd.admin.files.paths import parent
-from totemd.cli.command import CommandError
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE, split
+from totemd.presentation.terminal.command import CommandError
 
 
 def local_mode(entry: FileEntry) -> int:

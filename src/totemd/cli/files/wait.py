@@ -9,10 +9,10 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Final
 
-from totemd.cli.command import NoQuorumError, Reminder, print_json
 from totemd.client import open_files
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, Undecided
 from totemd.files.mount.mountpoint import FILES, mounted_source
+from totemd.presentation.terminal.command import NoQuorumError, Reminder, print_json
 
 RETRY_S: Final = 0.2
 

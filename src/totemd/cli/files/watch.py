@@ -8,8 +8,6 @@ from argparse import Namespace
 from itertools import islice
 from typing import Final
 
-from totemd.cli.command import print_json
-from totemd.cli.command_line import EXIT_ERROR, WrongUsage
 from totemd.cli.files.command import connected
 from totemd.client import Files
 from totemd.client._files import Watch
@@ -17,6 +15,8 @@ from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.client.files import FileChange
 from totemd.errors import printable
 from totemd.files.core.entry import split
+from totemd.presentation.terminal.command import print_json
+from totemd.presentation.terminal.command_line import EXIT_ERROR, WrongUsage
 
 DEBOUNCE_S: Final = 0.5
 

@@ -4,11 +4,9 @@ from argparse import Namespace
 from collections.abc import Sequence
 
 from totemd.admin.service_units import advice_for_unit
-from totemd.cli.command import print_json
 from totemd.cli.monitoring.health_state import measured
 from totemd.cli.monitoring.start_failure import cannot_start
 from totemd.cli.monitoring.why import EVENTS
-from totemd.cli.render import jsonable
 from totemd.client import blocking
 from totemd.client.errors import CannotConnect, ConnectionLost, TotemdClientError
 from totemd.diagnosis.health.measure import CLIENT_NAME
@@ -16,6 +14,8 @@ from totemd.diagnosis.health.model import Observation, Outcome, Result
 from totemd.diagnosis.health.registry import concerns, evaluate, verdict, without_daemon
 from totemd.errors import printable
 from totemd.ids import NodeId
+from totemd.presentation.render import jsonable
+from totemd.presentation.terminal.command import print_json
 from totemd.record import record
 
 

@@ -6,13 +6,9 @@ from argparse import Namespace
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from totemd.cli.command import connect, find_node, names_of, print_json
-from totemd.cli.render import node_label
 from totemd.client.records import HistoryEvent, Node
-from totemd.errors import printable
-
-_NODES: Final = re.compile(r"\bnodes? ([0-9]+(?:, [0-9]+)*)\b(?: \(([^()]+)\))?")
-"""Matches "node 2" or "nodes 2, 3", with an optional name in parentheses."""
+from totemd.diagnosis.names import names_of, with_names
+from totemd.presentation.terminal.command import connect, find_node, print_json
 
 _LISTS: Final = re.compile(r"(?<=: )[0-9]+(?:, [0-9]+)*(?=;|$)")
 """Matches a list of node ids in the reason for a membership change, as in "joined: 2, 3"."""
@@ -67,17 +63,6 @@ def line(event: HistoryEvent, names: Mapping[int, str]) -> str:
 def moment(seconds: float) -> str:
     """Format a timestamp as local date and time."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
-
-
-def with_names(text: str, names: Mapping[int, str]) -> str:
-    """Add node names to the node ids mentioned in `text`."""
-
-    def named(found: re.Match[str]) -> str:
-        nodeids, name = [int(nodeid) for nodeid in found[1].split(", ")], found[2]
-        labels = ", ".join(node_label(nodeid, names) if nodeid in names else f"node {nodeid}" for nodeid in nodeids)
-        return labels if name is None or name == names.get(nodeids[-1]) else f"{labels} ({name})"
-
-    return _NODES.sub(named, printable(text))
 
 
 def reason_text(reason: str, names: Mapping[int, str]) -> str:

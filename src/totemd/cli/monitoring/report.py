@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import Final
 
 from totemd.admin.service_units import FILES_UNIT, daemon_unit
-from totemd.cli.command import CommandError, connect, print_result, progress
-from totemd.cli.command_line import version_line
 from totemd.cli.monitoring.why import reason
-from totemd.cli.render import jsonable
-from totemd.cli.secret_words import without_secrets
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, Refused
 from totemd.client.records import HistoryEvent
+from totemd.presentation.render import jsonable
+from totemd.presentation.terminal.command import CommandError, connect, print_result, progress
+from totemd.presentation.terminal.command_line import version_line
+from totemd.presentation.terminal.secret_words import without_secrets
 
 LOG_LINES: Final = 5000
 COMMAND_S: Final = 20.0

@@ -4,12 +4,12 @@ import sys
 from argparse import Namespace
 from pathlib import Path
 
-from totemd.cli import render
-from totemd.cli.command import connect, print_json
-from totemd.cli.command_line import WrongUsage
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.client.metrics import Metric
+from totemd.presentation import render
+from totemd.presentation.terminal.command import connect, print_json
+from totemd.presentation.terminal.command_line import WrongUsage
 
 
 def stats(arguments: Namespace) -> int:

@@ -6,14 +6,14 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from totemd.cli.colours import Colour, Painter
-from totemd.cli.command import connect, print_json
 from totemd.cli.monitoring.health_state import quick_results
 from totemd.cli.monitoring.health_summary import verdict_facts
 from totemd.cli.monitoring.top_page import Line, Sample, page, rates
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.errors import printable
+from totemd.presentation.terminal.colours import Colour, Painter
+from totemd.presentation.terminal.command import connect, print_json
 
 SAMPLE_INTERVAL_S: Final = 1.0
 """The time between the two samples from which `totemctl top --once` computes its per-second rates."""

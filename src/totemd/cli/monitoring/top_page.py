@@ -5,17 +5,17 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from totemd.cli import render
-from totemd.cli.colours import Colour
-from totemd.cli.command import counted, names_of
 from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_text
-from totemd.cli.monitoring.history import reason_text, with_names
-from totemd.cli.table import Table
+from totemd.cli.monitoring.history import reason_text
 from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import lease_text, quorum_blocker
 from totemd.diagnosis.health.model import Result
 from totemd.diagnosis.health.registry import Verdict, verdict
+from totemd.diagnosis.names import counted, names_of, with_names
 from totemd.errors import printable, refusal_sentence
+from totemd.presentation import render
+from totemd.presentation.table import Table
+from totemd.presentation.terminal.colours import Colour
 from totemd.record import record
 
 WIDTH: Final = 80

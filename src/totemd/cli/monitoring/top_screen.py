@@ -5,9 +5,9 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from itertools import islice
 
-from totemd.cli.colours import Colour, are_wanted
-from totemd.cli.command import CommandError
 from totemd.cli.monitoring.top_page import Line
+from totemd.presentation.terminal.colours import Colour, are_wanted
+from totemd.presentation.terminal.command import CommandError
 
 
 def show(pages: Iterator[list[Line]], every_s: float, end_keys: Container[int]) -> None:

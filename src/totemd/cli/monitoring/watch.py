@@ -6,14 +6,15 @@ from argparse import Namespace
 from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
 
-from totemd.cli import render
-from totemd.cli.colours import Colour, Painter
-from totemd.cli.command import connect, names_of, print_json
 from totemd.cli.monitoring.history import reason_text
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Synchronized
+from totemd.diagnosis.names import names_of, node_label
 from totemd.errors import printable
+from totemd.presentation import render
+from totemd.presentation.terminal.colours import Colour, Painter
+from totemd.presentation.terminal.command import connect, print_json
 
 RECONNECT_S: Final = 0.5
 """The interval between attempts to reconnect to the daemon."""
@@ -116,7 +117,7 @@ def describe(event: TrackedEvent, names: Mapping[int, str], was_quorate: bool | 
 
 def _describe_membership(event: Membership, names: Mapping[int, str]) -> tuple[str, str, Colour]:
     def listed(nodeids: Iterable[int]) -> str:
-        return ", ".join(render.node_label(nodeid, names) for nodeid in nodeids)
+        return ", ".join(node_label(nodeid, names) for nodeid in nodeids)
 
     if event.kind == "transitional":
         how = "continues alone" if len(event.members) == 1 else "continue together"

@@ -7,23 +7,24 @@ from pathlib import Path
 from typing import Final
 
 from totemd.admin.service_units import advice_for_unit
-from totemd.cli.command import connect, names_of, print_json
-from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.daemon import check_key, missing_address, state_dir_of
 from totemd.cli.monitoring import health_state
 from totemd.cli.monitoring.health_state import measured
-from totemd.cli.monitoring.history import line, with_names
+from totemd.cli.monitoring.history import line
 from totemd.cli.monitoring.start_failure import cannot_start
-from totemd.cli.render import jsonable
 from totemd.client.errors import CannotConnect
 from totemd.client.records import HistoryEvent, decode_history_event
 from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.registry import diagnose, evaluate
+from totemd.diagnosis.names import names_of, with_names
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
 from totemd.ipc.native.events import history_map
 from totemd.limits import STATE_FILE_BYTES_MAX
+from totemd.presentation.render import jsonable
+from totemd.presentation.terminal.command import connect, print_json
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 from totemd.record import replace
 
 EVENTS: Final = health_state.EVENTS

@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
 from totemd.admin.replica_setup import connect_store
-from totemd.cli.command import CommandError, Reminder, ask_yes_no, connect, find_node, print_result
-from totemd.cli.command_line import EXIT_OK
-from totemd.cli.render import jsonable
 from totemd.cli.services.showing import open_admin, warn, warning_lines
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin import Admin, Operation, find_service, summary
 from totemd.ha.core.service import FAILBACK_S
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.presentation.render import jsonable
+from totemd.presentation.terminal.command import CommandError, Reminder, ask_yes_no, connect, find_node, print_result
+from totemd.presentation.terminal.command_line import EXIT_OK
 from totemd.record import replace
 
 

@@ -4,15 +4,15 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Any
 
-from totemd.cli.command import Reminder, find_node, print_result
-from totemd.cli.command_line import EXIT_OK, WrongUsage
-from totemd.cli.render import jsonable
 from totemd.cli.services.changing import finish
 from totemd.cli.services.showing import open_admin, unit_lines, warn, warning_lines
 from totemd.ha.admin import Proposal, find_service
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.settings import DEFAULTS
 from totemd.ha.status import View, by_text, failure_logs
+from totemd.presentation.render import jsonable
+from totemd.presentation.terminal.command import Reminder, find_node, print_result
+from totemd.presentation.terminal.command_line import EXIT_OK, WrongUsage
 from totemd.record import replace
 
 

@@ -3,7 +3,7 @@
 from argparse import ArgumentParser, ArgumentTypeError
 from typing import Any, Final
 
-from totemd.cli.command_line import Commands, number, seconds
+from totemd.presentation.terminal.command_line import Commands, number, seconds
 
 _CHANGE_HELP: Final = """\
 With --json, the output is that of `totemctl service status --json`, plus the boolean `changed`.

@@ -6,13 +6,14 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from totemd.cli.command import NOT_QUORATE, connect, counted, print_json
-from totemd.cli.command_line import EXIT_OK
 from totemd.cli.files.command import connected
-from totemd.cli.table import Table
+from totemd.diagnosis.names import counted
 from totemd.ha.admin import Admin, find_service, summary
 from totemd.ha.admin.preview import NodePreview
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
+from totemd.presentation.table import Table
+from totemd.presentation.terminal.command import NOT_QUORATE, connect, print_json
+from totemd.presentation.terminal.command_line import EXIT_OK
 from totemd.record import replace
 
 NOT_RUNNING: Final = 3

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Final
 
 from totemd.admin.service_units import RUNNER_UNIT, release_managed_units, stop_runner, systemctl
-from totemd.cli.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
 from totemd.errors import OperatorError
 from totemd.ha.host_files import RESTART_SOCKET
 from totemd.ha.runner.deadman import Deadman, kill_services
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
 from totemd.host.service_manager import notify_service_manager
+from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
 
 EXAMPLES: Final = """\
 examples:

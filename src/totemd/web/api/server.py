@@ -13,9 +13,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from totemd.cli.render import jsonable
 from totemd.client._background import in_background
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
+from totemd.presentation.render import jsonable
 from totemd.web.api import configuration, files, limits, management, monitoring, services
 from totemd.web.api.arguments import read_arguments
 from totemd.web.api.errors import error_response

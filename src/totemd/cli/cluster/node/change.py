@@ -5,22 +5,21 @@ from argparse import Namespace
 from typing import Any
 
 from totemd.cli.cluster.members import ask, check_feature
-from totemd.cli.command import (
+from totemd.client import requests
+from totemd.client.errors import CannotConnect
+from totemd.diagnosis.names import counted, names_of
+from totemd.errors import printable
+from totemd.managed.vote_warnings import about_votes
+from totemd.presentation.terminal.command import (
     CommandError,
     NoQuorumError,
     ask_yes_no,
     connect,
-    counted,
-    names_of,
     print_result,
     progress,
 )
-from totemd.cli.command_line import WrongUsage
-from totemd.cli.interrupted import report_pending_change
-from totemd.client import requests
-from totemd.client.errors import CannotConnect
-from totemd.errors import printable
-from totemd.managed.vote_warnings import about_votes
+from totemd.presentation.terminal.command_line import WrongUsage
+from totemd.presentation.terminal.interrupted import report_pending_change
 
 
 def set_node(arguments: Namespace) -> int:

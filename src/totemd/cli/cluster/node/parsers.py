@@ -2,8 +2,8 @@
 
 import argparse
 
-from totemd.cli.command_line import Commands, add_file_options, number, seconds
 from totemd.limits import LINKS_MAX, VOTES_MAX
+from totemd.presentation.terminal.command_line import Commands, add_file_options, number, seconds
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:

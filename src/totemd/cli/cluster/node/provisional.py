@@ -5,7 +5,6 @@ The change applies only on this host at first. It enters the cluster's configura
 
 from argparse import Namespace
 
-from totemd.cli.command import CommandError, connect, print_result
 from totemd.cli.daemon import read_committed, state_dir_of
 from totemd.config.model import Configuration
 from totemd.daemon.managed.configuration_files import committed_change
@@ -16,6 +15,7 @@ from totemd.ids import NodeId
 from totemd.managed.editing.node_settings import checked_address, find_changeable, holder_of
 from totemd.managed.editing.nodelist import setting
 from totemd.managed.editing.provisional import ProvisionalAddress
+from totemd.presentation.terminal.command import CommandError, connect, print_result
 
 
 def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:

@@ -4,7 +4,6 @@ from argparse import Namespace
 from pathlib import Path
 
 from totemd.cli.cluster.files import NodeFiles, describes_no_cluster, given_addresses
-from totemd.cli.command import CommandError, connect, print_result
 from totemd.client.errors import TotemdClientError
 from totemd.config.addresses import numeric
 from totemd.config.document import Document, Table
@@ -16,6 +15,7 @@ from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import printable
 from totemd.host.state import read_file
 from totemd.managed.editing.nodelist import JOINING_VOTES
+from totemd.presentation.terminal.command import CommandError, connect, print_result
 from totemd.seal.verdict import Reason
 
 

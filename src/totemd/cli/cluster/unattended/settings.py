@@ -7,8 +7,6 @@ from typing import Final
 
 from totemd.cli.cluster.change import print_dry_run, propose_text, run_change
 from totemd.cli.cluster.config import new_warnings
-from totemd.cli.command import CommandError, NoQuorumError, connect, print_json, print_result
-from totemd.cli.command_line import EXIT_OK
 from totemd.client import Client
 from totemd.client.config_records import ChangeOutcome
 from totemd.client.errors import Refused
@@ -22,6 +20,8 @@ from totemd.managed.editing.settings import (
     with_setting,
     without_setting,
 )
+from totemd.presentation.terminal.command import CommandError, NoQuorumError, connect, print_json, print_result
+from totemd.presentation.terminal.command_line import EXIT_OK
 
 EXIT_NOT_SET: Final = 3
 

@@ -5,12 +5,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from totemd.cli.command import CommandError, connect
-from totemd.cli.command_line import interrupted_status, print_error
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import ConnectionLost
 from totemd.errors import TotemdError, printable
 from totemd.managed.editing.nodelist import leaving_nodes
+from totemd.presentation.terminal.command import CommandError, connect
+from totemd.presentation.terminal.command_line import interrupted_status, print_error
 
 HISTORY: Final = "to see the outcome, run: totemctl cluster config history"
 

@@ -9,10 +9,11 @@ from typing import Final
 
 from totemd.admin.errors import CommandError as CommandError
 from totemd.admin.errors import NoQuorumError as NoQuorumError
-from totemd.cli import render
 from totemd.client import blocking
 from totemd.client.blocking import BlockingClient
-from totemd.client.records import ForcedVotes, Member, Node, Status
+from totemd.client.records import ForcedVotes, Node, Status
+from totemd.diagnosis.names import names_of, node_label
+from totemd.presentation import render
 
 QUORATE: Final = 0
 NOT_QUORATE: Final = 2
@@ -76,11 +77,6 @@ def ask_yes_no(question: str, *, default: bool = False) -> bool:
     return default if not answer else answer.startswith("y")
 
 
-def counted(number: int, noun: str, many: str = "") -> str:
-    """Format a count such as `1 vote` or `2 votes`. Pass `many` for an irregular plural."""
-    return f"{number} {noun if number == 1 else many or noun + 's'}"
-
-
 def forced_text(forced: ForcedVotes) -> str:
     """Return the status text for an operator's override of expected_votes: the new and normal values, and the time
     left.
@@ -92,11 +88,6 @@ def forced_text(forced: ForcedVotes) -> str:
 def configured_votes(status: Status) -> int:
     """Return the cluster's expected votes as they would be without an operator's override."""
     return status.forced.configured if status.forced is not None else status.votes.expected
-
-
-def names_of(nodes: Iterable[Node | Member]) -> dict[int, str]:
-    """Map node ids to display names, falling back to the address."""
-    return {node.nodeid: node.name or node.address for node in nodes}
 
 
 def find_node(nodes: Iterable[Node], wanted: str) -> Node:
@@ -116,5 +107,5 @@ def find_node(nodes: Iterable[Node], wanted: str) -> Node:
         problem = f"{wanted!r} matches more than one node by name or id"
     else:
         problem = f"{wanted!r} is not a node of this cluster"
-    listed = ", ".join(render.node_label(node.nodeid, names_of(known)) for node in known)
+    listed = ", ".join(node_label(node.nodeid, names_of(known)) for node in known)
     raise CommandError(f"{problem}; known nodes: {listed or 'none'}")

@@ -9,7 +9,6 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from typing import Any, Final, TypeAlias
 
-from totemd.cli.table import Table
 from totemd.client.records import (
     CmapValue,
     ConfigurationInForce,
@@ -22,6 +21,7 @@ from totemd.client.records import (
 )
 from totemd.errors import printable
 from totemd.ids import NO_RING, RingId
+from totemd.presentation.table import Table
 
 _FIELDS: Final = Table({"Label": "<17", "Value": ""})
 _MEMBERS: Final = Table({"Nodeid": ">10", "Votes": ">10", "Name": ""})
@@ -233,12 +233,6 @@ def _escape_character(character: str) -> str:
 def state_text(state: str) -> str:
     """Return a node's votequorum state for display. "dead" and "never" become "absent", meaning not in this ring."""
     return "absent" if state in ("dead", "never") else state
-
-
-def node_label(nodeid: int, names: Mapping[int, str]) -> str:
-    """Return a label such as `n1 (1)`, or just the id if the node has no name."""
-    name = names.get(nodeid)
-    return f"{name} ({nodeid})" if name else str(nodeid)
 
 
 def process_label(member: GroupMember, names: Mapping[int, str]) -> str:

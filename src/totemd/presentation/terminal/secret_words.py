@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from totemd.cli.command import CommandError
 from totemd.errors import OperatorError
+from totemd.presentation.terminal.command import CommandError
 
 # Counted from the first field after the program name.
 _ARGUMENTS_AT: Final = 45

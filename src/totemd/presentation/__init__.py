@@ -1,0 +1,1 @@
+"""The text, tables and JSON that the commands, the web UI and the alerts share."""

@@ -1,0 +1,1 @@
+"""The building blocks of commands: parsers, exit statuses, prompts and printing."""
