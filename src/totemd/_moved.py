@@ -57,6 +57,7 @@ MOVED_MODULES = {
     "cli.doctor_machine": "diagnosis.doctor.host",
     "cli.doctor_network": "diagnosis.doctor.network",
     "cli.doctor_report": "diagnosis.doctor.report",
+    "cli.failure_timeout": "presentation.failure_timeout",
     "cli.files.arriving": "admin.files.tree_upload",
     "cli.files.checks": "admin.files.checks",
     "cli.files.sources": "admin.files.sources",
@@ -794,9 +795,11 @@ The old name of a class member is written as "CurrentClassName.old_name".
 
 MOVED_NAMES = {
     "admin.files.tree_upload": {"cli.files.progress": "report_refused"},
+    "cli.cluster.join": {"admin.inviter": "ANSWER_TIMEOUT_S CONNECT_TIMEOUT_S EXPIRED_TIMEOUT_S JoinLacksQuorum"},
     "cli.files.command": {"admin.files.paths": "kind_of"},
     "cli.files.paths": {"admin.files.paths": "below parent"},
     "cli.files.progress": {"admin.progress": "INTERVAL_S"},
+    "cli.monitoring.history": {"presentation.events": "reason_text", "presentation.times": "moment"},
     "cli.services.changing": {"cli.services.defining": "add"},
     "client._plans": {"client._locks.acquisition": "Lease TRANSIENT_CODES", "host.clock": "clock"},
     "files.core.round": {"_retired": "LOST_EPOCHS"},

@@ -13,12 +13,12 @@ import pytest
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
 from totemd.cli import ctl
 from totemd.cli.doctor.checks import check_daemon, check_timeouts
-from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.top_page import Sample, page
 from totemd.client import ProtocolError
 from totemd.client.records import FailureTimeout, decode_status
 from totemd.node.reporting import metrics
 from totemd.node.reporting.status import summary
+from totemd.presentation.failure_timeout import timeout_lines
 from totemd.sim.verbs import NETWORK_ACTIONS
 from worlds.node_world import World, lose
 from worlds.noting import Cluster

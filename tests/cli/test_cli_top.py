@@ -12,8 +12,9 @@ import pytest
 from fake_daemon import NODES, STATUS, FakeDaemon
 from totemd.cli import ctl
 from totemd.cli.monitoring import top
-from totemd.cli.monitoring.top_page import Sample, ago, page, rates
+from totemd.cli.monitoring.top_page import Sample, page, rates
 from totemd.client.records import ClusterWarning, Hearing, NodeLink, decode_nodes, decode_status
+from totemd.presentation.times import ago
 
 STATS = {"groups": {"messages_delivered": 10, "messages_sent": 5}, "ring": {"laps": 100}, "dropped": {"one": 1}}
 

@@ -8,8 +8,8 @@ import pytest
 from fake_daemon import SILENCE, FakeDaemon
 from totemd.cli import ctl
 from totemd.cli.monitoring import watch
-from totemd.cli.monitoring.history import reason_text
 from totemd.diagnosis.names import with_names
+from totemd.presentation.events import reason_text
 from totemd.presentation.terminal.colours import Colour, Painter
 
 RING = {"rep": 1, "seq": 13, "id": "1.d"}

@@ -3,12 +3,12 @@
 from argparse import Namespace
 from typing import Final
 
-from totemd.cli.monitoring.history import moment
 from totemd.client.api_tokens import check_support
 from totemd.presentation.render import jsonable
 from totemd.presentation.table import Table
 from totemd.presentation.terminal.command import connect, print_json, print_result, progress
 from totemd.presentation.terminal.command_line import EXIT_OK
+from totemd.presentation.times import moment
 
 _TABLE: Final = Table({"Name": "<24", "Role": "<9", "State": "<8", "Created": "<20", "Expires": ""})
 

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from totemd.admin.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
-from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
 from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
 from totemd.client import blocking
@@ -19,6 +18,7 @@ from totemd.diagnosis.health.model import Result
 from totemd.diagnosis.names import counted, names_of, node_label, with_names
 from totemd.errors import printable
 from totemd.presentation import render
+from totemd.presentation.failure_timeout import timeout_lines
 from totemd.presentation.terminal.command import (
     NOT_QUORATE,
     QUORATE,

@@ -21,8 +21,6 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from totemd.cli.monitoring.history import moment
-from totemd.cli.monitoring.top_page import ago
 from totemd.cli.monitoring.why import sentence
 from totemd.client import prometheus
 from totemd.client.api_tokens import TOKEN_PREFIX
@@ -33,6 +31,7 @@ from totemd.diagnosis.health.registry import Verdict, is_ready, verdict, without
 from totemd.diagnosis.names import with_names
 from totemd.errors import printable
 from totemd.presentation.render import latency_text, loss_text
+from totemd.presentation.times import ago, moment
 from totemd.web.api.errors import error_response
 from totemd.web.api.server import Api
 from totemd.web.callers import Caller, bearer_token

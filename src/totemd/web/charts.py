@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from math import floor, log10
 from typing import Final
 
-from totemd.cli.monitoring.top_page import figures
 from totemd.client.records import Node, Status
+from totemd.presentation.status import figures
 from totemd.record import record
 
 INTERVAL_S: Final = 10.0

@@ -4,8 +4,7 @@ from collections.abc import Sequence
 
 import trio
 
-from totemd.cli.cluster.config import read_text
-from totemd.cli.cluster.status import change_lines
+from totemd.admin.configuration.text import read_text
 from totemd.client.config_records import ConfigurationVersion, HistoryEntry
 from totemd.client.errors import Refused
 from totemd.client.records import Status
@@ -13,6 +12,7 @@ from totemd.diagnosis.names import names_of
 from totemd.errors import ConfigError
 from totemd.managed.text import difference
 from totemd.presentation import render
+from totemd.presentation.status import change_lines
 from totemd.presentation.terminal.command import CommandError
 from totemd.presentation.terminal.secret_words import without_secrets
 from totemd.web.callers import ANONYMOUS, Caller

@@ -3,13 +3,14 @@
 from collections.abc import Mapping
 
 from totemd.cli.doctor.checks import may_fail
-from totemd.cli.monitoring.top_page import LOSS_PERCENT, ago, figures
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.model import Outcome, StoreStatus
 from totemd.diagnosis.health.registry import concerns
 from totemd.diagnosis.witness import spare_votes
 from totemd.presentation import render
+from totemd.presentation.status import LOSS_PERCENT, figures
+from totemd.presentation.times import ago
 from totemd.record import record
 from totemd.web.source import ClusterSnapshot
 

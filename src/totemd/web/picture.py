@@ -4,8 +4,8 @@ from collections.abc import Mapping, Sequence
 from math import cos, pi, sin
 from typing import Final
 
-from totemd.cli.monitoring.top_page import LOSS_PERCENT, figures
 from totemd.client.records import Node
+from totemd.presentation.status import LOSS_PERCENT, figures
 from totemd.record import record
 
 RADIUS: Final = 110.0

@@ -13,17 +13,16 @@ from typing import Final
 
 import trio
 
-from totemd.cli.cluster.status import change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.cli.ctl import build_parser
 from totemd.cli.doctor.command import ask_daemon, examine
 from totemd.cli.monitoring.health import health_report
-from totemd.cli.monitoring.top_page import LOSS_PERCENT
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, summary
 from totemd.diagnosis.health.registry import FAILOVER, SERVICES
 from totemd.diagnosis.names import names_of
 from totemd.presentation import render
+from totemd.presentation.status import LOSS_PERCENT, change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.web import actions
 from totemd.web.callers import ANONYMOUS, Caller, daemon_as
 from totemd.web.charts import draw_charts

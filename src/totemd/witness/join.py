@@ -7,8 +7,8 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
+from totemd.admin.inviter import RETRY_S, JoinFailed, connect_to_member, rejection
 from totemd.admin.service_units import has_systemd, is_installed, systemctl
-from totemd.cli.cluster.join import RETRY_S, JoinFailed, connect_to_member, rejection
 from totemd.errors import BadPacket, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.tls_frames import receive_frame

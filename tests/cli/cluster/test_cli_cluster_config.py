@@ -17,8 +17,8 @@ from fake_daemon import SILENCE, STATUS, FakeConnection, FakeDaemon, FakeRefusal
 from totemd.cli import ctl
 from totemd.cli.cluster import change as cluster_change
 from totemd.cli.cluster import config as cluster_config
-from totemd.cli.cluster.status import change_lines
 from totemd.client.config_records import decode_version
+from totemd.presentation.status import change_lines
 from totemd.seal.keys import KeyRing
 
 Run = Callable[..., int]

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from fake_daemon import STATUS, FakeDaemon
+from totemd.admin.inviter import JoinFailed
 from totemd.cli import ctl
 from totemd.cli.cluster import join as cluster_join
 from totemd.cli.cluster.files import NodeFiles
-from totemd.cli.cluster.join import JoinFailed
 from totemd.managed.join.joiner import Finish, Joiner, Send, Store
 from totemd.managed.join.messages import Report, Reservation
 from totemd.presentation.terminal.command import CommandError

@@ -14,16 +14,9 @@ from typing import Final, TypeAlias
 
 import trio
 
+from totemd.admin.configuration.text import read_text
 from totemd.cli import running
-from totemd.cli.cluster.config import (
-    NOT_QUORATE,
-    REFUSED,
-    new_warnings,
-    print_refusal,
-    print_restart_notice,
-    read_text,
-    shown,
-)
+from totemd.cli.cluster.config import NOT_QUORATE, REFUSED, new_warnings, print_refusal, print_restart_notice, shown
 from totemd.client import Client, open_client
 from totemd.client.config_records import ChangeOutcome, ChangeProgress, ConfigurationVersion
 from totemd.client.errors import TotemdClientError

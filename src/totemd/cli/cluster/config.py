@@ -9,13 +9,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.configuration.text import read_text
 from totemd.admin.votes import quorum_warnings
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
 from totemd.config.document import Document
-from totemd.config.encoding import decode, legible
 from totemd.config.model import ConfigWarning
-from totemd.config.parser import FILE_SIZE_MAX, parse
+from totemd.config.parser import parse
 from totemd.errors import ConfigError, MachineError, printable, printable_lines
 from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
@@ -158,33 +158,6 @@ def _write_key(file: Path, descriptor: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     os.fsync(descriptor)
     sync_directory(file.parent)
-
-
-def read_text(path: str) -> str:
-    """Return the text of a file, or of standard input for "-". Raise CommandError or ConfigError if unusable."""
-    try:
-        if path == "-":
-            data = sys.stdin.buffer.read(FILE_SIZE_MAX + 1)
-        else:
-            with open(path, "rb") as opened:
-                data = opened.read(FILE_SIZE_MAX + 1)
-        if len(data) > FILE_SIZE_MAX:
-            raise CommandError(f"{path} is too large for a configuration: more than {FILE_SIZE_MAX} bytes")
-    except OSError as error:
-        raise CommandError(f"cannot read {path}: {error.strerror}") from None
-    if not data.strip():
-        raise CommandError(f"{path if path != '-' else 'standard input'} is empty")
-    text = decode(data, path)
-    for number, line in enumerate(text.split("\n"), 1):
-        if legible(line) != line:
-            # Reject the text rather than guess its encoding and send the guess to all nodes.
-            raise ConfigError(
-                f'"{legible(line).strip()}" is not UTF-8, which a replicated configuration requires; save the file as '
-                f"UTF-8, or convert it, for example: iconv -f WINDOWS-1252 -t UTF-8 {path} > new.conf",
-                file=path,
-                line=number,
-            )
-    return text
 
 
 def new_warnings(client: BlockingClient, text: str, path: str) -> list[str]:

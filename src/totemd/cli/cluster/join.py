@@ -5,18 +5,18 @@ writing files and starting the daemon.
 """
 
 import os
-import socket
 import ssl
 import subprocess
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from ipaddress import ip_address
 from typing import Final
 
 from totemd.admin import replica_setup
+from totemd.admin.inviter import RETRY_S, JoinFailed, connect_to_member, rejection
 from totemd.admin.service_units import daemon_unit, has_unit, systemctl
 from totemd.cli.cluster import probing as cluster_probing
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
@@ -28,46 +28,24 @@ from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import BadPacket, OperatorError
 from totemd.host.addresses import machine_subnets
 from totemd.host.core_files import disable_core_dumps
-from totemd.host.tls_frames import is_pinned, pinning_context, receive_frame
+from totemd.host.tls_frames import receive_frame
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.managed.editing.nodelist import JOINING_VOTES, Links, check_node_name
 from totemd.managed.identity import Identity, new_identity
-from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, JoinerAction, Probe, Send, Store
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Finish, Joiner, JoinerAction, Probe, Send, Store
 from totemd.managed.join.link_addresses import choose_links
 from totemd.managed.join.messages import FROM_MEMBER_MAX, TEXTS_MAX, Report, decode, encode
 from totemd.managed.join.probe import ProbeOrder, Proofs
 from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
-from totemd.presentation.terminal.command import CommandError, NoQuorumError, print_result, progress
+from totemd.presentation.terminal.command import CommandError, print_result, progress
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.secret_words import read_secret
 from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
 
-CONNECT_TIMEOUT_S: Final = 10.0
-# This host's clock may be wrong, so a brief attempt is still worthwhile.
-EXPIRED_TIMEOUT_S: Final = 2.0
-"""The shorter connect timeout that is used if the invitation to join (the ticket) appears to have expired."""
-
-# Long, because the member may have to wait for a cluster-wide configuration change before it replies.
-ANSWER_TIMEOUT_S: Final = 60.0
-"""How long a joining host waits for each reply from the cluster member that invited it."""
-
-RETRY_S: Final = 1.0
 POLL_S: Final = 0.2
-
-
-class JoinFailed(CommandError):
-    """The join failed because of the cluster, the network or this host. `again` is true if a retry may succeed."""
-
-    def __init__(self, text: str, *, again: bool = False) -> None:
-        super().__init__(text)
-        self.again = again
-
-
-class JoinLacksQuorum(JoinFailed, NoQuorumError):
-    """This host could not join the cluster, because the cluster has no quorum."""
 
 
 def join(arguments: Namespace) -> int:
@@ -357,58 +335,6 @@ class _Attempt:
         configuration = self.files.check_text(text, str(reservation.nodeid))
         self.files.check_paths(configuration, state_dir_given=self._arguments.state_dir is not None)
         self.files.write_joined(reservation.record, text, keys)
-
-
-def rejection(fail: Fail) -> JoinFailed:
-    """Return the error to raise when the inviting node refuses this host."""
-    text = "\n  ".join([f"the cluster rejected this host ({fail.code}):", *fail.reasons])
-    if fail.code == "no_quorum":
-        return JoinLacksQuorum(text)
-    return JoinFailed(text, again=fail.again)
-
-
-def connect_to_member(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
-    """Open a TLS connection to the cluster member that invited this host to join. Raise JoinFailed on failure.
-
-    `ticket` is the invitation. It holds the member's addresses, and the fingerprint that its certificate must match.
-    """
-    context = pinning_context()
-    # The member's clock may be behind ours, so try even with an expired ticket, but do not retry.
-    has_expired = ticket.expires <= time.time()
-    failures = []
-    for address, port in ticket.contacts:
-        tell(f"connecting to {address} TCP port {port}")
-        try:
-            timeout_s = EXPIRED_TIMEOUT_S if has_expired else CONNECT_TIMEOUT_S
-            plain = socket.create_connection((address, port), timeout_s)
-        except OSError as error:
-            failures.append(f"{address} TCP port {port}: {error.strerror or error}")
-            continue
-        try:
-            connection = context.wrap_socket(plain)
-        except OSError as error:
-            plain.close()
-            failures.append(f"{address} TCP port {port}: {error.strerror or error}")
-            continue
-        if not is_pinned(connection.getpeercert(binary_form=True), ticket.fingerprint):
-            connection.close()
-            raise JoinFailed(
-                f"the server at {address} TCP port {port} is not the member that issued the ticket: its certificate "
-                "does not match. Nothing was sent to it"
-            )
-        connection.settimeout(ANSWER_TIMEOUT_S)
-        return connection
-    if has_expired:
-        until, now = (time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(unix_s)) for unix_s in (ticket.expires, None))
-        raise JoinFailed(
-            f"this ticket has expired: it was valid until {until}, and now it is {now}; ask for a new one "
-            f"(totemctl cluster invite{' --witness' if ticket.witness else ''})"
-        )
-    raise JoinFailed(
-        f"cannot reach the member that issued the ticket: {'; '.join(failures)}. Check that its daemon is running, "
-        "the ticket is not revoked or used, and no firewall blocks the port",
-        again=True,
-    )
 
 
 def _start(arguments: Namespace, files: NodeFiles) -> str | None:

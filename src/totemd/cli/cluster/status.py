@@ -6,24 +6,23 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
 from totemd.cli.monitoring.health_summary import further_failures, service_texts, verdict_facts, verdict_text
-from totemd.cli.monitoring.history import reason_text
-from totemd.cli.monitoring.top_page import ago
 from totemd.client import requests
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
-from totemd.diagnosis.detector_messages import quorum_blocker, warning_texts
+from totemd.diagnosis.detector_messages import warning_texts
 from totemd.diagnosis.health.model import Result
 from totemd.diagnosis.names import counted, names_of, node_label, with_names
-from totemd.diagnosis.witness import standby_note
 from totemd.errors import printable, refusal_sentence
 from totemd.presentation import render
+from totemd.presentation.events import reason_text
+from totemd.presentation.status import change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.presentation.table import Table
-from totemd.presentation.terminal.command import NOT_QUORATE, QUORATE, connect, forced_text, print_json
+from totemd.presentation.terminal.command import NOT_QUORATE, QUORATE, connect, print_json
+from totemd.presentation.times import ago
 from totemd.record import replace
 
 _FIELDS: Final = Table({"Label": "<15", "Value": ""})
@@ -106,83 +105,6 @@ def status_text(
             ("", with_names(each.observation.evidence, names_of(known))) for each in further_failures(status, results)
         ]
     return "".join(_FIELDS.row(f"{label}:" if label else "", value) + "\n" for label, value in lines)
-
-
-def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
-    """Yield the notices about the replicated corosync.conf that `totemctl cluster status` prints.
-
-    A notice reports a change in progress, a rollback, a manual edit of the local file, or an error. If `quorate` is
-    false and quorum has not been reached since the last configuration change, that is reported too.
-    """
-    if version is None:
-        return
-    if version.pending is not None:
-        change = version.pending
-        doing = "is being withdrawn" if change.withdrawn else "is being decided"
-        waits = f", waiting for node {', '.join(map(str, change.waiting))}" if change.waiting else ""
-        yield "", f"version {change.version} {doing}{waits}: {printable(change.what)} ({printable(change.who)})"
-    if version.committed_version > version.version:
-        yield (
-            "",
-            (
-                f"the ring had no quorum after the change to configuration version {version.committed_version}, "
-                f"so this node rolled back to version {version.version}"
-            ),
-        )
-    elif not version.confirmed and not quorate:
-        yield "", "the ring has not had quorum since this configuration took effect"
-    if version.problem:
-        yield "", printable(f"{version.file} {version.problem}")
-    if version.edited:
-        yield "", f"any manual edits of {printable(version.file)} are not applied: see totemctl cluster config diff"
-
-
-def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
-    """Yield lines about the cluster, its configuration and this node."""
-    configuration = status.configuration
-    if configuration is None:
-        yield "Cluster", status.cluster_name
-    else:
-        managed = configuration.cluster_id
-        yield "Cluster", f"{status.cluster_name} ({f'id {managed}' if managed else 'not managed: configured by hand'})"
-        yield "Configuration", f"version {configuration.version}, {configuration.file}"
-        yield from changes
-        yield from (("", line) for line in render.pending_restart_lines(configuration))
-        where = f"{configuration.address} " if configuration.address else ""
-        yield "Transport", f"{configuration.transport}, {where}port {configuration.port}"
-        yield "Encryption", configuration.sealed or "none: anyone on the network can read and forge packets"
-    own = next((member for member in status.members if member.local), None)
-    at = f", {own.address}" if own is not None and own.address else ""
-    yield "This node", f"{node_label(status.nodeid, {status.nodeid: status.name})}{at}"
-
-
-def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
-    """Yield lines about quorum, the votes, the quorum options and the witness."""
-    if status.provider is None:
-        yield "Quorum", "votes are not counted: the configuration has no quorum.provider"
-        return
-    votes = status.votes
-    word = "yes" if status.quorate else "NO"
-    blocker = with_names(quorum_blocker(status), names_of(status.members))
-    needed = f"but {blocker}" if blocker else f"{votes.quorum} needed"
-    yield (
-        "Quorum",
-        f"{word}: {votes.total} of {counted(votes.expected, 'vote')} present, {needed}{standby_note(status)}",
-    )
-    if status.forced is not None:
-        yield "", forced_text(status.forced)
-    options = [flag for flag in status.flags if flag != "Quorate"]
-    if options:
-        yield "", f"options: {' '.join(options)}"
-    if (witness := status.witness) is not None:
-        yield "Witness", f"{witness.address} port {witness.port}: {witness.state}"
-        yield "", printable(witness.message)
-
-
-def detector_lines(status: Status) -> Iterable[tuple[str, str]]:
-    """Yield the lines of `totemctl cluster status` that show the failure timeout and the failover time."""
-    for number, line in enumerate(timeout_lines(status.failure_timeout)):
-        yield "" if number else "Detector", with_names(line, names_of(status.members))
 
 
 def _version_lines(status: Status) -> Iterable[tuple[str, str]]:

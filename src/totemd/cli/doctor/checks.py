@@ -11,7 +11,6 @@ from typing import Final
 
 from totemd.admin.service_units import left_without_corosync
 from totemd.cli.daemon import protection
-from totemd.cli.failure_timeout import configured, timeout_lines
 from totemd.client.records import Status
 from totemd.config.addresses import IpVersion, choose, is_loopback, numeric
 from totemd.config.model import Configuration, TransportKind
@@ -33,6 +32,7 @@ from totemd.errors import TotemdError
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
+from totemd.presentation.failure_timeout import configured, timeout_lines
 
 # This is the "group membership interval" of RFC 3376.
 IGMP_TIMEOUT_S: Final = 260

@@ -1,22 +1,12 @@
 """`totemctl history`: list the cluster events that the nodes have recorded."""
 
-import re
-import time
 from argparse import Namespace
 from collections.abc import Iterable, Mapping
-from typing import Final
 
 from totemd.client.records import HistoryEvent, Node
-from totemd.diagnosis.names import names_of, with_names
+from totemd.diagnosis.names import names_of
+from totemd.presentation.events import line
 from totemd.presentation.terminal.command import connect, find_node, print_json
-
-_LISTS: Final = re.compile(r"(?<=: )[0-9]+(?:, [0-9]+)*(?=;|$)")
-"""Matches a list of node ids in the reason for a membership change, as in "joined: 2, 3"."""
-
-_REPEATED_NODE: Final = re.compile(
-    r"^(node ([0-9]+) (?:joins|left|crashed)\b[^;]*); (?:joined|left with a goodbye|crashed): \2(?=;|$)"
-)
-"""The pattern for a membership change reason that names the same node twice, as in "node 2 joins; joined: 2"."""
 
 
 def history(arguments: Namespace) -> int:
@@ -53,18 +43,3 @@ def _show(events: Iterable[HistoryEvent], names: Mapping[int, str], *, as_json: 
             print_json(event)
         else:
             print(line(event, names), flush=True)
-
-
-def line(event: HistoryEvent, names: Mapping[int, str]) -> str:
-    """Format a history event as one line: its timestamp, the node that recorded it, and its description."""
-    return f"{moment(event.time)}  {names.get(event.node) or event.node}: {with_names(event.text, names)}"
-
-
-def moment(seconds: float) -> str:
-    """Format a timestamp as local date and time."""
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
-
-
-def reason_text(reason: str, names: Mapping[int, str]) -> str:
-    """Format the reason for a membership change, with node names."""
-    return with_names(_LISTS.sub(r"node \g<0>", _REPEATED_NODE.sub(r"\1", reason)), names)

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_text
-from totemd.cli.monitoring.history import reason_text
 from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import lease_text, quorum_blocker
 from totemd.diagnosis.health.model import Result
@@ -14,15 +13,16 @@ from totemd.diagnosis.health.registry import Verdict, verdict
 from totemd.diagnosis.names import counted, names_of, with_names
 from totemd.errors import printable, refusal_sentence
 from totemd.presentation import render
+from totemd.presentation.events import reason_text
+from totemd.presentation.status import LOSS_PERCENT, figures
 from totemd.presentation.table import Table
 from totemd.presentation.terminal.colours import Colour
+from totemd.presentation.times import ago
 from totemd.record import record
 
 WIDTH: Final = 80
 """The width of the `totemctl top` display in columns, which is that of a standard terminal."""
 
-LOSS_PERCENT: Final = 1.0
-"""The packet loss, in percent, at or above which `totemctl top` highlights a node's loss."""
 
 Line: TypeAlias = list[tuple[str, Colour]]
 """One line of the `totemctl top` page, as pieces of text with their colours."""
@@ -136,14 +136,6 @@ def _last_change(status: Status, names: Mapping[int, str]) -> Iterator[Line]:
         yield from ([(line, Colour.PLAIN)] for line in textwrap.wrap(text, WIDTH - 1, subsequent_indent="  "))
 
 
-def ago(seconds: float) -> str:
-    """Format a duration such as `12 s`, `5 min`, `3 h` or `4 days`."""
-    for size, unit in ((86400, "days"), (3600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds:.0f} s"
-
-
 def _row(node: Node) -> Line:
     """Format the row of one node, highlighting links that are down."""
     is_member = node.state == "member"
@@ -170,18 +162,6 @@ def _row(node: Node) -> Line:
         up = sum(link.up for link in node.links)
         line.append((f"{up}/{len(node.links)}", Colour.BAD if is_member and up < len(node.links) else Colour.PLAIN))
     return line
-
-
-def figures(node: Node) -> tuple[float | None, float | None, float | None]:
-    """Return (latency, packet loss, seconds since the last packet) for a node's row in `totemctl top`."""
-    # Prefer the results of the members' link quality probes, and show the worse of inbound and outbound loss. Without
-    # those probes, use the statistics of the node's least lossy link.
-    if node.hearing is not None:
-        losses = [lost for lost in (node.hearing.lost_from_percent, node.hearing.lost_to_percent) if lost is not None]
-        return node.hearing.latency_ms, max(losses, default=None), node.hearing.heard_ago_s
-    links = [link for link in node.links if link.up and link.latency_ms is not None]
-    best = min(links, key=lambda link: link.loss_percent or 0.0, default=None)
-    return (None, None, None) if best is None else (best.latency_ms, best.loss_percent, best.heard_ago_s)
 
 
 def _cut(text: str, width: int) -> str:

@@ -6,13 +6,13 @@ from argparse import Namespace
 from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
 
-from totemd.cli.monitoring.history import reason_text
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Synchronized
 from totemd.diagnosis.names import names_of, node_label
 from totemd.errors import printable
 from totemd.presentation import render
+from totemd.presentation.events import reason_text
 from totemd.presentation.terminal.colours import Colour, Painter
 from totemd.presentation.terminal.command import connect, print_json
 

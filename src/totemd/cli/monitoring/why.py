@@ -10,7 +10,6 @@ from totemd.admin.service_units import advice_for_unit
 from totemd.cli.daemon import check_key, missing_address, state_dir_of
 from totemd.cli.monitoring import health_state
 from totemd.cli.monitoring.health_state import measured
-from totemd.cli.monitoring.history import line
 from totemd.cli.monitoring.start_failure import cannot_start
 from totemd.client.errors import CannotConnect
 from totemd.client.records import HistoryEvent, decode_history_event
@@ -22,6 +21,7 @@ from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
 from totemd.ipc.native.events import history_map
 from totemd.limits import STATE_FILE_BYTES_MAX
+from totemd.presentation.events import line
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import connect, print_json
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK

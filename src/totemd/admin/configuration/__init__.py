@@ -1,0 +1,1 @@
+"""The operations on the replicated configuration: its text, single settings, links, keys and the witness."""
