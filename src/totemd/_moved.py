@@ -25,6 +25,7 @@ MOVED_MODULES = {
     "cli.alerts.parsers": "alerts.parsers",
     "cli.alerts.programs": "alerts.programs",
     "cli.cluster.files_copy": "admin.replica_setup",
+    "cli.cluster.readmit": "admin.nodes.daemons",
     "cli.cluster.replica_setup": "admin.replica_setup",
     "cli.cluster_change": "cli.cluster.change",
     "cli.cluster_config": "cli.cluster.config",

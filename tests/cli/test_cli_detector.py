@@ -240,7 +240,12 @@ def test_readmit_ends_the_wait(run, daemon):
     status, out, _ = run("cluster readmit n3", node)
     assert status == 0
     assert out.startswith("Node n3 (3) may leave quarantine now.")
-    assert json.loads(run("cluster readmit 3 --json")[1]) == {"nodeid": 3, "name": "n3", "changed": True}
+    assert json.loads(run("cluster readmit 3 --json")[1]) == {
+        "nodeid": 3,
+        "name": "n3",
+        "changed": True,
+        "warnings": [],
+    }
     cluster.run(0.5)
     assert [cluster.seen(nodeid)[0].quarantined[0].state for nodeid in (1, 2)] == ["probation"] * 2
     assert cluster.run(30.0, cluster.whole)

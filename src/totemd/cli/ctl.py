@@ -886,7 +886,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments = build_parser(words).parse_args(words)
         as_json = arguments.json
         module, function = arguments.target.split(":")
-        status: int = getattr(import_module(f"totemd.{module}"), function)(arguments)
+        handler = getattr(import_module(f"totemd.{module}"), function)
+        if module.startswith("admin."):
+            from totemd.presentation.terminal.operations import run
+
+            status = run(handler, arguments)
+        else:
+            status = handler(arguments)
         sys.stdout.flush()
         return status
     except TotemdError as error:

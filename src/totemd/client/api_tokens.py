@@ -61,3 +61,8 @@ def authenticate(secret: str) -> Request[ApiToken]:
     Unix user.
     """
     return Request("authenticate", {"secret": secret}, lambda value: decode(ApiToken, value))
+
+
+def token_announce(operation: str, text: str) -> Request[None]:
+    """Record in the event history that this connection's API token begins an operation of several requests."""
+    return Request("token_announce", {"operation": operation, "text": text[:200]}, lambda value: None)

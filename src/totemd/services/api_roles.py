@@ -1,6 +1,61 @@
-"""Checks whether an API token's role is sufficient for a request. Used by totemd, totemd-files and the web server."""
+"""The one table of what API tokens may do. totemd and totemd-files enforce it; the API and the web UI display it.
+
+A token may not send a request that has no row, whatever its role. That keeps forcing quorum, takeover and recovery
+with root on the host.
+"""
+
+from typing import Final
 
 from totemd.limits import API_ROLES
+from totemd.record import record
+
+
+@record
+class Right:
+    """The lowest role that may send a request or run an operation."""
+
+    role: str
+    audit: str = ""
+    """For a change: the event history's text after "API token NAME". The request's arguments are filled in."""
+
+
+RIGHTS: Final = {
+    # Requests to the daemon. Those that are open to readers (`Request.for_readers`) all count as "status".
+    "status": Right("viewer"),
+    "token_announce": Right("operator"),
+    "readmit": Right("operator", "requested the readmission of node {nodeid}"),
+    "pause": Right("operator", "announced that this host will be paused for up to {seconds} s"),
+    "reload": Right("operator", "requested a reload of the configuration"),
+    "kill": Right("admin", "requested that node {nodeid} be stopped"),
+    "shutdown": Right("admin", "requested a shutdown"),
+    "cluster_tickets": Right("admin"),
+    "cluster_invite": Right("admin", "requested a join ticket"),
+    "cluster_revoke": Right("admin", "requested the revocation of a join ticket"),
+    "cluster_remove": Right("admin", "requested the removal of node {node}"),
+    "config_validate": Right("operator"),
+    "config_propose": Right("admin", "requested a configuration change"),
+    "config_rollback": Right("admin", "requested a configuration rollback"),
+    "config_rotate_key": Right("admin", "requested a new cluster key"),
+    # Requests to totemd-files.
+    "files_status": Right("viewer"),
+    "files_stat": Right("viewer"),
+    "files_get": Right("viewer"),
+    "files_list": Right("viewer"),
+    "files_read": Right("viewer"),
+    "files_watch": Right("viewer"),
+    "untrack": Right("viewer"),
+    "lock_list": Right("viewer"),
+    "files_change": Right("operator"),
+    "files_barrier": Right("operator"),
+    "files_outcome": Right("operator"),
+    "lock_acquire": Right("operator"),
+    "lock_withdraw": Right("operator"),
+    "lock_renew": Right("operator"),
+    "lock_release": Right("operator"),
+    "files_old": Right("admin"),
+    "files_old_get": Right("admin"),
+    # Operations that consist of several requests, and announce themselves with `token_announce`.
+}
 
 
 def role_denial(name: str, role: str, required: str) -> str:
@@ -12,3 +67,10 @@ def role_denial(name: str, role: str, required: str) -> str:
         f"API token {name!r} has the role {role}, but this request requires {' or '.join(sufficient)}. "
         f"Use another token, or create one: totemctl token create NAME --role {required}"
     )
+
+
+def request_denial(name: str, role: str, request: str) -> str:
+    """Return an error message if the API token `name` may not send `request`, or else an empty string."""
+    if request not in RIGHTS:
+        return f"the request {request} is not allowed with an API token of any role; use totemctl on a node"
+    return role_denial(name, role, RIGHTS[request].role)

@@ -42,6 +42,7 @@ def test_hello_identifies_the_daemon() -> None:
                     "ticket_uses",
                     "node_replace",
                     "replicas_report",
+                    "token_announce",
                 ],
             }
         }

@@ -201,7 +201,7 @@ Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""
     add_file_options(doctor)
     readmit = commands.add(
         "readmit",
-        "cli.cluster.readmit:readmit",
+        "admin.nodes.daemons:readmit_node",
         "let a node excluded for bad links try to rejoin now",
         "Let a node that was excluded for bad links (quarantined) try to rejoin now. All members forget its earlier\n"
         "evictions. The node still has to "

@@ -22,31 +22,7 @@ from totemd.files.core.rights import ROOT_CALLER, Caller
 from totemd.files.store.daemon import Daemon
 from totemd.files.store.readiness import Readiness
 from totemd.limits import API_ROLES
-from totemd.services.api_roles import role_denial
-
-TOKEN_REQUESTS: Final = {
-    "viewer": (
-        "files_status",
-        "files_stat",
-        "files_get",
-        "files_list",
-        "files_read",
-        "files_watch",
-        "untrack",
-        "lock_list",
-    ),
-    "operator": (
-        "files_change",
-        "files_barrier",
-        "files_outcome",
-        "lock_acquire",
-        "lock_withdraw",
-        "lock_renew",
-        "lock_release",
-    ),
-    "admin": ("files_old", "files_old_get"),
-}
-"""The requests that each role of an API token may send, in addition to those of the lower roles."""
+from totemd.services.api_roles import request_denial
 
 _PEER: Final = struct.Struct("3i")
 
@@ -95,10 +71,7 @@ def token_caller(token: ApiToken) -> Caller:
 
 def check_role(token: ApiToken, request: str) -> None:
     """Raise FileError unless the role of an API token permits a request."""
-    role = next((role for role, requests in TOKEN_REQUESTS.items() if request in requests), None)
-    if role is None:
-        raise FileError("access", f"the request {request} is not available to API tokens, whatever their role")
-    if denial := role_denial(token.name, token.role, role):
+    if denial := request_denial(token.name, token.role, request):
         raise FileError("access", denial)
 
 

@@ -51,6 +51,7 @@ FEATURES: Final = (
     "ticket_uses",
     "node_replace",
     "replicas_report",
+    "token_announce",
 )
 """The optional protocol features that the daemon announces to each new client. Older daemons may lack them."""
 

@@ -3,36 +3,15 @@
 from collections.abc import Callable
 from typing import Final
 
-from totemd.errors import Code, ServiceError
+from totemd.errors import Code, ServiceError, printable
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, Kind, choice, integer, text
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
-from totemd.services.api_roles import role_denial
+from totemd.services.api_roles import RIGHTS, request_denial
 from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, encode_table, sha256
 from totemd.services.history.event import EventKind
-
-QUERIES: Final = {"config_validate": "operator", "cluster_tickets": "admin"}
-"""Maps each privileged read-only request to the lowest API token role that may send it.
-
-Unprivileged requests (`Request.for_readers`) are not listed, because they need no particular role.
-"""
-
-CHANGES: Final = {
-    "readmit": ("operator", "API token {token} requested the readmission of node {nodeid}"),
-    "pause": ("operator", "API token {token} announced that this host will be paused for up to {seconds} s"),
-    "reload": ("operator", "API token {token} requested a reload of the configuration"),
-    "kill": ("admin", "API token {token} requested that node {nodeid} be stopped"),
-    "shutdown": ("admin", "API token {token} requested a shutdown"),
-    "cluster_invite": ("admin", "API token {token} requested a join ticket"),
-    "cluster_revoke": ("admin", "API token {token} requested the revocation of a join ticket"),
-    "cluster_remove": ("admin", "API token {token} requested the removal of node {node}"),
-    "config_propose": ("admin", "API token {token} requested a configuration change"),
-    "config_rollback": ("admin", "API token {token} requested a configuration rollback"),
-    "config_rotate_key": ("admin", "API token {token} requested a new cluster key"),
-}
-"""The requests with which an API token may change the cluster: {name: (lowest role, text for the history)}."""
 
 _LOGIN: Final = -1
 """The key in `Client.subscriptions` of the object that disconnects a client when its API token is revoked.
@@ -51,17 +30,19 @@ def authorize(services: Services, client: Client, request: Request, given: Argum
     # Readers may join the alert service's group, depending on their uid.
     if request.for_readers and request.name != "cpg_join":
         return
-    role, change = CHANGES.get(request.name) or (QUERIES.get(request.name), "")
-    if role is None:
-        raise ServiceError(
-            Code.ACCESS,
-            f"the request {request.name} is not allowed with an API token of any role; use totemctl on a node",
-        )
-    if denial := role_denial(token.name, token.role, role):
+    if denial := request_denial(token.name, token.role, request.name):
         raise ServiceError(Code.ACCESS, denial)
-    if change:
+    if audit := RIGHTS[request.name].audit:
         tokens.check_quorum(token)
-        _note(services, token.name, change.format_map({**given, "token": token.name}))
+        _note(services, token.name, f"API token {token.name} {audit.format_map(given)}")
+
+
+def _announce(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    token = _tokens(services).verify(client.token_digest)
+    if denial := request_denial(token.name, token.role, given["operation"]):
+        raise ServiceError(Code.ACCESS, denial)
+    _note(services, token.name, f"API token {token.name} {printable(given['text'])}")
+    return {}
 
 
 def _note(services: Services, name: str, what: str) -> None:
@@ -157,6 +138,7 @@ TOKEN_REQUESTS = (
         _create,
         administrative=True,
     ),
+    Request("token_announce", (Argument("operation", text(64)), Argument("text", text(800))), _announce),
     Request("token_revoke", (_NAME,), _revoke, administrative=True),
     Request("token_list", (), _list, administrative=True),
     Request("token_export", (), _export, administrative=True),

@@ -4,15 +4,14 @@ import json
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Iterable
 from typing import Final
 
 from totemd.admin.errors import CommandError as CommandError
 from totemd.admin.errors import NoQuorumError as NoQuorumError
+from totemd.admin.session import find_node as find_node
 from totemd.client import blocking
 from totemd.client.blocking import BlockingClient
-from totemd.client.records import ForcedVotes, Node, Status
-from totemd.diagnosis.names import names_of, node_label
+from totemd.client.records import ForcedVotes, Status
 from totemd.presentation import render
 
 QUORATE: Final = 0
@@ -88,24 +87,3 @@ def forced_text(forced: ForcedVotes) -> str:
 def configured_votes(status: Status) -> int:
     """Return the cluster's expected votes as they would be without an operator's override."""
     return status.forced.configured if status.forced is not None else status.votes.expected
-
-
-def find_node(nodes: Iterable[Node], wanted: str) -> Node:
-    """Return the node whose name or id is `wanted`.
-
-    Raise CommandError, listing all nodes, if no node or more than one matches.
-    """
-    known = list(nodes)
-    try:
-        nodeid = int(wanted, 0)
-    except ValueError:
-        nodeid = -1
-    found = [node for node in known if node.name == wanted or node.nodeid == nodeid]
-    if len(found) == 1:
-        return found[0]
-    if found:
-        problem = f"{wanted!r} matches more than one node by name or id"
-    else:
-        problem = f"{wanted!r} is not a node of this cluster"
-    listed = ", ".join(node_label(node.nodeid, names_of(known)) for node in known)
-    raise CommandError(f"{problem}; known nodes: {listed or 'none'}")

@@ -105,11 +105,6 @@ async def remove_node(call: Call, nodeid: NodeNumber, force: bool = False) -> Re
         raise
 
 
-async def readmit_node(call: Call, nodeid: NodeNumber) -> None:
-    """Let a node that was quarantined for unreliable links try to rejoin now."""
-    await (await call.daemon()).readmit(nodeid)
-
-
 async def kill_node(call: Call, nodeid: NodeNumber) -> None:
     """Stop a node's daemon, without stopping its services first."""
     await (await call.daemon()).kill(nodeid, "an HTTP API client asked to stop this daemon")
@@ -140,7 +135,6 @@ OPERATIONS: Final = (
     Operation("GET", "/tickets", "admin", list_tickets),
     Operation("DELETE", "/tickets/{ticket}", "admin", revoke_ticket),
     Operation("DELETE", "/nodes/{nodeid}", "admin", remove_node),
-    Operation("POST", "/nodes/{nodeid}/readmit", "operator", readmit_node),
     Operation("POST", "/nodes/{nodeid}/kill", "admin", kill_node),
     Operation("POST", "/shutdown", "admin", shut_down),
     Operation("POST", "/pause", "operator", pause),

@@ -16,7 +16,7 @@ from starlette.types import Receive, Scope, Send
 from totemd.client._background import in_background
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
 from totemd.presentation.render import jsonable
-from totemd.web.api import configuration, files, limits, management, monitoring, services
+from totemd.web.api import configuration, derived, files, limits, management, monitoring, services
 from totemd.web.api.arguments import read_arguments
 from totemd.web.api.errors import error_response
 from totemd.web.api.openapi import openapi_document
@@ -25,13 +25,14 @@ from totemd.web.callers import Caller, bearer_token, identify
 from totemd.web.logins import Logins
 from totemd.web.source import Source
 
-OPERATIONS: Final = (
+_WRITTEN: Final = (
     *monitoring.OPERATIONS,
     *management.OPERATIONS,
     *configuration.OPERATIONS,
     *files.OPERATIONS,
     *services.OPERATIONS,
 )
+OPERATIONS: Final = (*_WRITTEN, *derived.endpoints(_WRITTEN))
 
 
 @cache

@@ -1,0 +1,1 @@
+"""The operations on nodes, their daemons, join tickets and API tokens."""

@@ -1,0 +1,114 @@
+"""How a management operation is declared. The command, the API endpoint and the web UI's action derive from this."""
+
+import inspect
+from collections.abc import Callable
+from functools import cached_property
+from typing import Annotated, Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, get_args, get_type_hints
+
+from totemd.admin.session import Session
+from totemd.client.api_tokens import token_announce
+from totemd.record import record
+from totemd.services.api_roles import RIGHTS
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+@record
+class Field:
+    """Describes an argument, as in `Annotated[int, Field("Votes", 0, 255)]`. The API checks the limits."""
+
+    label: str
+    least: int | None = None
+    """The lowest number, or the shortest length of a text."""
+    most: int | None = None
+    pattern: str | None = None
+    api_name: str = ""
+    """The name in the API, if it differs from the parameter's."""
+    local: bool = False
+    """Whether only totemctl may pass the argument. The API uses the default."""
+
+
+Name: TypeAlias = Annotated[str, Field("Name", 1, 255, r"^[^\x00]+$")]
+NodeName: TypeAlias = Annotated[str, Field("Name or id of the node", 1, 255, r"^[^\x00]+$", api_name="nodeid")]
+Timeout: TypeAlias = Annotated[float, Field("Seconds to wait", local=True)]
+
+
+@record
+class Argument:
+    """An argument of an operation. `default` is `inspect.Parameter.empty` if the argument is required."""
+
+    name: str
+    type: Any
+    default: Any
+    field: Field
+
+    @property
+    def api_name(self) -> str:
+        """The name in the API's path, query or body."""
+        return self.field.api_name or self.name
+
+
+@record
+class Declaration:
+    """What users are told about an operation, and where they find it."""
+
+    title: str
+    command: str
+    """The words after `totemctl`, with placeholders in capitals: "cluster readmit NODE"."""
+    risk: str = ""
+    route: str = ""
+    """The API's method and path: "POST /nodes/{nodeid}/readmit"."""
+    right: str = ""
+    """The row of `RIGHTS` that has the role: usually the name of the request that makes the change."""
+    audit: str = ""
+    """The history's text after "API token NAME", if the row has none. The arguments are filled in."""
+    destructive: bool = False
+    """Whether the web UI asks the user to type a name as confirmation."""
+    no_content: bool = False
+    """Whether the API answers 204 instead of sending the result."""
+    local: str = ""
+    """For an operation that only root can run on the host, the reason. It has no route and no role."""
+    summary: str = ""
+    """By default, the first paragraph of the function's docstring."""
+
+    @property
+    def role(self) -> str:
+        """The lowest role of an API token that may run the operation; empty if none may."""
+        return "" if self.local else RIGHTS[self.right].role
+
+
+class Operation(Generic[P, R]):
+    """A blocking function that takes a `Session` and typed arguments, and returns a record or raises CommandError."""
+
+    def __init__(self, declared: Declaration, function: Callable[Concatenate[Session, P], R]) -> None:
+        assert bool(declared.local) != bool(declared.route and declared.right in RIGHTS), declared.title
+        self.declared = declared
+        self.function = function
+        self.name: str = function.__name__
+        self.summary = declared.summary or " ".join((function.__doc__ or "").partition("\n\n")[0].split())
+
+    def __call__(self, session: Session, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run the operation."""
+        assert session.is_local or not self.declared.local
+        if self.declared.audit and not session.is_local and "token_announce" in session.daemon.welcome.features:
+            given = inspect.signature(self.function).bind(session, *args, **kwargs)
+            given.apply_defaults()
+            session.ask(token_announce(self.declared.right, self.declared.audit.format_map(given.arguments)))
+        return self.function(session, *args, **kwargs)
+
+    @cached_property
+    def arguments(self) -> tuple[Argument, ...]:
+        """The function's parameters after the session."""
+        types, found = get_type_hints(self.function, include_extras=True), []
+        for name, parameter in list(inspect.signature(self.function).parameters.items())[1:]:
+            kind, field = types[name], Field(name.replace("_", " ").capitalize())
+            if isinstance(last := (None, *get_args(kind))[-1], Field):
+                kind, field = get_args(kind)[0], last
+            found.append(Argument(name, kind, parameter.default, field))
+        return tuple(found)
+
+
+def operation(declared: Declaration) -> Callable[[Callable[Concatenate[Session, P], R]], Operation[P, R]]:
+    """Decorate a function as an operation. Its module must be listed in `admin.catalogue`."""
+    return lambda function: Operation(declared, function)

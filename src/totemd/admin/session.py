@@ -1,0 +1,119 @@
+"""What an operation gets from its caller: connections with the caller's rights, and outlets for its messages."""
+
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from functools import cached_property
+from typing import TYPE_CHECKING, TypeVar
+
+from totemd.admin.errors import CommandError
+from totemd.client import blocking
+from totemd.client._blocking_connection import BlockingConnection
+from totemd.client.api_tokens import authenticate
+from totemd.client.errors import Refused
+from totemd.client.protocol import ClientProtocol
+from totemd.client.records import Node
+from totemd.client.requests import Request
+from totemd.diagnosis.names import names_of, node_label
+
+if TYPE_CHECKING:
+    from totemd.client import Files
+
+T = TypeVar("T")
+
+
+class Session(ExitStack):
+    """The context of one operation. Connections are opened on first use, and closed at the end of the `with` block.
+
+    With `token`, they have the rights of that API token. With None, they have those of this process's user.
+    """
+
+    def __init__(
+        self,
+        socket: str | None = None,
+        store_socket: str | None = None,
+        *,
+        token: str | None,
+        progress: Callable[[str], None] = lambda text: None,
+        on_warning: Callable[[str], None] = lambda text: None,
+    ) -> None:
+        super().__init__()
+        self.socket, self.store_socket = socket, store_socket
+        self.progress = progress
+        """Reports a step of a long operation."""
+        self.warnings: list[str] = []
+        self.is_local = token is None
+        """Whether the caller is a user of this host. Only then may the operation touch the host's files and units."""
+        self._token = token
+        self._on_warning = on_warning
+        self._name = "totemctl" if self.is_local else "totemctl web"
+
+    @cached_property
+    def daemon(self) -> blocking.BlockingClient:
+        """The connection to totemd."""
+        return self.connect()
+
+    def connect(self) -> blocking.BlockingClient:
+        """Open a further connection to totemd, for example to follow progress while `daemon` waits for a reply."""
+        client = self.enter_context(blocking.connect(self.socket, name=self._name))
+        self._log_in(client)
+        return client
+
+    @cached_property
+    def store(self) -> "Files":
+        """The client of totemd-files. It connects at its first request."""
+        from totemd.client import Files
+        from totemd.client.files import TOTEMD_FILES
+
+        def connect(within_s: float = blocking.ANSWER_TIMEOUT_S) -> BlockingConnection:
+            with ExitStack() as on_error:
+                protocol = ClientProtocol(self._name, TOTEMD_FILES)
+                connection = BlockingConnection.connected(self.store_socket, protocol, within_s)
+                on_error.callback(connection.close)
+                self._log_in(connection)
+                on_error.pop_all()
+            return connection
+
+        return self.enter_context(Files(connect, blocking.ANSWER_TIMEOUT_S))
+
+    def _log_in(self, connection: BlockingConnection) -> None:
+        if self._token is not None:
+            connection.call(authenticate(self._token))
+
+    def warn(self, text: str) -> None:
+        """Add a warning to the operation's result."""
+        if text not in self.warnings:
+            self.warnings.append(text)
+            self._on_warning(text)
+
+    def ask(self, request: Request[T], timeout_s: float | None = None) -> T:
+        """Send a request to the daemon. Raise CommandError, with the daemon's code, if it refuses."""
+        try:
+            return self.daemon.call(request, timeout_s=timeout_s)
+        except Refused as refusal:
+            raise CommandError(refusal.message, refusal.code) from None
+
+    def require(self, feature: str, purpose: str) -> None:
+        """Raise CommandError if the daemon lacks a protocol feature, saying that it is too old for `purpose`."""
+        if feature not in self.daemon.welcome.features:
+            raise CommandError(f"the running daemon is too old for {purpose}: upgrade and restart it", "not_supported")
+
+
+def find_node(nodes: Iterable[Node], wanted: str) -> Node:
+    """Return the node whose name or id is `wanted`.
+
+    Raise CommandError, listing all nodes, if no node or more than one matches.
+    """
+    known = list(nodes)
+    try:
+        nodeid = int(wanted, 0)
+    except ValueError:
+        nodeid = -1
+    found = [node for node in known if node.name == wanted or node.nodeid == nodeid]
+    if len(found) == 1:
+        return found[0]
+    if found:
+        problem = f"{wanted!r} matches more than one node by name or id"
+    else:
+        problem = f"{wanted!r} is not a node of this cluster"
+    listed = ", ".join(node_label(node.nodeid, names_of(known)) for node in known)
+    raise CommandError(f"{problem}; known nodes: {listed or 'none'}", "invalid" if found else "not_exist")

@@ -1,0 +1,120 @@
+"""Derives API endpoints from the declarations of management operations, and runs operations for API callers."""
+
+import inspect
+import json
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import fields, is_dataclass
+from functools import reduce
+from operator import or_
+from types import NoneType, UnionType
+from typing import Annotated, Any, Concatenate, ParamSpec, TypeVar, get_args, get_type_hints
+
+import msgspec
+import trio
+
+from totemd.admin import catalogue
+from totemd.admin import operation as admin
+from totemd.admin.errors import CommandError
+from totemd.admin.session import Session
+from totemd.client.errors import Refused
+from totemd.presentation.render import jsonable
+from totemd.web.api import limits
+from totemd.web.api.operation import HEADER_PARAMETERS, Body, Call, Operation
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_threads: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("operation threads")
+
+
+async def perform(
+    call: Call, operation: Callable[Concatenate[Session, P], R], /, *args: P.args, **kwargs: P.kwargs
+) -> tuple[R, list[str]]:
+    """Run an operation in a thread, with the rights of the caller's API token. Return its result and its warnings."""
+    if isinstance(operation, admin.Operation):
+        # The daemon and the store would refuse too, but possibly after the first steps.
+        call.caller.require_role(operation.declared.role)
+    session = Session(call.source.socket, token=call.caller.secret())
+
+    def run() -> R:
+        with session:
+            return operation(session, *args, **kwargs)
+
+    # An operation runs to its end even if the request times out, and counts towards this limit until then.
+    threads = _threads.get(trio.CapacityLimiter(limits.REQUESTS_MAX))
+    _threads.set(threads)
+    try:
+        result = await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=threads)
+    except CommandError as error:
+        raise Refused("invalid" if error.code == "usage" else error.code, error.message) from None
+    return result, session.warnings
+
+
+def endpoints(written: Sequence[Operation]) -> Iterator[Operation]:
+    """Yield an endpoint for each operation of the catalogue whose route is not among the hand-`written` ones."""
+    taken = {f"{each.method} {each.path}" for each in written}
+    for area in catalogue.AREAS:
+        for operation in catalogue.operations(area):
+            if operation.declared.route and operation.declared.route not in taken:
+                yield _endpoint(operation, area)
+
+
+def _endpoint(operation: admin.Operation[..., Any], area: str) -> Operation:
+    """Arguments that the path does not name go into the query for GET and DELETE, and otherwise into a JSON body."""
+    declared = operation.declared
+    method, path = declared.route.split()
+    arguments = {each.api_name: each for each in operation.arguments if not each.field.local}
+    has_json = method not in ("GET", "DELETE") and "body" not in arguments
+    in_body = [name for name in arguments if has_json and f"{{{name}" not in path and name not in HEADER_PARAMETERS]
+
+    async def handle(call: Call, **given: Any) -> object:
+        if in_body:
+            given |= msgspec.structs.asdict(given.pop("body"))
+        result, warnings = await perform(call, operation, **{arguments[name].name: it for name, it in given.items()})
+        if warnings:
+            call.headers["Totemd-Warnings"] = json.dumps(warnings)
+        if declared.no_content:
+            return None
+        return {**jsonable(result), "warnings": warnings} if is_dataclass(result) else result
+
+    empty = inspect.Parameter.empty
+    parameters = {name: (_type(each), each.default) for name, each in arguments.items()}
+    if in_body:
+        body: list[Any] = [(name, *(part for part in parameters.pop(name) if part is not empty)) for name in in_body]
+        title = operation.name.title().replace("_", "")
+        parameters["body"] = msgspec.defstruct(title, body, bases=(Body,), kw_only=True), empty
+    parameters = {"call": (Call, empty), **parameters}
+    handle.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
+        [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=it) for name, (_, it) in parameters.items()]
+    )
+    result = NoneType if declared.no_content else _with_warnings(get_type_hints(operation.function)["return"])
+    handle.__annotations__ = {name: kind for name, (kind, _) in parameters.items()} | {"return": result}
+    handle.__name__, handle.__module__ = operation.name, area
+    handle.__doc__ = f"{inspect.getdoc(operation.function)}\n\n{declared.risk}"
+    return Operation(method, path, declared.role, handle)
+
+
+def _type(argument: admin.Argument) -> Any:
+    """Return the argument's type with the limits of its `Field`, as msgspec checks them."""
+    field = argument.field
+
+    def limited(kind: Any) -> Any:
+        if kind is str:
+            return Annotated[str, msgspec.Meta(min_length=field.least, max_length=field.most, pattern=field.pattern)]
+        return Annotated[kind, msgspec.Meta(ge=field.least, le=field.most)] if kind in (int, float) else kind
+
+    kinds = get_args(argument.type) if isinstance(argument.type, UnionType) else (argument.type,)
+    return reduce(or_, map(limited, kinds))
+
+
+_RESULTS: dict[Any, Any] = {}
+
+
+def _with_warnings(result: Any) -> Any:
+    """Return the type that describes a result record with its warnings in the OpenAPI document."""
+    if is_dataclass(result) and result not in _RESULTS:
+        types = get_type_hints(result)
+        members = {field.name: types[field.name] for field in fields(result)} | {"warnings": list[str]}
+        name = result.__name__  # type: ignore[union-attr]
+        _RESULTS[result] = msgspec.defstruct(name, list(members.items()), namespace={"__doc__": result.__doc__})
+    return _RESULTS.get(result, result)
