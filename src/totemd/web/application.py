@@ -36,6 +36,7 @@ from totemd.web.api.errors import error_response
 from totemd.web.api.server import Api
 from totemd.web.callers import Caller, bearer_token
 from totemd.web.guard import Guard
+from totemd.web.http.semantics import Semantics
 from totemd.web.logins import Logins
 from totemd.web.source import Source
 from totemd.web.views import Views, colour
@@ -95,10 +96,13 @@ class Application:
                 Route("/readyz", self._readyz),
             ],
         )
+        self._page_routes = Semantics.around(self._pages)
+        self._api_routes = Semantics(self._api, self._api.has_route, checks_changes=True)
         self.asgi: Any = Guard(self._dispatch, names)
 
     async def _dispatch(self, scope: Scope, receive: Receive, send: Send) -> None:
-        await (self._api if scope.get("path", "").startswith("/api/") else self._pages)(scope, receive, send)
+        routes = self._api_routes if scope.get("path", "").startswith("/api/") else self._page_routes
+        await routes(scope, receive, send)
 
     async def _healthz(self, request: Request) -> Response:
         overall = verdict(await self._health_results())

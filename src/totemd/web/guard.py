@@ -74,7 +74,7 @@ class Guard:
             )
         if scope["path"].startswith("/api/") and "origin" not in headers:
             return None
-        if scope["method"] not in ("GET", "HEAD") and headers.get("origin") != f"{scope['scheme']}://{host}":
+        if scope["method"] not in ("GET", "HEAD", "OPTIONS") and headers.get("origin") != f"{scope['scheme']}://{host}":
             return "This request was refused because it does not come from a page of this server."
         return None
 

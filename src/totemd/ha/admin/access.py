@@ -42,6 +42,10 @@ class Access:
     """A connection to the services' files. With `logs`, views include the failure logs that the user may read."""
 
     def __init__(self, daemon: BlockingClient, files: Files, *, logs: bool = False) -> None:
+        self.precondition: Callable[[View], None] = lambda _: None
+        """Sees each view on which a change is based, and may raise Refused."""
+        self.written: dict[str, int] = {}
+        """The version that `write` last gave each path."""
         self.daemon = daemon
         self.files = files
         self._with_logs = logs
@@ -103,7 +107,9 @@ class Access:
                 "invalid", "the running daemon is too old for highly available services: upgrade and restart it"
             )
         self.files.barrier()
-        return self.view()
+        view = self.view()
+        self.precondition(view)
+        return view
 
     def write(self, decide: Callable[[View], Writes], *, despite_maintenance: bool = False) -> int:
         """Write the files that `decide` returns for the current state, in one transaction.
@@ -127,7 +133,9 @@ class Access:
                 )
                 steps.append({**step, "path": path, "if_version": snapshot.versions.get(path, 0)})
             try:
-                return self.change(steps)
+                version = self.change(steps)
+                self.written |= dict.fromkeys(writes, version)
+                return version
             except Refused as error:
                 spent_s = time.monotonic() - began
                 if error.code not in ("conflict", "exists", "not_found") or spent_s > CONFLICTS_S:

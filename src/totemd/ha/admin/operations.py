@@ -74,6 +74,14 @@ class Admin:
     def __init__(self, daemon: BlockingClient, files: Files, *, logs: bool = False) -> None:
         self._access = Access(daemon, files, logs=logs)
 
+    def require(self, precondition: Callable[[View], None]) -> None:
+        """Make later changes depend on `precondition`, which raises Refused. Its check is atomic with the change."""
+        self._access.precondition = precondition
+
+    def written_version(self, name: str) -> int:
+        """Return the version that this client last gave the definition of a service, or 0 if it has not written it."""
+        return self._access.written.get(f"{DEFINITIONS}/{name}", 0)
+
     # Reading
 
     def overview(self) -> Overview:

@@ -10,12 +10,14 @@ from starlette.requests import ClientDisconnect, Request
 
 from totemd.client.errors import Refused
 from totemd.web.api import limits
-from totemd.web.api.operation import Operation, Parameter
+from totemd.web.api.operation import Body, Operation, Parameter
+from totemd.web.api.plain_errors import explain
 
 # JSON Schema counts 3.0 as an integer.
 _JSON: Final = msgspec.json.Decoder(
     float_hook=lambda text: int(value) if (value := float(text)).is_integer() else value
 )
+_EMPTY: Final = (b"", b"{}", b"null")
 
 
 async def read_arguments(operation: Operation, request: Request) -> dict[str, Any]:
@@ -32,7 +34,9 @@ async def read_arguments(operation: Operation, request: Request) -> dict[str, An
             elif parameter.required:
                 raise Refused("bad_request", f"the {parameter.location} parameter {parameter.name} is required")
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-            raise Refused("bad_request", f"invalid {parameter.name}: {error}") from None
+            raise Refused("bad_request", explain(error, parameter.name, parameter.type)) from None
+    if "body" not in arguments and b"".join((await _read_body(request, limits.JSON_BYTES_MAX)).split()) not in _EMPTY:
+        raise Refused("bad_request", "this operation takes no request body")
     return arguments
 
 
@@ -62,7 +66,10 @@ def _convert(text: str, parameter: Parameter) -> object:
 async def _decode_body(parameter: Parameter, request: Request) -> object:
     if parameter.type is bytes:
         return await _read_body(request, limits.FILE_BYTES_MAX)
-    return msgspec.convert(_JSON.decode(await _read_body(request, limits.JSON_BYTES_MAX) or b"{}"), parameter.type)
+    given = _JSON.decode(await _read_body(request, limits.JSON_BYTES_MAX) or b"{}")
+    if isinstance(given, dict) and issubclass(parameter.type, Body):
+        given = parameter.type.prepare(given)
+    return msgspec.convert(given, parameter.type)
 
 
 async def _read_body(request: Request, bytes_max: int) -> bytes:

@@ -12,7 +12,8 @@ from totemd.managed.change import TEXT_MAX_BYTES, WHAT_MAX
 from totemd.managed.text import difference
 from totemd.presentation.terminal.secret_words import without_secrets
 from totemd.record import record, replace
-from totemd.web.api.operation import Body, Call, ETag, Number, Operation, version_in
+from totemd.web.api.operation import Body, Call, Number, Operation, RequiredConditions
+from totemd.web.http.conditions import Validator
 
 
 class Proposal(Body):
@@ -80,12 +81,14 @@ async def validate_configuration(call: Call, body: Proposal) -> Validation:
     return Validation(outcome.accepted, problem, active.version, diff, outcome.after_restart, tuple(warnings))
 
 
-async def put_configuration(call: Call, body: Proposal, if_match: ETag) -> ChangeOutcome:
+async def put_configuration(call: Call, body: Proposal, conditions: RequiredConditions) -> ChangeOutcome:
     """Apply a configuration on all nodes.
 
     If-Match is the version on which the new text is based, so that a concurrent change is never overwritten.
     """
-    daemon, base = await call.daemon(), version_in(if_match)
+    daemon = await call.daemon()
+    base = (await daemon.config_show()).committed_version
+    conditions.check(Validator(base))
     try:
         outcome = await daemon.config_propose(body.text, base_version=base, what=body.comment)
     except Refused as refusal:

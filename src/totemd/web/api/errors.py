@@ -14,8 +14,11 @@ STATUSES: Final = {
     404: ("The requested resource does not exist.", ("not_found", "not_exist")),
     405: ("The method is not allowed for this path.", ("method_not_allowed",)),
     409: ("The cluster rejected the request in its current state.", ()),
-    412: ("If-Match or If-None-Match does not hold.", ("precondition_failed",)),
+    412: ("A precondition does not hold, or this operation cannot evaluate it.", ("precondition_failed",)),
     413: ("The request is too large.", ("too_big",)),
+    415: ("The request's body has a Content-Encoding.", ("unsupported_encoding",)),
+    416: ("The Range is invalid, or lies outside the content.", ("range_not_satisfiable",)),
+    417: ("The Expect header is not 100-continue.", ("expectation_failed",)),
     422: (
         "The request contains an invalid path, name or configuration.",
         ("invalid", "invalid_param", "name_too_long"),
@@ -29,7 +32,7 @@ STATUSES: Final = {
 }
 """The description and the error codes of each HTTP status. All other codes get 409."""
 
-_HEADERS: Final = {401: {"WWW-Authenticate": "Bearer"}, 429: {"Retry-After": "1"}}
+_HEADERS: Final = {401: {"WWW-Authenticate": "Bearer"}, 415: {"Accept-Encoding": "identity"}, 429: {"Retry-After": "1"}}
 
 
 @record

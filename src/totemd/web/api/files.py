@@ -1,27 +1,37 @@
 """HTTP API endpoints for the replicated file system and for cluster-wide locks."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Annotated, Final
 
+import trio
 from msgspec import Meta
 
 from totemd.client import AsyncFiles, files
 from totemd.client._decoding import decode
-from totemd.client.errors import Refused
-from totemd.client.files import LockPart, OldVersion, Part
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.files import FileEntry, LockPart, OldVersion, Part
 from totemd.diagnosis.health.model import StoreStatus
 from totemd.files.core.entry import PATH_BYTES_MAX
 from totemd.files.core.locks import LEASE_MS
 from totemd.record import record
-from totemd.web.api.operation import Body, Call, Download, ETag, EventStream, Name, Number, Operation, version_in
+from totemd.web.api.operation import Body, Call, Download, EventStream, Name, Number, Operation
+from totemd.web.http.conditions import Conditions, Validator
 
 LOCK_WAIT_MAX_S: Final = 60
+CONFLICTS_S: Final = 30.0
+"""How long a conditional write is retried while other writes get in between its check and itself."""
 
-_Path = Annotated[str, Meta(max_length=PATH_BYTES_MAX, pattern=r"^[^\x00]+$", description="May contain slashes.")]
+_Path = Annotated[
+    str,
+    Meta(max_length=PATH_BYTES_MAX, pattern=r"^[^\x00]+$", description="May contain slashes, but no NUL character."),
+]
 _Mode = Annotated[str, Meta(pattern="^0?[0-7]{3}$", description="Octal permissions, such as 640.")]
-_User = Annotated[str, Meta(pattern="^[A-Za-z0-9_.@-]{1,64}$")]
+_User = Annotated[
+    str, Meta(pattern="^[A-Za-z0-9_.@-]{1,64}$", description="A user name of up to 64 letters, digits and _.@-")
+]
 _Version = Annotated[int, Meta(ge=1, le=2**63 - 1)]
 _Consistent = Annotated[
     bool,
@@ -86,46 +96,81 @@ async def get_file(call: Call, path: _Path, version: _Version = 0, consistent: _
             "not_a_file",
             f"{entry.path} is a {entry.kind}: only regular files can be downloaded; for details, list its parent",
         )
-    call.set_etag(entry.version)
+    call.set_validator(_validator(entry))
     return Download(entry.data or b"")
 
 
-async def put_file(
-    call: Call,
-    path: _Path,
-    body: bytes,
-    mode: _Mode = "644",
-    if_match: ETag = "",
-    if_none_match: Annotated[str, Meta(pattern=r"^\*$", extra_json_schema={"enum": ["*"]})] = "",
-) -> Written:
+async def put_file(call: Call, path: _Path, body: bytes, conditions: Conditions, mode: _Mode = "") -> Written:
     """Create or replace a file on all nodes.
 
-    The optional If-Match header must equal the file's current version. With `If-None-Match: *`, the file must not
-    exist. `mode` applies only to a new file.
+    Without `mode`, an existing file keeps its permissions, and a new one gets 644.
     """
-    if if_match and if_none_match:
-        raise Refused("precondition_failed", "If-Match and If-None-Match cannot be combined: send only one")
-    with _precondition("0" if if_none_match else if_match) as expected:
-        return _written(call, await (await call.store()).put(f"/{path}", body, if_version=expected, mode=int(mode, 8)))
+    store, path, bits = await call.store(), f"/{path}", int(mode, 8) if mode else None
+
+    async def put(expected: int | None) -> int:
+        step = {"do": "put", "path": path, "data": body, "if_version": expected, "mode": bits}
+        if bits is None:
+            return await store.change([step])
+        try:
+            return await store.change([step, {"do": "rights", "path": path, "mode": bits}])
+        except Refused as refusal:
+            # Only a file's owner may set its mode, but other writers may name the mode that it has.
+            entry = await _entry(store, path) if refusal.code == "access" else None
+            if entry is None or entry.mode != bits:
+                raise
+            return await store.change([{**step, "if_version": entry.version if expected is None else expected}])
+
+    version = await _conditionally(store, path, conditions, put)
+    call.set_etag(version)
+    return Written(version)
 
 
-async def delete_file(call: Call, path: _Path, recursive: bool = False, if_match: ETag = "") -> Written:
+async def delete_file(call: Call, path: _Path, conditions: Conditions, recursive: bool = False) -> Written:
     """Delete a file, a link or a directory.
 
     A directory must be empty, unless `recursive` is set.
     """
-    with _precondition(if_match) as expected:
-        return Written(await (await call.store()).remove(f"/{path}", whole=recursive, if_version=expected))
+    store, path = await call.store(), f"/{path}"
+
+    async def remove(expected: int | None) -> int:
+        return await store.remove(path, whole=recursive, if_version=expected)
+
+    return Written(await _conditionally(store, path, conditions, remove, must_exist=True))
 
 
-async def make_directory(call: Call, path: _Path, mode: _Mode = "", owner: _User = "") -> Written:
+async def get_directory(call: Call, path: _Path, consistent: _Consistent = False) -> FileEntry:
+    """Get a directory's mode and owner.
+
+    The ETag is its version. That changes with its permissions and its list of names, but not with its files' content.
+    """
+    entry = await (await call.store()).stat(f"/{path}", consistent=consistent)
+    if entry.kind != "directory":
+        raise Refused("not_a_directory", f"{entry.path} is a {entry.kind}, not a directory")
+    call.set_validator(_validator(entry))
+    return entry
+
+
+async def make_directory(
+    call: Call, path: _Path, conditions: Conditions, mode: _Mode = "", owner: _User = ""
+) -> Written:
     """Create a directory unless it exists, and set its mode and owner if they are given.
 
     Only an admin can change the `owner`. Set it to totemd-operator to let operators write in the directory.
     """
-    create = {"do": "directory", "path": f"/{path}", "may_exist": True}
-    rights = {"do": "rights", "path": f"/{path}", "mode": int(mode, 8) if mode else None, "owner": owner or None}
-    return Written(await (await call.store()).change([create, rights] if mode or owner else [create]))
+    store, path = await call.store(), f"/{path}"
+    create = {"do": "directory", "path": path, "may_exist": True}
+    rights = {"do": "rights", "path": path, "mode": int(mode, 8) if mode else None, "owner": owner or None}
+
+    async def make(expected: int | None) -> int:
+        versions = None if expected is None else {path: expected}
+        return await store.change([create, rights] if mode or owner else [create], if_versions=versions)
+
+    version = await _conditionally(store, path, conditions, make)
+    # An existing directory may have kept its version. A later version belongs to someone else's change.
+    with suppress(TotemdClientError):
+        if (entry := await store.stat(path)).version <= version:
+            call.set_etag(entry.version)
+    return Written(version)
 
 
 async def list_file_versions(call: Call, path: _Path) -> tuple[OldVersion, ...]:
@@ -136,34 +181,29 @@ async def list_file_versions(call: Call, path: _Path) -> tuple[OldVersion, ...]:
     return await (await call.store()).old_versions(f"/{path}")
 
 
-async def restore_file(call: Call, path: _Path, version: _Version, if_match: ETag = "") -> Written:
+async def restore_file(call: Call, path: _Path, version: _Version, conditions: Conditions) -> Written:
     """Restore an earlier version of a file, with its owner, permissions and any deleted parent directories.
 
-    The optional If-Match header must equal the file's current version. A value of 0 means that the file must not exist.
+    Preconditions apply to the file's current version.
     """
     store, path = await call.store(), f"/{path}"
     rights = await _old_rights(store, path, "file", version)
     if rights is None:
         raise Refused("not_found", f"version {version} of {path} is not kept on this node")
-    if await _is_leased(store, path):
+    if (entry := await _entry(store, path)) and entry.lease:
         raise Refused("leased", f"{path} is now a leased file: try again when its lease has ended")
     steps: list[dict[str, object]] = []
     for parent in map(str, reversed(PurePosixPath(path).parents[:-1])):
         # A directory whose permissions are no longer known must not expose the file.
         known = await _old_rights(store, parent, "directory") or {"path": parent, "mode": 0o700}
         steps.append({"do": "directory", "may_exist": True, **known})
-    with _precondition(if_match) as expected:
-        steps.append({"do": "put", "data": await store.old_content(path, version), "if_version": expected, **rights})
-        return Written(await store.change([*steps, {"do": "rights", **rights}]))
+    data = await store.old_content(path, version)
 
+    async def restore(expected: int | None) -> int:
+        put = {"do": "put", "data": data, "if_version": expected, **rights}
+        return await store.change([*steps, put, {"do": "rights", **rights}])
 
-async def _is_leased(store: AsyncFiles, path: str) -> bool:
-    try:
-        return bool((await store.stat(path)).lease)
-    except Refused as refusal:
-        if refusal.code != "not_found":
-            raise
-        return False
+    return Written(await _conditionally(store, path, conditions, restore))
 
 
 async def _old_rights(store: AsyncFiles, path: str, kind: str, version: int | None = None) -> dict[str, object] | None:
@@ -225,23 +265,43 @@ async def release_lock(call: Call, name: Name, token: Number) -> None:
     await (await call.store()).call(files.lock_release(name, token))
 
 
-def _written(call: Call, version: int) -> Written:
-    call.set_etag(version)
-    return Written(version)
+def _validator(entry: FileEntry) -> Validator:
+    # The mtime alone would miss a rename, and users can set it back.
+    return Validator(entry.version, max(entry.mtime_ns, entry.ctime_ns))
 
 
-@contextmanager
-def _precondition(etag: str) -> Iterator[int | None]:
-    """A context manager for a conditional write, which turns a version mismatch into HTTP 412.
-
-    It yields the file version that `etag` requires, or None if `etag` is empty.
-    """
+async def _entry(store: AsyncFiles, path: str) -> FileEntry | None:
     try:
-        yield version_in(etag) if etag else None
+        return await store.stat(path)
     except Refused as refusal:
-        if etag and refusal.code in ("conflict", "exists"):
-            raise Refused("precondition_failed", refusal.message) from None
-        raise
+        if refusal.code != "not_found":
+            raise
+        return None
+
+
+async def _conditionally(
+    store: AsyncFiles,
+    path: str,
+    conditions: Conditions,
+    write: Callable[[int | None], Awaitable[int]],
+    *,
+    must_exist: bool = False,
+) -> int:
+    """Check the preconditions against `path`, and call `write` with the version that it must still have."""
+    if not conditions:
+        return await write(None)
+    began = trio.current_time()
+    while (spent_s := trio.current_time() - began) < CONFLICTS_S:
+        await store.barrier()
+        entry = await store.stat(path) if must_exist else await _entry(store, path)
+        conditions.check(_validator(entry) if entry else None)
+        try:
+            return await write(entry.version if entry else 0)
+        except Refused as refusal:
+            if refusal.code != "conflict" and (entry or refusal.code != "exists"):
+                raise
+        await trio.sleep(random.uniform(0, min(spent_s, 1)))
+    raise Refused("busy", f"nothing was changed, because others keep changing {path}: try again")
 
 
 OPERATIONS: Final = (
@@ -250,6 +310,7 @@ OPERATIONS: Final = (
     Operation("GET", "/files/{path*}", "viewer", get_file),
     Operation("PUT", "/files/{path*}", "operator", put_file),
     Operation("DELETE", "/files/{path*}", "operator", delete_file),
+    Operation("GET", "/directories/{path*}", "viewer", get_directory),
     Operation("PUT", "/directories/{path*}", "operator", make_directory),
     Operation("GET", "/file-versions/{path*}", "admin", list_file_versions),
     Operation("POST", "/file-versions/{path*}", "admin", restore_file),

@@ -9,6 +9,9 @@ FILE_BYTES_MAX: Final = 1024 * 1024
 BODY_TIMEOUT_S: Final = 30.0
 REQUEST_TIMEOUT_S: Final = 100.0
 
+PIECE_BYTES: Final = 256 * 1024
+"""How much of a streamed download is in memory at a time."""
+
 # Together they stay below the number of connections that the daemon and the file store accept from one user.
 REQUESTS_MAX: Final = 32
 """The number of requests that may be in progress at once."""

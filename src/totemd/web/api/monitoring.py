@@ -22,7 +22,9 @@ from totemd.web.incidents import Incident, group_by_incident
 from totemd.web.source import EVENTS_MAX
 
 _Time = Annotated[float, Meta(ge=0, le=TIME_MAX, description="Seconds since 1970.")]
-_Position = Annotated[str, Meta(pattern=r"^h(,[0-9]{1,10}:[0-9]{1,20})*$", max_length=8000)]
+_Position = Annotated[
+    str, Meta(pattern=r"^h(,[0-9]{1,10}:[0-9]{1,20})*$", max_length=8000, description="The id of an event.")
+]
 
 
 @record
@@ -73,7 +75,7 @@ async def list_events(
     since: _Time = 0,
     until: _Time = TIME_MAX,
     node: NodeNumber = 0,
-    kind: Annotated[str, Meta(pattern="^[a-z_]{1,40}$")] = "",
+    kind: Annotated[str, Meta(pattern="^[a-z_]{1,40}$", description="A kind of event, such as token_write.")] = "",
     limit: Annotated[int, Meta(ge=1, le=EVENTS_MAX)] = 100,
 ) -> tuple[HistoryEvent, ...]:
     """List the latest matching events of the cluster's history, oldest first."""

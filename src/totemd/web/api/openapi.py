@@ -10,9 +10,24 @@ import msgspec
 from totemd import __version__
 from totemd.web.api.errors import STATUSES, Failure
 from totemd.web.api.operation import PREFIX, Download, EventStream, Operation
+from totemd.web.http.conditions import TAGS_PATTERN
 
 _BINARY: Final = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
 
+STALE: Final = "Totemd-Stale"
+
+_TAGS: Final = '`*`, or a list of ETags, such as `"17", "18"`.'
+_CONDITIONS: Final = {"If-Match": _TAGS, "If-None-Match": _TAGS, "If-Unmodified-Since": "A date, as in Last-Modified."}
+_FOR_READS: Final = {
+    "If-Modified-Since": "A date, as in Last-Modified.",
+    "Range": "Byte ranges, such as `bytes=100-`.",
+    "If-Range": "An ETag. If it does not match, the whole content is sent.",
+}
+_READ_HEADERS: Final = {
+    "ETag": "Identifies this state of the resource. Event streams and streamed downloads have none.",
+    "Last-Modified": "The time of the last change, for files and directories.",
+    STALE: "Present while this node may be missing changes. The value is the reason, such as no_quorum.",
+}
 
 _VERDICT: Final = {"text/plain": {"schema": {"type": "string"}}}
 
@@ -38,7 +53,8 @@ def openapi_document(operations: Sequence[Operation]) -> dict[str, Any]:
         "info": {
             "title": "totemd",
             "version": __version__,
-            "description": "Later releases may add fields to responses.",
+            "description": "Later releases may add fields to responses. Every path answers OPTIONS, and "
+            "HEAD if it has GET. An operation refuses the preconditions that it does not list.",
         },
         "security": [{"token": []}],
         "paths": paths,
@@ -78,6 +94,19 @@ def _describe(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
         "parameters": [],
         "responses": _success(operation.result, schemas) | errors,
     }
+    is_read = operation.method == "GET"
+    headers = _CONDITIONS | _FOR_READS if is_read else _CONDITIONS if operation.is_conditional else {}
+    for name, text in headers.items():
+        required = name == "If-Match" and operation.needs_if_match
+        schema = {"type": "string", "description": text} | ({"pattern": TAGS_PATTERN} if text == _TAGS else {})
+        described["parameters"].append({"name": name, "in": "header", "required": required, "schema": schema})
+    if is_read:
+        responses = described["responses"]
+        responses["200"]["headers"] = {
+            name: {"description": text, "schema": {"type": "string"}} for name, text in _READ_HEADERS.items()
+        }
+        responses["206"] = {"description": "The requested ranges of the content.", "content": {"*/*": {}}}
+        responses["304"] = {"description": "Not modified."}
     for each in operation.parameters:
         if each.location != "body":
             schema = _schema(each.type, schemas)

@@ -3,34 +3,42 @@
 import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from typing import Annotated, Any, Final, TypeAlias, get_type_hints
+from typing import Annotated, Any, BinaryIO, Final, TypeAlias, get_type_hints
 
 from msgspec import Meta, Struct
 
 from totemd.client import AsyncFiles, Client
 from totemd.record import record
+from totemd.web.api.limits import REQUEST_TIMEOUT_S, STREAM_S
 from totemd.web.callers import Caller, daemon_as, store_as
+from totemd.web.http.conditions import Conditions, Validator
 from totemd.web.source import Source
 
 PREFIX: Final = "/api/v1"
 
-HEADER_PARAMETERS: Final = {"if_match": "If-Match", "if_none_match": "If-None-Match", "last_event_id": "Last-Event-ID"}
+HEADER_PARAMETERS: Final = {"last_event_id": "Last-Event-ID"}
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 NodeNumber: TypeAlias = Annotated[int, Meta(ge=1, le=2**32 - 1)]
 Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255, pattern=r"^[^\x00]+$")]
-ETag: TypeAlias = Annotated[str, Meta(pattern=r'^("[0-9]{1,18}"|[0-9]{1,18})$', description="A version, as in ETag.")]
+RequiredConditions: TypeAlias = Annotated[Conditions, "If-Match"]
+"""The type of a handler's parameter `conditions` if the request must have If-Match."""
 
 
 class Body(Struct, forbid_unknown_fields=True):
     """The base class of the HTTP API's JSON request bodies. Unknown fields are rejected."""
 
+    @classmethod
+    def prepare(cls, given: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields to validate. A subclass can accept another form of its JSON object here."""
+        return given
+
 
 @record
 class Download:
-    """An HTTP API response whose body is raw bytes instead of JSON."""
+    """An HTTP API response whose body is raw bytes instead of JSON. An open file is streamed, and then closed."""
 
-    data: bytes
+    data: bytes | BinaryIO
 
 
 @record
@@ -55,6 +63,7 @@ class Call:
         self.resources = resources
         self.headers: dict[str, str] = {}
         """Additional headers for a successful response."""
+        self.connected_store: AsyncFiles | None = None
 
     async def daemon(self) -> Client:
         """Connect to the daemon with the rights of the HTTP request's API token."""
@@ -62,11 +71,17 @@ class Call:
 
     async def store(self) -> AsyncFiles:
         """Connect to totemd-files with the rights of the HTTP request's API token."""
-        return await self.resources.enter_async_context(store_as(self.caller))
+        if self.connected_store is None:
+            self.connected_store = await self.resources.enter_async_context(store_as(self.caller))
+        return self.connected_store
 
     def set_etag(self, version: int) -> None:
         """Send `version` as the response's ETag header."""
-        self.headers["ETag"] = f'"{version}"'
+        self.set_validator(Validator(version))
+
+    def set_validator(self, validator: Validator) -> None:
+        """Send the response's ETag and Last-Modified headers."""
+        self.headers |= validator.headers()
 
 
 @record
@@ -85,11 +100,23 @@ class Operation:
 
     `role` documents the lowest role that may use the endpoint. Roles are enforced by totemd and totemd-files, not by
     this class.
+
+    A request for a change is refused if it has a precondition, unless the handler has a parameter `conditions`. Such a
+    handler calls `conditions.check`, and makes its change depend on the version that it has checked.
     """
 
     def __init__(
-        self, method: str, path: str, role: str, handle: Callable[..., Awaitable[object]], *, waits: bool = False
+        self,
+        method: str,
+        path: str,
+        role: str,
+        handle: Callable[..., Awaitable[object]],
+        *,
+        waits: bool = False,
+        timeout_s: float = REQUEST_TIMEOUT_S,
     ) -> None:
+        assert timeout_s <= STREAM_S
+        self.timeout_s = timeout_s
         self.method = method
         self.path = path
         self.role = role
@@ -104,14 +131,12 @@ class Operation:
                 name, HEADER_PARAMETERS.get(name, name), self._location(name), types[name], it.default is it.empty
             )
             for name, it in list(inspect.signature(handle).parameters.items())[1:]
+            if name != "conditions"
         )
+        self.is_conditional = "conditions" in types
+        self.needs_if_match = types.get("conditions") == RequiredConditions
 
     def _location(self, name: str) -> str:
         if name in HEADER_PARAMETERS:
             return "header"
         return "body" if name == "body" else "path" if f"{{{name}" in self.path else "query"
-
-
-def version_in(etag: str) -> int:
-    """Parse an ETag from an If-Match header as a version number. The header must already be validated."""
-    return int(etag.strip('"'))

@@ -1,29 +1,33 @@
 """Serves API requests: routing, rate limits, authentication, and the encoding of results and event streams."""
 
 import json
+import os
 import re
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import cache, partial
 from hashlib import sha256
-from typing import Final
+from typing import BinaryIO, Final
 
 import trio
+from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from totemd.client import open_client
 from totemd.client._background import in_background
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
 from totemd.presentation.render import jsonable
 from totemd.web.api import configuration, derived, files, limits, management, monitoring, services
 from totemd.web.api.arguments import read_arguments
 from totemd.web.api.errors import error_response
-from totemd.web.api.openapi import openapi_document
+from totemd.web.api.openapi import STALE, openapi_document
 from totemd.web.api.operation import PREFIX, Call, Download, EventStream, Operation
-from totemd.web.callers import Caller, bearer_token, identify
+from totemd.web.callers import CLIENT_NAME, Caller, bearer_token, identify
+from totemd.web.http.conditions import Conditions
 from totemd.web.logins import Logins
-from totemd.web.source import Source
+from totemd.web.source import REPLY_TIMEOUT_S, Source
 
 _WRITTEN: Final = (
     *monitoring.OPERATIONS,
@@ -40,6 +44,16 @@ def _pattern(path: str) -> re.Pattern[str]:
     """Compile a path template. {name} matches one segment, and {name*} the rest of the path."""
     path = re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", path)
     return re.compile(PREFIX + re.sub(r"\{(\w+)\*\}", r"(?P<\1>.+)", path), re.DOTALL)
+
+
+def _find(scope: Scope) -> tuple[Operation, re.Match[str]] | None:
+    method = "GET" if scope["method"] == "HEAD" else scope["method"]
+    matches = ((each, _pattern(each.path).fullmatch(scope["path"])) for each in OPERATIONS if each.method == method)
+    return next(((each, match) for each, match in matches if match), None)
+
+
+def _wants_document(scope: Scope) -> bool:
+    return scope["method"] in ("GET", "HEAD") and scope["path"] == f"{PREFIX}/openapi.json"
 
 
 @cache
@@ -77,6 +91,10 @@ class Api:
             self._by_secret.allows(digest, now)
         return caller
 
+    def has_route(self, scope: Scope) -> bool:
+        """Return whether the API serves this method and path."""
+        return _wants_document(scope) or _find(scope) is not None
+
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
         try:
@@ -88,59 +106,92 @@ class Api:
 
     async def _route(self, request: Request, send: Send) -> Response | None:
         """Dispatch an HTTP request by method and path. Return the response, or None if it was already sent."""
-        path, method = request.scope["path"], "GET" if request.method == "HEAD" else request.method
-        if (method, path) == ("GET", f"{PREFIX}/openapi.json"):
+        if _wants_document(request.scope):
             return Response(_document(), media_type="application/json")
-        matches = {each.method: (each, match) for each in OPERATIONS if (match := _pattern(each.path).fullmatch(path))}
-        if not matches:
+        found = _find(request.scope)
+        if found is None:
             raise Refused("not_found", f"unknown API path: see {PREFIX}/openapi.json")
-        if method not in matches:
-            allowed = ", ".join(matches)
-            response = error_response(Refused("method_not_allowed", f"this path supports only {allowed}"))
-            response.headers["Allow"] = allowed
-            return response
-        operation, match = matches[method]
+        operation, match = found
         request.scope["path_params"] = match.groupdict()
         caller = await self.authenticate(request)
         with _slot(self._streams if operation.waits else self._requests):
             return await self._run(operation, caller, request, send)
 
     async def _run(self, operation: Operation, caller: Caller, request: Request, send: Send) -> Response | None:
+        conditions = _conditions(operation, caller, request)
         arguments = await read_arguments(operation, request)
+        if operation.needs_if_match and "If-Match" not in conditions.names:
+            raise Refused("bad_request", "the header If-Match is required: send the ETag on which the change is based")
+        if operation.is_conditional:
+            arguments["conditions"] = conditions
         try:
-            with trio.fail_after(limits.REQUEST_TIMEOUT_S) as timeout:
+            with trio.fail_after(operation.timeout_s) as timeout:
                 async with AsyncExitStack() as resources:
                     if operation.waits:
                         until = partial(_wait_for_disconnect, request)
                         await resources.enter_async_context(in_background(trio.sleep_forever, until=until))
                     call = Call(caller, self._source, resources)
-                    result = await operation.handle(call, **arguments)
-                    if not isinstance(result, EventStream):
+                    try:
+                        result = await operation.handle(call, **arguments)
+                        assert not (operation.is_conditional and conditions) or conditions.were_checked
+                    except Refused as refusal:
+                        result = error_response(await self._normalized(refusal))
+                    if isinstance(result, Download) and not isinstance(result.data, bytes):
+                        resources.enter_context(result.data)
+                    marks = await self._staleness(call) if operation.method == "GET" else {}
+                    call.headers |= marks
+                    if isinstance(result, Response):
+                        result.headers.update(marks)
+                        return result
+                    if isinstance(result, EventStream):
+                        timeout.deadline = float("inf")
+                        await self._stream(result, marks, send)
+                    elif isinstance(result, Download) and not isinstance(result.data, bytes):
+                        timeout.deadline = float("inf")
+                        await _send_file(result.data, _download_headers(call), send)
+                    else:
                         return _encode(result, call)
-                    timeout.deadline = float("inf")
-                    await self._stream(result, request, send)
             return None
-        except Refused as refusal:
-            # The request is well-formed here, so the daemon or the store has rejected one of its values.
-            raise Refused("invalid" if refusal.code == "bad_request" else refusal.code, refusal.message) from None
         except (trio.TooSlowError, ConnectionLost) as error:
-            text = str(error) or f"no reply within {limits.REQUEST_TIMEOUT_S:g} s"
+            text = str(error) or f"no reply within {operation.timeout_s:g} s"
             if operation.method == "GET":
                 raise Refused("unavailable", text) from None
             raise Refused("open", f"the outcome is unknown: {text}") from None
 
-    async def _stream(self, stream: EventStream, request: Request, send: Send) -> None:
+    async def _normalized(self, refusal: Refused) -> Refused:
+        """Give a handler's error the code that it has in this API."""
+        if refusal.code == "bad_request":
+            # The request is well-formed here, so the daemon or the store has rejected one of its values.
+            return Refused("invalid", refusal.message)
+        # The daemon's protocol has corosync's error codes, of which none means "no quorum".
+        if refusal.code in ("busy", "no_resources") and await self._lacks_quorum():
+            return Refused("no_quorum", refusal.message)
+        return refusal
+
+    async def _lacks_quorum(self) -> bool:
+        with trio.move_on_after(REPLY_TIMEOUT_S), suppress(TotemdClientError):
+            async with open_client(self._source.socket, name=CLIENT_NAME) as daemon:
+                return not (await daemon.status()).quorate
+        return False
+
+    async def _staleness(self, call: Call) -> dict[str, str]:
+        """Return the header that marks a read while this node may be missing changes."""
+        if call.connected_store is None:
+            return {STALE: "no_quorum"} if await self._lacks_quorum() else {}
+        status = await call.connected_store.status()
+        return {} if status["writable"] else {STALE: status["reason"] or "behind"}
+
+    async def _stream(self, stream: EventStream, marks: dict[str, str], send: Send) -> None:
         """Send server-sent events until an error occurs or STREAM_S has passed."""
 
         async def write(text: str) -> None:
             await send({"type": "http.response.body", "body": text.encode(), "more_body": bool(text)})
 
-        headers = [(b"content-type", b"text/event-stream"), (b"x-accel-buffering", b"no")]
-        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        await _start({"Content-Type": "text/event-stream", "X-Accel-Buffering": "no", **marks}, send)
         with trio.move_on_after(limits.STREAM_S):
             try:
                 text = f"id: {stream.first_id}\n\n"
-                while request.method != "HEAD":
+                while True:
                     await write(text)
                     text = ": keep-alive\n\n"
                     with trio.move_on_after(limits.KEEPALIVE_S):
@@ -150,6 +201,38 @@ class Api:
                 await write(f"event: error\ndata: {bytes(error_response(error).body).decode()}\n\n")
         with trio.move_on_after(limits.KEEPALIVE_S):
             await write("")
+
+
+def _conditions(operation: Operation, caller: Caller, request: Request) -> Conditions:
+    """Return the request's preconditions. Raise Refused if a change would ignore one."""
+    conditions = Conditions(request.headers)
+    if operation.method != "GET" and conditions:
+        # The daemon enforces the role, but 403 takes precedence over 412.
+        caller.require_role(operation.role)
+        if not operation.is_conditional:
+            conditions.refuse()
+    return conditions
+
+
+async def _start(headers: dict[str, str], send: Send) -> None:
+    await send({"type": "http.response.start", "status": 200, "headers": Headers(headers).raw})
+
+
+async def _send_file(file: BinaryIO, headers: dict[str, str], send: Send) -> None:
+    size = file.seek(0, os.SEEK_END)
+    file.seek(0)
+    await _start({**headers, "Content-Length": str(size)}, send)
+    with trio.move_on_after(limits.STREAM_S):
+        while piece := await trio.to_thread.run_sync(file.read, limits.PIECE_BYTES):
+            await send({"type": "http.response.body", "body": piece, "more_body": True})
+        await send({"type": "http.response.body"})
+
+
+def _download_headers(call: Call) -> dict[str, str]:
+    # Content without a version is made anew for each request, so ranges of it would not fit together.
+    ranges = "bytes" if "ETag" in call.headers else "none"
+    kind = {"Content-Type": "application/octet-stream", "Content-Disposition": "attachment", "Accept-Ranges": ranges}
+    return kind | call.headers
 
 
 async def _wait_for_disconnect(request: Request) -> None:
@@ -175,6 +258,5 @@ def _encode(result: object, call: Call) -> Response:
     if result is None:
         return Response(status_code=204)
     if isinstance(result, Download):
-        headers = {"Content-Disposition": "attachment", **call.headers}
-        return Response(result.data, headers=headers, media_type="application/octet-stream")
+        return Response(result.data, headers=_download_headers(call))
     return JSONResponse(jsonable(result), headers=call.headers)
