@@ -128,12 +128,14 @@ async def _run(
 ) -> None:
     import trio
     from hypercorn.config import Config
+    from hypercorn.trio import run as hypercorn_run
     from hypercorn.trio import serve as serve_http
 
     from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
     from totemd.web.agent import Agent
     from totemd.web.application import Application
     from totemd.web.connection_quota import SCAN_INTERVAL_S, ConnectionQuota
+    from totemd.web.http.connection import Connection
     from totemd.web.login_socket import LoginSocket
     from totemd.web.logins import LINK_S, Logins
     from totemd.web.source import Source
@@ -154,6 +156,8 @@ async def _run(
 
     application = Application(source, Views(source, arguments.socket), logins, lambda: tokens.hashed, _log, names)
     login_socket = LoginSocket(arguments.run_dir, answer)
+    # Hypercorn has no setting for the class of its connections.
+    vars(hypercorn_run)["TCPServer"] = Connection
     config = Config()
     config.bind = [f"fd://{listening.detach()}"]
     config.alpn_protocols = ["http/1.1"]

@@ -1,6 +1,6 @@
 """Serves one HTTP connection, without carrying out a request that can no longer be answered."""
 
-from typing import Any
+from typing import Any, cast
 
 from hypercorn.trio.tcp_server import TCPServer
 
@@ -19,7 +19,7 @@ class Connection(TCPServer):
             if not self._is_closing:
                 await app(*request)
 
-        super().__init__(unless_closing, *others)
+        super().__init__(cast(Any, unless_closing), *others)
 
     async def _initiate_server_close(self) -> None:
         self._is_closing = True
