@@ -127,6 +127,7 @@ class Follower:
         observe: Callable[[Mapping[str, tuple[int, bytes]], float, float], object],
         failed: Failed = lambda error: None,
         trusted: Callable[[Sequence[FileEntry]], Sequence[FileEntry]] = lambda entries: entries,
+        name: str = "contender",
     ) -> None:
         """Prepare to watch the shared files at or below `path`, and to reread them whenever they may have changed.
 
@@ -136,7 +137,10 @@ class Follower:
         `failed(error)` is called when connecting, reading or writing fails unexpectedly.
 
         `trusted(entries)` filters the directory listing. Files that the filter omits are reported with empty content.
+
+        `name` identifies the client. With the default, the store takes root for a runner, which may write live state.
         """
+        self._name = name
         # Only a writable replica is read, since any other may be outdated.
         self._socket = socket_path(socket, TOTEMD_FILES)
         self._path = path
@@ -154,7 +158,7 @@ class Follower:
         async with anyio.create_task_group() as self._tasks:
             while True:
                 try:
-                    async with connected(AsyncFiles(self._socket, "contender", reconnect=False)) as self._store:
+                    async with connected(AsyncFiles(self._socket, self._name, reconnect=False)) as self._store:
                         await self._follow(self._store)
                 except TotemdClientError as error:
                     self._failed(error)

@@ -32,6 +32,7 @@ def site(shared_site):
         host.halt()
         host.faults.clear()
     for host in shared_site.hosts:
-        with open_files(host.store.socket) as files, suppress(Refused):
+        # Only a runner may remove the live state of services.
+        with open_files(host.store.socket, name="contender") as files, suppress(Refused):
             files.barrier()
             files.remove(ROOT, whole=True)

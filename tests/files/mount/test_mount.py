@@ -505,3 +505,24 @@ def test_a_damaged_journal_does_not_lose_acknowledged_writes(nodes, capsys):
         assert files.get("/kept9").data == b"acknowledged write 9"
         assert not any(copy["damaged"] for copy in files.status()["copies"])
         files.change([{"do": "remove", "path": f"/kept{number}"} for number in range(10)])
+
+
+def test_the_mount_cannot_change_the_owner_record_of_a_service(nodes):
+    path, top = "/totemd-services/owners/web", nodes[0].place / "totemd-services"
+    with open_files(nodes[0].socket, name="contender") as runner:
+        for name in ("", "/owners", "/definitions"):
+            runner.make_directory(f"/totemd-services{name}")
+        runner.put("/totemd-services/definitions/web", b"{}")
+        runner.put(path, b"{}")
+        try:
+            before = runner.get(path)
+            for text in (
+                *("cp definitions/web owners/web", "truncate -s0 owners/web", "sed -i s/{/x/ owners/web"),
+                *("rm owners/web", "rm -r owners", "mv owners old", "mv ../totemd-services ../old", "touch owners/web"),
+                *("chmod 600 owners/web", "chmod 777 owners", "chown nobody .", "ln -s web owners/db"),
+            ):
+                assert "Permission denied" in shell(text, top).stderr, text
+            assert shell("chown -R root . && chmod -R go-w .", top).returncode == 0
+            assert runner.get(path) == before
+        finally:
+            runner.remove("/totemd-services", whole=True)

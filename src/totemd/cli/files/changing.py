@@ -171,11 +171,6 @@ def forget(arguments: Namespace) -> int:
             known = ", ".join(f"{replica['name']} ({replica['nodeid']})" for replica in replicas)
             raise CommandError(f"no replica on node {arguments.node!r}: expected the name or id of one of {known}")
         replica = found[0]
-        if replica["here"]:
-            raise CommandError(
-                f"only an offline replica can be forgotten, but the replica on {replica['name']} is present: stop "
-                "totemd-files there first"
-            )
         files.forget(replica["nodeid"])
     print_result(
         arguments,

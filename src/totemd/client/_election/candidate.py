@@ -89,7 +89,7 @@ class Candidate:
         self._terms = terms
         self._value = value
         self._ownership = Ownership(self._me, self._write)
-        self._follower = Follower(state.files_socket, state.path, self._observe, self._failed)
+        self._follower = Follower(state.files_socket, state.path, self._observe, self._failed, name=CLIENT_NAME)
         self._lease = LeaseState()
         self._leadership = Leadership(state.path, terms.grace_s)
         self._failure: Exception | None = None

@@ -40,7 +40,7 @@ from totemd.files.store.reads.requests import READ_REQUESTS, ReadRequests, subtr
 from totemd.files.store.reads.requests import entry_map as entry_map
 from totemd.files.store.receipts import LostWrite, Receipts, lost_write
 from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, optional
-from totemd.files.store.service_guard import guarded
+from totemd.files.store.service_guard import RUNNER_CLIENTS, guarded
 from totemd.files.store.store import FileStore
 from totemd.files.store.watching import RecentEvents, Watcher, event_map
 from totemd.ipc.native.arguments import (
@@ -89,14 +89,17 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         share: AbstractAsyncContextManager[object],
         waits: LockWaits,
         receipts: Receipts,
+        client: str,
     ) -> None:
         """Set up the request handler for one client connection.
 
         - `session` is the connection's number, unique on this node.
         - `later` is a function that starts a background task. The task may outlive the connection.
         - `share` is a semaphore that limits how many writes are in flight.
+        - `client` is the name in the client's hello.
         """
         super().__init__(store, caller, session, later, share, waits)
+        self._client = client
         self._receipts = receipts
         self._outbox = outbox
         self._recent = recent
@@ -302,8 +305,8 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         for step in steps:
             if isinstance(step, Put) and step.lock and not self._may_use(step.lock):
                 raise FileError("access", f"{caller.user} may bind files only to locks that begin with {caller.user}/")
-        if self._token is not None:
-            steps = tuple(guarded(self._store.state.tree, step) for step in steps)
+        if self._token is not None or not (caller.is_root and self._client in RUNNER_CLIENTS):
+            steps = guarded(self._store.state, steps, is_token=self._token is not None)
         if self._store.replica is not None and not self._store.replica.behind:
             # Check locally first, so that a caller without permission cannot put load on the other replicas.
             try:
@@ -455,7 +458,15 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         replicas = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
         if not replicas:
             raise FileError("not_found", f"node {given['nodeid']} has no replica of the shared files")
-        for copy in replicas:
+        present = () if self._store.replica is None else self._store.replica.present
+        if all(copy in present for copy in replicas):
+            name = self._store.listed_names.get(given["nodeid"], self._store.state.copies[replicas[0]].name)
+            raise FileError(
+                "invalid",
+                f"only an offline replica can be forgotten, but the replica on {name} is present: "
+                "stop totemd-files there first",
+            )
+        for copy in [copy for copy in replicas if copy not in present]:
             await self._commit(RemoveReplica(copy), given["timeout_s"])
         return {}
 

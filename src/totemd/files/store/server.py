@@ -150,6 +150,7 @@ class Server:
                     limiter,
                     self._waits,
                     self._receipts,
+                    connection.client,
                 )
                 await self._serve_requests(connection, interface, caller)
         except OSError:
@@ -210,6 +211,8 @@ class _Connection:
         `read_lock` is the lock that serializes the read requests of unprivileged users; None for a privileged user.
         """
         self.outbox = Outbox()
+        self.client = ""
+        """The name in the client's hello."""
         self._socket = client
         self._readiness = readiness
         self._waits = waits
@@ -266,6 +269,7 @@ class _Connection:
             while (frame := await self._receive()) is not None:
                 hello = frame.get("hello")
                 if isinstance(hello, dict) and hello.get("protocol") == PROTOCOL:
+                    self.client = str(hello.get("client"))
                     await self.send_frame(welcome)
                     return True
                 refusal = {
