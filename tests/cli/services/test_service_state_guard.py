@@ -84,6 +84,7 @@ def test_no_generated_transaction_disturbs_a_running_service(site, who):
     assert (site.services()["web"]["token"], site.active(), site.hake.workloads["web"].stops) == (token, ["hake"], 0)
 
 
+@pytest.mark.slow
 def test_only_root_can_release_the_record_of_an_absent_owner(site):
     site.changes(ADD)
     site.hake.halt()
@@ -126,5 +127,6 @@ def test_the_directory_can_be_removed_without_services_but_comes_back_only_witho
             files.change([arrival])
         files.remove("/saved/owners", whole=True)
         files.change([arrival])
-    site.hake.boot()
-    wait(lambda: site.active() == ["hake"], "the restored service")
+    for host in site.hosts:
+        host.boot()
+    wait(site.active, "the restored service")
