@@ -441,6 +441,18 @@ def test_curl_resumes_compares_and_uploads(cluster, tmp_path):
     assert curl("/report", "-r", "10-") == 400
 
 
+@pytest.mark.parametrize("size", [200_000, 2**20, 5 * 2**20])
+def test_a_refusal_reaches_a_client_that_sends_its_whole_body_first(ask, size):
+    for _ in range(3):
+        for status, method, path, headers in (
+            (400, "PUT", "/files/judged", [("Content-Range", "bytes 0-1/2")]),
+            (405, "POST", "/files/judged", []),
+            (404, "PUT", "/nothing", []),
+            (413 if size > 2**20 else 412, "PUT", "/files/judged", [("If-None-Match", "*")]),
+        ):
+            assert ask(method, V1 + path, headers, bytes(size)).status == status
+
+
 def test_without_quorum_reads_are_marked_and_writes_have_one_code(cluster, ask):
     """This test comes last, because it stops a node."""
     reads = [f"/{path}" for path in ("files/judged", "files/none", "files", "locks", "services", "configuration")]

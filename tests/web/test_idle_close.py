@@ -1,4 +1,4 @@
-"""A request that arrives while the server closes an idle connection is either answered or not carried out."""
+"""A request that arrives while the server closes its connection is either answered or not carried out."""
 
 import os
 from functools import partial
@@ -10,15 +10,19 @@ from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
 from hypercorn.trio.worker_context import WorkerContext
 
+from totemd.web.connection_quota import ConnectionQuota
 from totemd.web.http.connection import Connection
 
 
-async def race(connection_class, is_reused, lead_ticks):
-    """Let a request arrive `lead_ticks` scheduler rounds before the idle timeout. Return (carried out, answered)."""
+async def race(closer, is_reused, lead_ticks):
+    """Let a request arrive `lead_ticks` scheduler rounds before the close. Return (carried out, answered)."""
     clock, done = trio.lowlevel.current_clock(), []
 
     async def application(scope, receive, send):
-        done.append(scope["method"])
+        # The API reads a request to its end before it acts. Other routes may not.
+        if closer != "quota" or (await receive())["type"] == "http.request":
+            done.append(scope["method"])
+        await trio.lowlevel.checkpoint()
         await send({"type": "http.response.start", "status": 204, "headers": []})
         await send({"type": "http.response.body"})
 
@@ -26,9 +30,7 @@ async def race(connection_class, is_reused, lead_ticks):
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     client = await trio.testing.open_stream_to_socket_listener(listener)
     async with listener, client, trio.open_nursery() as nursery:
-        connection = connection_class(
-            ASGIWrapper(application), config, WorkerContext(None), {}, await listener.accept()
-        )
+        connection = Connection(ASGIWrapper(application), config, WorkerContext(None), {}, await listener.accept())
         nursery.start_soon(connection.run)
         if is_reused:
             await client.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -38,7 +40,10 @@ async def race(connection_class, is_reused, lead_ticks):
         os.write(client.socket.fileno(), b"DELETE / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         for _ in range(lead_ticks):
             await trio.lowlevel.checkpoint()
-        clock.jump(config.keep_alive_timeout)
+        if closer == "idle timeout":
+            clock.jump(config.keep_alive_timeout)
+        else:
+            ConnectionQuota(listener.socket.getsockname()[1], files_max=256, connections_max=0).make()
         try:
             reply = await client.receive_some()
         except trio.BrokenResourceError:
@@ -49,11 +54,12 @@ async def race(connection_class, is_reused, lead_ticks):
 
 
 @pytest.mark.parametrize("is_reused", [False, True])
-def test_a_request_at_the_idle_close_is_answered_or_not_carried_out(is_reused):
+@pytest.mark.parametrize("closer", ["idle timeout", "quota"])
+def test_a_request_at_the_close_is_answered_or_not_carried_out(closer, is_reused):
     # trio runs the tasks of one round in random order.
     outcomes = {
-        trio.run(partial(race, Connection, is_reused, lead_ticks), clock=trio.testing.MockClock())
-        for lead_ticks in range(6)
-        for _ in range(15)
+        trio.run(partial(race, closer, is_reused, lead_ticks), clock=trio.testing.MockClock())
+        for lead_ticks in range(16)
+        for _ in range(6)
     }
     assert outcomes == {(True, True), (False, False)}

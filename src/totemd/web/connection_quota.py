@@ -11,6 +11,8 @@ from collections import defaultdict
 from contextlib import suppress
 from typing import Final
 
+from totemd.web.http.connection import CONNECTIONS
+
 SCAN_INTERVAL_S: Final = 1.0
 
 
@@ -35,7 +37,8 @@ class ConnectionQuota:
     def make(self) -> None:
         """Close connections until their number is within the limit.
 
-        Each step closes the oldest connection of the IP address that has the most connections.
+        Each step closes the oldest connection of the IP address that has the most connections. A connection that
+        waits for the outcome of a change is spared.
         """
         self._scans += 1
         by_address: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
@@ -46,8 +49,8 @@ class ConnectionQuota:
                 by_address[address].append((self._first_scan.get(inode, self._scans), inode, descriptor))
         self._first_scan = {inode: since for connections in by_address.values() for since, inode, _ in connections}
         for connections in by_address.values():
-            connections.sort(reverse=True)
-        for _ in range(len(self._first_scan) - self._connections_max):
+            connections[:] = sorted((one for one in connections if not _is_changing(one[2])), reverse=True)
+        for _ in range(min(len(self._first_scan) - self._connections_max, sum(map(len, by_address.values())))):
             _, _, descriptor = max(by_address.values(), key=len).pop()
             _disconnect(descriptor)
 
@@ -67,8 +70,15 @@ def _connection(descriptor: int, port: int) -> tuple[str, int] | None:
     return None
 
 
+def _is_changing(descriptor: int) -> bool:
+    return descriptor in CONNECTIONS and CONNECTIONS[descriptor].is_changing
+
+
 def _disconnect(descriptor: int) -> None:
     """Shut down the connection. The HTTP server then reads end-of-file and closes the descriptor."""
+    if descriptor in CONNECTIONS:
+        # A request that has already arrived can still be read.
+        CONNECTIONS[descriptor].is_closing = True
     sock = socket.socket(fileno=descriptor)
     with suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)

@@ -9,6 +9,10 @@ FILE_BYTES_MAX: Final = 1024 * 1024
 BODY_TIMEOUT_S: Final = 30.0
 REQUEST_TIMEOUT_S: Final = 100.0
 
+DISCARD_BYTES_MAX: Final = 16 * 1024 * 1024
+DISCARD_S: Final = 5.0
+"""How long the server keeps reading the body of a request that it refuses."""
+
 PIECE_BYTES: Final = 256 * 1024
 """How much of a streamed download is in memory at a time."""
 

@@ -12,6 +12,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from totemd.client.errors import Refused
 from totemd.web.api.errors import error_response
+from totemd.web.api.limits import DISCARD_BYTES_MAX, DISCARD_S
 from totemd.web.guard import PROBES
 from totemd.web.http.conditions import Conditions, digest, field, parse_date
 from totemd.web.http.ranges import Selection, parse_ranges
@@ -41,7 +42,9 @@ class Semantics:
         """Answer one request."""
         if scope["type"] != "http":
             await self._app(scope, receive, send)
-        elif not self._has_route(scope):
+            return
+        receive, send = _reading_whole_body(receive, send)
+        if not self._has_route(scope):
             await self._answer_other_method(scope, receive, send)
         else:
             headers = Headers(scope=scope)
@@ -79,6 +82,30 @@ class Semantics:
         elif methods:
             app = error_response(Refused("method_not_allowed", f"this path supports only {allowed}"))
         await app(scope, receive, send_with_allow)
+
+
+def _reading_whole_body(receive: Receive, send: Send) -> tuple[Receive, Send]:
+    """Wrap both, so that the unread rest of the request's body is discarded before the response starts.
+
+    Otherwise the server would close the connection, and a client that is still sending would not see the refusal.
+    """
+    has_more = True
+
+    async def receive_noting() -> Message:
+        nonlocal has_more
+        message = await receive()
+        has_more = bool(message.get("more_body"))
+        return message
+
+    async def send_after_body(message: Message) -> None:
+        if has_more and message["type"] == "http.response.start":
+            with trio.move_on_after(DISCARD_S):
+                discarded = 0
+                while has_more and discarded <= DISCARD_BYTES_MAX:
+                    discarded += len((await receive_noting()).get("body", b""))
+        await send(message)
+
+    return receive_noting, send_after_body
 
 
 def _check_headers(method: str, headers: Headers) -> None:
@@ -124,9 +151,10 @@ class _Read:
         if not self._is_done:
             selection = self._selection
             piece = selection.take(piece) if selection else piece
-            await self._send_body(
-                piece, is_last or self._scope["method"] == "HEAD" or bool(selection and selection.is_complete)
-            )
+            if self._scope["method"] == "HEAD":
+                await self._send_body(b"", True)
+            else:
+                await self._send_body(piece, is_last or bool(selection and selection.is_complete))
         if self._is_done and not is_last:
             self._stop()
 
