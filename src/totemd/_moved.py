@@ -818,6 +818,7 @@ MOVED_NAMES = {
         "RTM_GETNEIGH RTM_NEWADDR",
     },
     "presentation.terminal.command": {"diagnosis.names": "counted"},
+    "presentation.terminal.secret_words": {"admin.secrets": "without_secrets"},
     "totem.ordering.hold": {"totem.ordering.token": "update_token_aru"},
     "totem.sequencing.events": {"totem.ordering.hold": "cancel_hold handle_hold_cancel"},
 }

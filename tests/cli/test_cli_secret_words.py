@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd.presentation.terminal.secret_words import without_secrets
+from totemd.admin.secrets import without_secrets
 from worlds.joining_world import World
 
 JOIN = "from totemd.presentation.terminal.secret_words import read_secret\nimport sys, time\n"

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.secrets import without_secrets
 from totemd.admin.service_units import FILES_UNIT, daemon_unit
 from totemd.cli.monitoring.why import reason
 from totemd.client.blocking import BlockingClient
@@ -20,7 +21,6 @@ from totemd.client.records import HistoryEvent
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, connect, print_result, progress
 from totemd.presentation.terminal.command_line import version_line
-from totemd.presentation.terminal.secret_words import without_secrets
 
 LOG_LINES: Final = 5000
 COMMAND_S: Final = 20.0

@@ -1,8 +1,7 @@
-"""Handling of secrets: prompting, reading from standard input, hiding from the process list, and redacting text."""
+"""Handling of secrets: prompting, reading from standard input, and hiding from the process list."""
 
 import getpass
 import os
-import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,24 +13,6 @@ from totemd.presentation.terminal.command import CommandError
 # Counted from the first field after the program name.
 _ARGUMENTS_AT: Final = 45
 """The index of the field in /proc/self/stat that holds the memory address of the command line (arg_start)."""
-
-_NAMES: Final = r"(?:(?:private_?|secret_?|pre_?shared_?)?key|secret|pass(?:word|phrase)?)"
-_SECRETS: Final = (
-    # The path of a key file is not a secret and is not matched.
-    (re.compile(rf"(?im)((?:^|[\s.{{,]){_NAMES}\s*[:=][ \t]*)[^\n]+"), "***"),
-    (re.compile(rf"""(?i)(["'.]{_NAMES}["']\s*:\s*)("(?:[^"\\\n]|\\.)*"|[^\s,}}]+)"""), '"***"'),
-    # A ticket allows a host to join the cluster.
-    (re.compile(r"(totemd[tw]?[0-9]+-)[A-Za-z0-9_-]{20,}"), "***"),
-    (re.compile(r"(-----BEGIN [A-Z ]*PRIVATE KEY-----)[^-]*"), "***"),
-)
-"""Patterns that match secrets in configuration files, logs and JSON, each with its replacement."""
-
-
-def without_secrets(text: str) -> str:
-    """Return `text` with keys, passwords and tickets replaced by asterisks."""
-    for secret, stars in _SECRETS:
-        text = secret.sub(rf"\1{stars}", text)
-    return text
 
 
 def read_secret(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:

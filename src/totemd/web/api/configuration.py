@@ -5,12 +5,12 @@ from typing import Annotated, Final
 import trio
 from msgspec import Meta
 
+from totemd.admin.secrets import without_secrets
 from totemd.admin.votes import quorum_warnings
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
 from totemd.client.errors import Refused
 from totemd.managed.change import TEXT_MAX_BYTES, WHAT_MAX
 from totemd.managed.text import difference
-from totemd.presentation.terminal.secret_words import without_secrets
 from totemd.record import record, replace
 from totemd.web.api.operation import Body, Call, Number, Operation, RequiredConditions
 from totemd.web.http.conditions import Validator
