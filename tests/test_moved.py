@@ -56,7 +56,10 @@ for path, names in sorted(RENAMED.items(), reverse=REVERSE):
     for former, current in names.items():
         owner, _, former = former.rpartition(".")
         members = vars(getattr(module, owner) if owner else module)
-        assert members[former] is members[current] if current in members else isinstance(members[former], property)
+        if not owner:
+            assert members[former] is getattr(module, current)
+        else:
+            assert members[former] is members[current] if current in members else isinstance(members[former], property)
 
 for path, homes in MOVED_NAMES.items():
     module = import_module(f"totemd.{path}")

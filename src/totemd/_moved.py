@@ -796,7 +796,10 @@ The old name of a class member is written as "CurrentClassName.old_name".
 
 MOVED_NAMES = {
     "admin.files.tree_upload": {"cli.files.progress": "report_refused"},
+    "cli.cluster.change": {"admin.configuration.proposals": "CONFIRM_EXTRA_S POLL_S"},
     "cli.cluster.join": {"admin.inviter": "ANSWER_TIMEOUT_S CONNECT_TIMEOUT_S EXPIRED_TIMEOUT_S JoinLacksQuorum"},
+    "cli.cluster.link": {"admin.configuration.links": "LINK_UP_TIMEOUT_S POLL_S"},
+    "cli.cluster.unattended.settings": {"admin.configuration.settings": "ATTEMPTS_MAX"},
     "cli.files.command": {"admin.files.paths": "kind_of"},
     "cli.files.paths": {"admin.files.paths": "below parent"},
     "cli.files.progress": {"admin.progress": "INTERVAL_S"},

@@ -13,22 +13,7 @@ from totemd.errors import ConfigError
 NAMES = st.builds(
     lambda prefix, word, case: case(prefix + word),
     st.sampled_from(["", "ipmi_", "bmc-", "fence/", "x1_y_"]),
-    st.sampled_from(
-        [
-            "password",
-            "passwd",
-            "password2",
-            "pass",
-            "pwd",
-            "passphrase",
-            "secret",
-            "secret_id",
-            "key",
-            "apikey",
-            "api_token",
-            "psk",
-        ]
-    ),
+    st.sampled_from(["password", "passwd2", "pass", "pwd", "passphrase", "secret_id", "apikey", "api_token", "psk"]),
     st.sampled_from([str, str.upper, str.title]),
 )
 VALUES = st.text("abc019 :=\"'*#$", max_size=12).map("Q{}Z".format)

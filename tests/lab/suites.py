@@ -43,6 +43,7 @@ SLOW_FILES: Final = (
     "tests/totem/test_totem_consensus_machine.py",
     "tests/totem/test_totem_window_machine.py",
     "tests/web/test_http_api.py",
+    "tests/web/test_http_configuration.py",
     "tests/web/test_http_semantics.py",
     "tests/witness/test_witness_files.py",
 )

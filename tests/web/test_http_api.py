@@ -27,7 +27,13 @@ from totemd.web.api.server import OPERATIONS
 from totemd.web.callers import Caller, blocking_store_as
 from totemd_lab.machines import wait_until
 
-BODIES = {"/pause": {"seconds": 1}, "/configuration": {"text": "x"}, "/configuration/validate": {"text": "x"}}
+BODIES = {
+    "/configuration/links": {"addresses": {}},
+    "/configuration/settings/7": {"value": "1"},
+    "/pause": {"seconds": 1},
+    "/configuration": {"text": "x"},
+    "/configuration/validate": {"text": "x"},
+}
 
 
 @pytest.fixture(scope="module")

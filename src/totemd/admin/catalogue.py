@@ -9,7 +9,13 @@ from totemd.admin.operation import Declaration, Operation
 AREAS: Final[dict[str, tuple[str, ...]]] = {
     "management": ("nodes.daemons",),
     #
-    "configuration": (),
+    "configuration": (
+        "configuration.versions",
+        "configuration.settings",
+        "configuration.links",
+        "configuration.witness",
+        "disasters.backup",
+    ),
     #
     "files": (),
     "services": (),

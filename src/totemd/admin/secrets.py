@@ -76,7 +76,7 @@ def with_secrets(text: str, current: str, file: str) -> str:
         if len(found := real[place, line]) == 1:
             lines[number] = leading(lines[number]) + min(found)
         elif not line.startswith("#"):
-            problem = f"{MASK} masks a secret, but the current configuration has no single value for it here: write the real value"
+            problem = f"{MASK} stands for no single secret in the current configuration: write the real value"
             raise ConfigError(problem, file=file, line=number + 1, key=line.partition(":")[0])
     return "\n".join(lines)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 from totemd.admin.errors import CommandError
 from totemd.client import blocking
 from totemd.client._blocking_connection import BlockingConnection
-from totemd.client.api_tokens import authenticate
+from totemd.client.api_tokens import ApiToken, authenticate
 from totemd.client.errors import Refused
 from totemd.client.protocol import ClientProtocol
 from totemd.client.records import Node
@@ -43,6 +43,8 @@ class Session(ExitStack):
         self.warnings: list[str] = []
         self.is_local = token is None
         """Whether the caller is a user of this host. Only then may the operation touch the host's files and units."""
+        self.identity: ApiToken | None = None
+        """The caller's API token, once a connection is open."""
         self._token = token
         self._on_warning = on_warning
         self._name = "totemctl" if self.is_local else "totemctl web"
@@ -77,7 +79,7 @@ class Session(ExitStack):
 
     def _log_in(self, connection: BlockingConnection) -> None:
         if self._token is not None:
-            connection.call(authenticate(self._token))
+            self.identity = connection.call(authenticate(self._token))
 
     def warn(self, text: str) -> None:
         """Add a warning to the operation's result."""

@@ -36,7 +36,13 @@ RIGHTS: Final = {
     "config_propose": Right("admin", "requested a configuration change"),
     "config_rollback": Right("admin", "requested a configuration rollback"),
     "config_rotate_key": Right("admin", "requested a new cluster key"),
+    "cluster_add_link": Right("admin", "requested a new link"),
+    "cluster_remove_link": Right("admin", "requested the removal of link {number}"),
+    "cluster_remove_witness": Right("admin", "requested the removal of the witness"),
+    "token_export": Right("admin"),
+    "cmap_list": Right("admin"),
     # Requests to totemd-files.
+    "files_copy": Right("admin"),
     "files_status": Right("viewer"),
     "files_stat": Right("viewer"),
     "files_get": Right("viewer"),

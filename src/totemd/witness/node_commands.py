@@ -2,36 +2,31 @@
 
 from argparse import Namespace
 
-from totemd.cli.cluster.members import ask, check_witness_support
+from totemd.admin.configuration.witness import TAKEOVER_RISK, get_witness, remove_witness
 from totemd.client import requests
 from totemd.diagnosis.names import names_of
 from totemd.errors import printable
-from totemd.presentation.terminal.command import CommandError, ask_yes_no, connect, print_result, progress
+from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 from totemd.presentation.terminal.interrupted import report_pending_change
+from totemd.presentation.terminal.operations import local_session, print_outcome
 
 
 def remove(arguments: Namespace) -> int:
     """Run `totemctl cluster witness remove`."""
-    check_witness_support(arguments)
-    progress(arguments, f"removing the witness from the configuration, waiting up to {arguments.timeout:g} s")
-    with report_pending_change(arguments):
-        found = ask(arguments, requests.cluster_remove_witness(), arguments.timeout)
+    with report_pending_change(arguments), local_session(arguments) as session:
+        removed = remove_witness(session, arguments.timeout)
     text = (
-        f"Removed the witness in configuration version {found['version']}. Quorum now needs every voting node, "
-        "and writing to the shared files needs totemd-files running on each of them.\n"
-        f"The witness still has a record of this cluster. To delete it, run on {found['address']}:\n"
-        f"  totemctl witness forget {found['id']}"
+        f"Removed the witness in configuration version {removed.version}. Quorum now needs every voting node, "
+        f"and writing to the shared files needs totemd-files running on each of them.\n{removed.advice}"
     )
-    print_result(arguments, text, **found, changed=True)
-    return EXIT_OK
+    return print_outcome(arguments, session, removed, text)
 
 
 def status(arguments: Namespace) -> int:
     """Run `totemctl cluster witness status`."""
-    check_witness_support(arguments)
-    with connect(arguments) as client:
-        witness, names = client.status().witness, names_of(client.nodes())
+    with local_session(arguments) as session:
+        witness, names = get_witness(session).witness, names_of(session.daemon.nodes())
     if witness is None:
         text = (
             "This cluster has no witness. To give a two-node cluster a witness, run: totemctl cluster invite --witness"
@@ -55,15 +50,13 @@ def status(arguments: Namespace) -> int:
 
 def takeover(arguments: Namespace) -> int:
     """Run `totemctl cluster witness takeover`."""
-    check_witness_support(arguments)
-    warning = (
-        "A takeover discards every change that the other node made while it ran alone. That node must be powered off: "
-        "if it is still running, both nodes have quorum (split brain)."
-    )
-    if not arguments.yes and not ask_yes_no(f"{warning}\nTake over? [y/N] "):
-        raise CommandError(f"the takeover was not confirmed. {warning} To take over, repeat the command with --yes")
-    progress(arguments, "asking the witness for its vote")
-    ask(arguments, requests.cluster_witness_takeover(), arguments.timeout)
+    with local_session(arguments) as session:
+        session.require("witness", "a witness")
+        if not arguments.yes and not ask_yes_no(f"{TAKEOVER_RISK}\nTake over? [y/N] "):
+            hint = "To take over, repeat the command with --yes"
+            raise CommandError(f"the takeover was not confirmed. {TAKEOVER_RISK} {hint}")
+        session.progress("asking the witness for its vote")
+        session.ask(requests.cluster_witness_takeover(), arguments.timeout)
     text = "This node now holds the witness's vote. Changes that the other node made while it ran alone are discarded."
     print_result(arguments, text, changed=True)
     return EXIT_OK

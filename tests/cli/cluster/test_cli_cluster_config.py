@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from fake_daemon import SILENCE, STATUS, FakeConnection, FakeDaemon, FakeRefusal, Frame
+from totemd.admin.configuration import proposals
 from totemd.cli import ctl
 from totemd.cli.cluster import change as cluster_change
 from totemd.cli.cluster import config as cluster_config
@@ -56,8 +57,8 @@ PENDING: Frame = {
 
 @pytest.fixture
 def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeDaemon]:
-    monkeypatch.setattr(cluster_change, "POLL_S", 0.01)
-    monkeypatch.setattr(cluster_change, "CONFIRM_EXTRA_S", 0.1)
+    monkeypatch.setattr(proposals, "POLL_S", 0.01)
+    monkeypatch.setattr(proposals, "CONFIRM_EXTRA_S", 0.1)
     # Edits that are not applied are saved in this directory.
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     with FakeDaemon(tmp_path / "socket") as daemon:

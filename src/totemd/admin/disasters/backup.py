@@ -1,16 +1,19 @@
 """Takes a backup of a running cluster: configuration, shared files, services and API tokens."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
 from itertools import chain
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, Annotated, Any, Final
 
 from totemd.admin.disasters.backup_file import Manifest, SavedNode, write_backup
 from totemd.admin.errors import CommandError
 from totemd.admin.files.staging import is_staged
+from totemd.admin.operation import Declaration, Field, operation
 from totemd.admin.progress import Progress
 from totemd.admin.service_nodes import reserved_in
+from totemd.admin.session import Session
 from totemd.client import FileEntry, Files
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused, Undecided
@@ -18,6 +21,7 @@ from totemd.client.records import as_map
 from totemd.client.requests import Request
 from totemd.config.encoding import decode
 from totemd.config.parser import FILE_SIZE_MAX, parse, value_of
+from totemd.errors import ConfigError, MachineError
 from totemd.files.core.entry import PRIVATE
 from totemd.files.core.tree import Limits
 from totemd.ha.core.model import DEFINITIONS, is_runtime_state
@@ -27,6 +31,22 @@ from totemd.services.api_tokens import decode_table
 
 ATTEMPTS_MAX: Final = 5
 """How often the snapshot is taken again because the configuration or the API tokens changed meanwhile."""
+
+LOCAL: Final = (
+    Declaration(
+        "Restore a backup",
+        "cluster restore FILE",
+        local="It makes a host without a cluster the first node of a new one, and writes that host's files.",
+        summary="Make a new cluster of one node from a backup.",
+    ),
+    Declaration(
+        "Recover",
+        "cluster recover",
+        "A lost node that is only cut off may go on as a second cluster.",
+        local="It overrides quorum and can lose writes, so it is reserved for root on a surviving node.",
+        summary="Give up the absent nodes, and make the surviving ones a working cluster.",
+    ),
+)
 
 
 @record
@@ -115,6 +135,33 @@ class Snapshot:
         tokens = sum(not token.revoked for token in decode_table(bytes.fromhex(manifest.api_tokens)))
         has_key = value_of(parse(manifest.configuration, "corosync.conf"), "totem", "key") is not None
         return Saved(manifest, count, size, services, private, tokens, has_key)
+
+
+@operation(
+    Declaration(
+        "Back up the cluster",
+        "cluster backup FILE",
+        "Keep the backup secret: it holds all shared files unencrypted, /private too, and the API tokens' hashes.",
+        route="GET /backup",
+        right="token_export",
+        audit="requested a backup of the cluster",
+    )
+)
+def back_up_cluster(
+    session: Session,
+    output: Annotated[Callable[[Manifest], AbstractContextManager[IO[bytes]]], Field("Opens the output", local=True)],
+) -> Saved:
+    """Save the configuration, the shared files, the services and the API tokens, for `totemctl cluster restore`."""
+    try:
+        snapshot = Snapshot(session.daemon, session.store)
+    except (ConfigError, MachineError) as error:
+        raise CommandError(f"no backup was written: {error}") from None
+    with output(snapshot.manifest) as out:
+        saved = snapshot.write(out, Progress(session.progress))
+        out.flush()
+    if saved.manifest.caveat:
+        session.warn(f"the backup is marked as possibly lacking recent writes: {saved.manifest.caveat}")
+    return saved
 
 
 def _from_daemon(daemon: BlockingClient) -> Manifest:

@@ -5,24 +5,20 @@ import os
 import sys
 import time
 from argparse import Namespace
-from contextlib import suppress
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.configuration import versions
 from totemd.admin.configuration.text import read_text
-from totemd.admin.votes import quorum_warnings
-from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
-from totemd.config.document import Document
-from totemd.config.model import ConfigWarning
-from totemd.config.parser import parse
-from totemd.errors import ConfigError, MachineError, printable, printable_lines
-from totemd.host.configuration import read_configuration
+from totemd.errors import printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory
-from totemd.managed.text import difference, digest
+from totemd.presentation.render import jsonable
 from totemd.presentation.table import Table
-from totemd.presentation.terminal.command import CommandError, connect, print_json
+from totemd.presentation.terminal.command import CommandError, print_json
+from totemd.presentation.terminal.operations import local_session
 
 SAME: Final = 0
 DIFFERENT: Final = 1
@@ -37,8 +33,8 @@ KEY_SIZE: Final = 256
 
 def show(arguments: Namespace) -> int:
     """Run `totemctl cluster config show`."""
-    with connect(arguments) as client:
-        found = client.config_show(arguments.version)
+    with local_session(arguments) as session:
+        found = versions.get_configuration(session, arguments.version)
     if found.text is None:
         raise CommandError(f"the text of configuration version {found.version} is no longer kept")
     if arguments.json:
@@ -54,40 +50,31 @@ def show(arguments: Namespace) -> int:
 
 def diff(arguments: Namespace) -> int:
     """Run `totemctl cluster config diff`."""
-    with connect(arguments) as client:
-        found = client.config_show(arguments.version)
-    if found.text is None:
-        raise CommandError(f"the text of configuration version {found.version} is no longer kept")
-    path = arguments.file or found.file
-    text = read_text(path)
-    lines = difference(found.text, text, f"version {found.version}", path)
-    different = digest(found.text) != digest(text)
+    with local_session(arguments) as session:
+        path = arguments.file or session.daemon.config_show().file
+        found = versions.compare_configuration(session, read_text(path), arguments.version, path)
     if arguments.json:
-        facts = {"version": found.version, "file": path, "different": different, "difference": lines}
-        print_json(facts)
-    elif lines:
-        sys.stdout.write(shown(lines))
-        if not different:
-            print("The two are equivalent.")
+        print_json({"file": path, **jsonable(found)})
+    elif found.difference:
+        sys.stdout.write(shown(found.difference) + ("" if found.different else "The two are equivalent.\n"))
     else:
         print(f"{path} is identical to configuration version {found.version}.")
-    return DIFFERENT if different else SAME
+    return DIFFERENT if found.different else SAME
 
 
 def validate(arguments: Namespace) -> int:
     """Run `totemctl cluster config validate`."""
-    with connect(arguments) as client:
-        path = arguments.file or client.config_show().file
-        text = read_text(path)
-        parse(text, path)
-        warnings = new_warnings(client, text, path)
-        outcome = client.config_validate(text)
+    with local_session(arguments) as session:
+        path = arguments.file or session.daemon.config_show().file
+        found = versions.validate_configuration(session, read_text(path), file=path)
+    if (outcome := found.outcome) is None:
+        raise CommandError(found.problem)
     if arguments.json:
         facts = {"file": path, "valid": outcome.accepted, "reasons": outcome.reasons, "why": outcome.why}
-        print_json({**facts, "after_restart": outcome.after_restart, "warnings": warnings})
+        print_json({**facts, "after_restart": outcome.after_restart, "warnings": session.warnings})
     elif outcome.accepted:
         print(f"{path} is valid: every node that is present accepts it. Nothing was changed.")
-        print_restart_notice(outcome)
+        print_restart_notice(outcome.after_restart)
     else:
         print_refusal(f"{path} would be refused", outcome)
     return 0 if outcome.accepted else REFUSED if outcome.quorate else NOT_QUORATE
@@ -95,9 +82,8 @@ def validate(arguments: Namespace) -> int:
 
 def history(arguments: Namespace) -> int:
     """Run `totemctl cluster config history`."""
-    with connect(arguments) as client:
-        entries = client.config_history()
-        now = client.config_show()
+    with local_session(arguments) as session:
+        entries, now = versions.list_configuration_versions(session), versions.get_configuration(session)
     if arguments.limit:
         entries = entries[-arguments.limit :]
     if arguments.json:
@@ -160,42 +146,16 @@ def _write_key(file: Path, descriptor: int) -> None:
     sync_directory(file.parent)
 
 
-def new_warnings(client: BlockingClient, text: str, path: str) -> list[str]:
-    """Print and return the warnings about the proposed corosync.conf `text`.
-
-    Warnings that also apply to the current configuration are left out.
-    """
-    # Errors in the text are not reported here, because each node's daemon validates it later.
-    node = str(client.welcome.nodeid)
-    current = client.config_show().text or ""
-    known = {(warning.key, warning.text) for warning in _warnings(current, path, node)}
-    found = [str(warning) for warning in _warnings(text, path, node) if (warning.key, warning.text) not in known]
-    found += quorum_warnings(current, text, client.welcome.nodeid)
-    for warning in found:
-        print(f"totemctl: warning: {warning}", file=sys.stderr)
-    return found
-
-
-def _warnings(text: str, path: str, node: str) -> tuple[ConfigWarning, ...]:
-    try:
-        return read_configuration(path, node, text=text).warnings
-    except (ConfigError, MachineError):
-        # This host's interface may be down. If the text is invalid, the nodes will reject it and say why.
-        with suppress(ConfigError):
-            return tuple(Document(text, path).warnings)
-    return ()
-
-
 def shown(lines: str) -> str:
     """Make untrusted text safe for a terminal by escaping control characters."""
     return "".join(f"{printable(line.replace(chr(9), '    '))}\n" for line in lines.splitlines())
 
 
-def print_restart_notice(outcome: ChangeOutcome) -> None:
+def print_restart_notice(keys: Sequence[str]) -> None:
     """Print the settings that take effect only after a restart."""
-    if outcome.after_restart:
+    if keys:
         print(
-            f"These settings need a daemon restart: {', '.join(map(printable, outcome.after_restart))}.\n"
+            f"These settings need a daemon restart: {', '.join(map(printable, keys))}.\n"
             "Packet settings (transport, ciphers, sizes) must change on all nodes at once: stop all daemons,"
             "\nthen start them. A node that is restarted alone loses contact with the others."
         )

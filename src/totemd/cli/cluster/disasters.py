@@ -7,13 +7,13 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from totemd.admin import replica_setup
-from totemd.admin.disasters.backup import Saved, Snapshot
+from totemd.admin.disasters.backup import back_up_cluster
 from totemd.admin.disasters.backup_file import Manifest, open_backup
 from totemd.admin.disasters.recover import FORCED_S, Preview, Recovery
 from totemd.admin.disasters.restore import Restore
@@ -28,6 +28,7 @@ from totemd.errors import printable
 from totemd.host.core_files import disable_core_dumps
 from totemd.presentation.terminal.command import CommandError, connect, print_result, progress
 from totemd.presentation.terminal.interrupted import report_interrupt
+from totemd.presentation.terminal.operations import local_session
 from totemd.wire.epochs import clock_problem
 
 NOT_STARTED: Final = 3
@@ -51,21 +52,9 @@ def backup(arguments: Namespace) -> int:
         raise CommandError(
             f"a backup is not compressed: name the file without {target.suffix}, or pipe - to a compressor"
         )
-    with connect(arguments) as daemon, _store(arguments) as files:
-        snapshot = Snapshot(daemon, files)
-        caveat = printable(snapshot.manifest.caveat)
-        if target is None:
-            saved = _write(snapshot, os.dup(sys.stdout.fileno()), arguments)
-        elif caveat and target.is_file() and target.stat().st_size:
-            raise CommandError(
-                f"refusing to replace {target} with a backup that may lack recent writes ({caveat}): name a new file"
-            )
-        else:
-            with replacing(target, 0o600) as descriptor:
-                saved = _write(snapshot, descriptor, arguments)
-            fsync_directory(target)
-    if caveat:
-        print(f"totemctl: warning: the backup is marked as possibly lacking recent writes: {caveat}", file=sys.stderr)
+    with local_session(arguments) as session:
+        session.store_socket = arguments.files_socket
+        saved = back_up_cluster(session, partial(_output, target))
     secrets = [
         f"{counted(saved.private_files, 'file')} under /private and all other shared files, unencrypted",
         f"the hashes of {counted(saved.api_tokens, 'API token')}",
@@ -78,20 +67,37 @@ def backup(arguments: Namespace) -> int:
         f"{'; '.join(secrets)}. It holds no node's private key{'' if saved.has_key else ', and not the cluster key'}."
     )
     if target is None:
-        print(text, file=sys.stderr)
+        # With --json, the warnings have not been printed, and standard output holds the backup.
+        print(*(session.warnings if arguments.json else ()), text, sep="\n", file=sys.stderr)
         return 0
     counts = {"entries": saved.entries, "bytes": saved.size_bytes, "services": saved.services}
-    print_result(arguments, text, file=str(target), **_facts(saved.manifest), **counts, secrets=secrets)
+    print_result(
+        arguments,
+        text,
+        file=str(target),
+        **_facts(saved.manifest),
+        **counts,
+        secrets=secrets,
+        warnings=session.warnings,
+    )
     return 0
 
 
-def _write(snapshot: Snapshot, descriptor: int, arguments: Namespace) -> Saved:
-    with os.fdopen(descriptor, "wb") as out:
-        saved = snapshot.write(out, Progress(arguments))
-        out.flush()
+@contextmanager
+def _output(target: Path | None, manifest: Manifest) -> Iterator[IO[bytes]]:
+    """Yield standard output, or a file that atomically replaces `target`."""
+    if manifest.caveat and target and target.is_file() and target.stat().st_size:
+        raise CommandError(
+            f"refusing to replace {target} with a backup that may lack recent writes ({printable(manifest.caveat)}): "
+            "name a new file"
+        )
+    opened = replacing(target, 0o600) if target else nullcontext(os.dup(sys.stdout.fileno()))
+    with opened as descriptor, os.fdopen(descriptor, "wb") as out:
+        yield out
         if stat.S_ISREG(os.fstat(descriptor).st_mode):
             os.fsync(descriptor)
-    return saved
+    if target:
+        fsync_directory(target)
 
 
 def _facts(manifest: Manifest) -> dict[str, object]:

@@ -1,86 +1,56 @@
 """`totemctl cluster link`: list the cluster's networks, and add or remove one at run time."""
 
-import time
 from argparse import Namespace
-from contextlib import suppress
 from typing import Final
 
-from totemd.cli.cluster.members import ask
-from totemd.client.errors import TotemdClientError
-from totemd.client.records import Node, NodeLink
+from totemd.admin.configuration.links import LinkEnd, add_link, list_networks, remove_link
 from totemd.errors import printable
 from totemd.presentation import render
 from totemd.presentation.table import Table
-from totemd.presentation.terminal.command import connect, print_result, progress
+from totemd.presentation.terminal.command import print_result
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.interrupted import report_pending_change
+from totemd.presentation.terminal.operations import local_session, print_outcome
 
-LINK_UP_TIMEOUT_S: Final = 5.0
-"""How long `totemctl cluster link add` waits for the new link to be reported up, which normally takes a second."""
-POLL_S: Final = 0.1
 _NODES: Final = Table({"Name": "<15", "Address": "<15"})
 
 
 def show(arguments: Namespace) -> int:
     """Run `totemctl cluster link` or `totemctl cluster link list`."""
-    with connect(arguments) as client:
-        nodes = client.nodes()
-    networks = render.by_network((node, link) for node in nodes for link in node.links or (_only_link(node),))
+    with local_session(arguments) as session:
+        networks = list_networks(session).links
     lines = []
-    for number, there in networks.items():
-        lines.append(f"Link {number}")
-        lines += [f"  {_NODES.row(printable(node.name), link.address)}  {_state(node, link)}" for node, link in there]
+    for link in networks:
+        lines.append(f"Link {link.number}")
+        lines += [f"  {_NODES.row(printable(end.name), end.address)}  {_state(end)}" for end in link.nodes]
     if len(networks) == 1:
         lines.append(
             "This is the only link: if it fails, so does the cluster. Add one: totemctl cluster link add "
             "NODE=ADDRESS ..."
         )
-    print_result(arguments, "\n".join(lines), links=render.network_facts(networks))
+    print_result(arguments, "\n".join(lines), links=networks)
     return 0
 
 
 def add(arguments: Namespace) -> int:
     """Run `totemctl cluster link add`."""
-    from totemd.client import requests
-
     addresses = _parse_node_addresses(arguments.addresses)
-    progress(arguments, "testing the link on all members")
-    with report_pending_change(arguments):
-        found = ask(arguments, requests.cluster_add_link(addresses, force=arguments.force), arguments.timeout)
-    if not found["problems"]:
-        _wait_for_links_up(arguments)
-    lines = [f"Added link {found['number']} in configuration version {found['version']}."]
-    if found["problems"]:
-        lines += [
-            "The link was added despite these problems:",
-            *(f"  {printable(problem)}" for problem in found["problems"]),
-        ]
+    with report_pending_change(arguments), local_session(arguments) as session:
+        added = add_link(session, addresses, arguments.force, arguments.timeout)
+    text = f"Added link {added.number} in configuration version {added.version}."
+    if added.problems:
+        text += "\n  ".join(["\nThe link was added despite these problems:", *map(printable, added.problems)])
     else:
-        lines.append("All members reach each other on the new link.")
-    print_result(arguments, "\n".join(lines), **found, changed=True)
-    return 0
-
-
-def _wait_for_links_up(arguments: Namespace) -> None:
-    """Wait briefly until the daemon reports all links to the other members as up."""
-    # A newly added link is reported as down until its first pings are answered.
-    deadline = time.monotonic() + LINK_UP_TIMEOUT_S
-    with suppress(TotemdClientError), connect(arguments) as client:
-        while time.monotonic() < deadline and any(
-            not link.up for node in client.nodes() if node.state == "member" and not node.local for link in node.links
-        ):
-            time.sleep(POLL_S)
+        text += "\nAll members reach each other on the new link."
+    return print_outcome(arguments, session, added, text)
 
 
 def remove(arguments: Namespace) -> int:
     """Run `totemctl cluster link remove`."""
-    from totemd.client import requests
-
-    with report_pending_change(arguments):
-        found = ask(arguments, requests.cluster_remove_link(arguments.number, force=arguments.force), arguments.timeout)
-    text = f"Removed link {found['number']} in configuration version {found['version']}."
-    print_result(arguments, text, **found, changed=True)
-    return 0
+    with report_pending_change(arguments), local_session(arguments) as session:
+        removed = remove_link(session, arguments.number, arguments.force, arguments.timeout)
+    text = f"Removed link {removed.number} in configuration version {removed.version}."
+    return print_outcome(arguments, session, removed, text)
 
 
 def _parse_node_addresses(given: list[str]) -> dict[str, str]:
@@ -98,18 +68,8 @@ def _parse_node_addresses(given: list[str]) -> dict[str, str]:
     return found
 
 
-def _only_link(node: Node) -> NodeLink:
-    """Infer the status of link 0 to `node` from ring membership, for a ring with only one link.
-
-    The link to the local node is always up.
-    """
-    # The daemon reports no link status for such a ring.
-    up = node.local or node.state == "member"
-    return NodeLink(0, node.address, up, "" if up else "the node is not in the ring")
-
-
-def _state(node: Node, link: NodeLink) -> str:
-    if node.local:
+def _state(link: LinkEnd) -> str:
+    if link.local:
         return "this node"
     if not link.up:
         return f"DOWN: {printable(link.reason)}" if link.reason else "DOWN"

@@ -1,19 +1,30 @@
-"""API operations that read, validate and change the replicated configuration."""
+"""The endpoints of the configuration and the backup that `derived` cannot make: with an ETag, or as a download."""
 
-from typing import Annotated, Final
+import json
+import re
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from typing import IO, Annotated, BinaryIO, Final
 
-import trio
 from msgspec import Meta
 
-from totemd.admin.secrets import without_secrets
-from totemd.admin.votes import quorum_warnings
-from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
+from totemd.admin.configuration import versions
+from totemd.admin.configuration.proposals import Change
+from totemd.admin.disasters import backup
+from totemd.admin.disasters.backup_file import Manifest
+from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
-from totemd.managed.change import TEXT_MAX_BYTES, WHAT_MAX
-from totemd.managed.text import difference
-from totemd.record import record, replace
-from totemd.web.api.operation import Body, Call, Number, Operation, RequiredConditions
+from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, ROLLBACK_AFTER_MAX_S, TEXT_MAX_BYTES, WHAT_MAX
+from totemd.record import record
+from totemd.web.api import limits
+from totemd.web.api.derived import perform
+from totemd.web.api.operation import Body, Call, Download, Number, Operation, RequiredConditions
 from totemd.web.http.conditions import Validator
+
+_backups: Final = threading.BoundedSemaphore(limits.BACKUPS_MAX)
 
 
 class Proposal(Body):
@@ -21,24 +32,22 @@ class Proposal(Body):
 
     text: Annotated[str, Meta(min_length=1, max_length=TEXT_MAX_BYTES)]
     comment: Annotated[str, Meta(max_length=WHAT_MAX)] = ""
+    rollback_after_s: Annotated[float, Meta(ge=1, le=ROLLBACK_AFTER_MAX_S)] = ROLLBACK_AFTER_DEFAULT_S
+    dry_run: bool = False
+    force: bool = False
 
 
 @record
-class Validation:
-    """The result of validating a configuration on all members, and its unified diff against the active version."""
+class AppliedConfiguration(Change):
+    """The result of applying a configuration, with the warnings about it."""
 
-    valid: bool
-    problem: str
-    base_version: int
-    diff: str
-    after_restart: tuple[str, ...]
     warnings: tuple[str, ...] = ()
 
 
 async def get_configuration(call: Call) -> ConfigurationVersion:
     """Get the active configuration.
 
-    The ETag is its version. Passwords in the text are masked unless the role is admin.
+    The ETag is its version. Secrets are masked unless the role is admin.
     """
     return await _show(call, None)
 
@@ -49,84 +58,72 @@ async def get_configuration_version(call: Call, version: Number) -> Configuratio
 
 
 async def _show(call: Call, version: int | None) -> ConfigurationVersion:
-    shown = await (await call.daemon()).config_show(version)
+    shown, _ = await perform(call, versions.get_configuration, version)
     call.set_etag(shown.version)
-    if shown.text is None or call.caller.has_role("admin"):
-        return shown
-    return replace(shown, text=without_secrets(shown.text))
+    return shown
 
 
-async def list_configuration_versions(call: Call) -> tuple[HistoryEntry, ...]:
-    """List the configuration changes and their outcomes, oldest first."""
-    return await (await call.daemon()).config_history()
+async def put_configuration(call: Call, body: Proposal, conditions: RequiredConditions) -> AppliedConfiguration:
+    """Apply a configuration on all nodes. A masked secret keeps its value.
 
-
-async def validate_configuration(call: Call, body: Proposal) -> Validation:
-    """Validate a configuration on all members without applying it."""
-    daemon = await call.daemon()
-    active = await _show(call, None)
-    try:
-        outcome = await daemon.config_validate(body.text)
-    except Refused as refusal:
-        if refusal.code != "invalid_param":
-            raise
-        outcome = ChangeOutcome(False, 0, (), refusal.message, False, True)
-    labels = f"version {active.version}", "proposed"
-    diff = await trio.to_thread.run_sync(difference, active.text or "", body.text, *labels, abandon_on_cancel=True)
-    problem = "" if outcome.accepted else outcome.explained()
-    texts = (await daemon.config_show()).text or "", body.text
-    warnings = []
-    if outcome.accepted:
-        warnings = await trio.to_thread.run_sync(quorum_warnings, *texts, daemon.welcome.nodeid, abandon_on_cancel=True)
-    return Validation(outcome.accepted, problem, active.version, diff, outcome.after_restart, tuple(warnings))
-
-
-async def put_configuration(call: Call, body: Proposal, conditions: RequiredConditions) -> ChangeOutcome:
-    """Apply a configuration on all nodes.
-
-    If-Match is the version on which the new text is based, so that a concurrent change is never overwritten.
+    If-Match is the version on which the new text is based, so that a concurrent change is never overwritten. With
+    `If-Match: *`, the text's config_version says that, and an outdated one is accepted only with `force`.
     """
-    daemon = await call.daemon()
-    base = (await daemon.config_show()).committed_version
-    conditions.check(Validator(base))
+    call.caller.require_role(versions.put_configuration.declared.role)
+    current = (await perform(call, versions.get_configuration))[0].committed_version
+    conditions.check(Validator(current))
+    given = body.text, body.comment, body.rollback_after_s, body.dry_run, body.force
+    base = None if conditions.matches_any else current
+    change, warnings = await perform(call, versions.put_configuration, *given, base=base)
+    call.set_etag(change.version)
+    return change.extended(AppliedConfiguration, warnings=tuple(warnings))
+
+
+async def back_up_cluster(call: Call, allow_stale: bool = False) -> Download:
+    """Download a backup of the configuration, the shared files, the services and the API tokens.
+
+    Keep it secret: it holds /private unencrypted. A backup that may lack recent writes, as on a node without quorum,
+    needs `allow_stale`, so that a script does not replace a good backup with it.
+    """
+    call.caller.require_role(backup.back_up_cluster.declared.role)
+    if not _backups.acquire(blocking=False):
+        raise Refused("rate_limited", f"too many backups are in progress: the limit is {limits.BACKUPS_MAX}")
+    call.resources.callback(_backups.release)
+
+    def output(manifest: Manifest) -> nullcontext[IO[bytes]]:
+        if manifest.caveat and not allow_stale:
+            text = f"the backup may lack recent writes ({manifest.caveat}): ask another node, or add ?allow_stale=true"
+            raise Refused("unavailable", text)
+        return nullcontext(file)
+
     try:
-        outcome = await daemon.config_propose(body.text, base_version=base, what=body.comment)
-    except Refused as refusal:
-        if refusal.code in ("failed_operation", "invalid_param"):
-            current = (await daemon.config_show()).committed_version
-            if current != base:
-                text = (
-                    f"the change is based on version {base}, but the current version is {current}: "
-                    "fetch the configuration again and redo the change"
-                )
-                raise Refused("precondition_failed", text) from None
-        raise
-    call.set_etag(outcome.version)
-    return _accepted(outcome)
+        file = call.resources.enter_context(_temporary_file())
+        saved, warnings = await perform(call, backup.back_up_cluster, output)
+    except OSError as error:
+        raise Refused("unavailable", f"cannot write the backup to a temporary file: {error.strerror}") from None
+    name = re.sub(r"[^\w.-]", "_", saved.manifest.cluster_name, flags=re.ASCII)
+    call.headers["Content-Disposition"] = f'attachment; filename="{name}-{time.strftime("%Y%m%d-%H%M%S")}.backup"'
+    if warnings:
+        call.headers["Totemd-Warnings"] = json.dumps(warnings)
+    return Download(file)
 
 
-async def roll_back_configuration(call: Call, version: Number) -> ChangeOutcome:
-    """Apply the text of an earlier version as a new version."""
-    return _accepted(await (await call.daemon()).config_rollback(version))
-
-
-async def rotate_key(call: Call) -> ChangeOutcome:
-    """Replace the cluster's encryption key."""
-    return _accepted(await (await call.daemon()).config_rotate_key())
-
-
-def _accepted(outcome: ChangeOutcome) -> ChangeOutcome:
-    if outcome.accepted:
-        return outcome
-    raise Refused("open" if outcome.undecided else "rejected" if outcome.quorate else "no_quorum", outcome.explained())
+@contextmanager
+def _temporary_file() -> Iterator[BinaryIO]:
+    file = tempfile.TemporaryFile()  # noqa: SIM115
+    try:
+        yield file
+    finally:
+        # On a full disk, closing fails again to write the buffer.
+        with suppress(OSError):
+            file.close()
 
 
 OPERATIONS: Final = (
-    Operation("GET", "/configuration", "viewer", get_configuration),
-    Operation("PUT", "/configuration", "admin", put_configuration),
-    Operation("POST", "/configuration/validate", "operator", validate_configuration),
-    Operation("GET", "/configuration/versions", "viewer", list_configuration_versions),
-    Operation("GET", "/configuration/versions/{version}", "viewer", get_configuration_version),
-    Operation("POST", "/configuration/versions/{version}/rollback", "admin", roll_back_configuration),
-    Operation("POST", "/rotate-key", "admin", rotate_key),
+    Operation("GET", "/configuration", versions.get_configuration.declared.role, get_configuration),
+    Operation("PUT", "/configuration", versions.put_configuration.declared.role, put_configuration),
+    Operation(
+        "GET", "/configuration/versions/{version}", versions.get_configuration.declared.role, get_configuration_version
+    ),
+    Operation("GET", "/backup", backup.back_up_cluster.declared.role, back_up_cluster, timeout_s=limits.BACKUP_S),
 )

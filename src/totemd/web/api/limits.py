@@ -23,6 +23,9 @@ VERIFICATIONS_MAX: Final = 8
 """The number of API tokens that may be verified at once. Further requests wait."""
 STREAMS_MAX: Final = 32
 """Maximum number of long-running HTTP requests (event streams and lock requests) that may be open at once."""
+BACKUPS_MAX: Final = 2
+"""The number of cluster backups that may be in progress at once. Each is kept in a temporary file."""
+BACKUP_S: Final = 900.0
 
 STREAM_S: Final = 3600.0
 """The time after which the server ends an event stream. Clients resume with the Last-Event-ID header."""

@@ -58,6 +58,8 @@ class Conditions:
         self._modified_since = parse_date(field(headers, "If-Modified-Since"))
         self.names = [name for name in ("If-Match", "If-None-Match", "If-Unmodified-Since") if name in headers]
         """The headers in this request that can forbid a change."""
+        self.matches_any = "*" in self._match
+        """Whether If-Match is *, which names no version."""
         self.were_checked = False
 
     def __bool__(self) -> bool:

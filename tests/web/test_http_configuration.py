@@ -1,0 +1,90 @@
+"""What only the API does with the configuration and the backup: masks by role, preconditions and the download."""
+
+import re
+
+import pytest
+from web_cluster import web_cluster
+
+from totemd.admin.disasters.backup_file import open_backup
+from totemd.client import blocking
+from totemd.web.api import limits
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with web_cluster(tmp_path_factory.mktemp("configuration"), "hake", "ling") as cluster:
+        yield cluster
+
+
+def real_text(cluster):
+    with blocking.connect(cluster.nodes[0].socket) as client:
+        return client.config_show().text
+
+
+def test_secrets_are_masked_for_lower_roles_and_survive_a_round_trip(cluster):
+    api, setting = cluster.api, "/configuration/settings/quorum.device.net.bmc_pass"
+    text = re.sub(r"( *)name: (hake|ling)\n", r"\g<0>\1ipmi_password: Q\2Z\n", real_text(cluster))
+    version = api("PUT", "/configuration", {"text": text, "comment": "pass=QcZ"}, If_Match="*").body["version"]
+    api("PUT", setting, {"value": "QbZ"})
+    for role in ("viewer", "operator"):
+        masked = api("GET", "/configuration", role=role)
+        paths = ("/configuration/versions", f"/configuration/versions/{version}", setting)
+        seen = [masked.body, *(api("GET", path, role=role).body for path in paths)]
+        seen.append(api("POST", "/configuration/diff", {"text": "#"}, role=role).body)
+        assert not re.search("Q[a-z]+Z", str(seen))
+    checked = api("POST", "/configuration/validate", {"text": masked.body["text"]}, role="operator").body
+    assert (checked["valid"], checked["diff"]) == (True, "")
+    # A right guess looks like a wrong one.
+    assert api("POST", "/configuration/diff", {"text": real_text(cluster)}, role="viewer").body["different"]
+
+    edited = {"text": masked.body["text"].replace("token: 10000", "token: 10001")}
+    assert api("PUT", "/configuration", edited, If_Match=masked.headers["ETag"]).body["changed"]
+    assert not api("PUT", setting, {"value": "***"}).body["changed"]
+    assert api("GET", setting).body["value"] == "QbZ"
+    assert sorted(re.findall("Q[a-z]+Z", real_text(cluster))) == ["QbZ", "QhakeZ", "QlingZ"]
+    api("PUT", f"{setting}2", {"value": "***"}, status=422)
+    api("DELETE", setting)
+
+
+def test_without_a_version_an_outdated_text_needs_force(cluster):
+    old = real_text(cluster)
+    cluster.api("PUT", "/configuration/settings/totem.join", {"value": 77})
+    refusal = cluster.api("PUT", "/configuration", {"text": old}, If_Match="*", status=409).body
+    assert "would undo later changes" in refusal["error"]
+    cluster.api("PUT", "/configuration", {"text": old, "force": True}, If_Match="*")
+    assert "join: 77" not in real_text(cluster)
+
+
+@pytest.mark.parametrize("setting", ["system.state_dir", "logging.logfile"])
+def test_a_token_cannot_make_the_daemons_write_elsewhere(cluster, setting, tmp_path):
+    section, key = setting.split(".")
+    switch = "    to_logfile: yes\n" if key == "logfile" else ""
+    text = f"{real_text(cluster)}\n{section} {{\n{switch}    {key}: {tmp_path}/new\n}}\n"
+    assert setting in cluster.api("PUT", "/configuration", {"text": text}, If_Match="*", status=409).body["error"]
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_backup_is_a_download_and_is_recorded(cluster, tmp_path):
+    content = bytes(range(256)) * 2000
+    cluster.api("PUT", "/directories/private", status=None)
+    cluster.api("PUT", "/files/private/key", content)
+    for _ in range(limits.BACKUPS_MAX + 1):
+        response = cluster.api("GET", "/backup")
+    assert re.fullmatch(r'attachment; filename="[\w-]+\.backup"', response.headers["Content-Disposition"])
+    assert "no-store" in response.headers["Cache-Control"]
+    (tmp_path / "backup").write_bytes(response.body)
+    with open_backup(tmp_path / "backup") as backup:
+        assert (backup.manifest.configuration, backup.manifest.caveat) == (real_text(cluster), "")
+        assert [item.read() for item in backup.items if item.names == ("private", "key")] == [content]
+    with blocking.connect(cluster.nodes[0].socket) as client:
+        assert any("the-admin requested a backup" in event.text for event in client.history(kinds="token_action"))
+
+
+def test_a_backup_that_may_lack_writes_must_be_asked_for(cluster, tmp_path):
+    cluster.nodes[1].stop()
+    assert "allow_stale" in cluster.api("GET", "/backup", status=503).body["error"]
+    response = cluster.api("GET", "/backup?allow_stale=true")
+    assert "lacking recent writes" in response.headers["Totemd-Warnings"]
+    (tmp_path / "backup").write_bytes(response.body)
+    with open_backup(tmp_path / "backup") as backup:
+        assert backup.manifest.caveat
