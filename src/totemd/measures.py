@@ -1,10 +1,15 @@
-"""Moving averages of the latency and packet loss on the network links between nodes."""
+"""Running measurements: the latency and packet loss of network links, and operations that keep being slow."""
 
 from math import inf
 from typing import Final
 
 LOSS_PACKETS: Final = 100
 """Approximate number of recent packets over which loss is averaged."""
+
+SLOW_S: Final = 1.0
+"""A message or a write is slow if it takes this long. Both normally take milliseconds."""
+SLOW_COUNT: Final = 3
+SLOW_WINDOW_S: Final = 60.0
 
 
 class Latencies:
@@ -41,3 +46,36 @@ class Losses:
         """Record one packet as lost or received."""
         self.count = min(self.count + 1, self.window)
         self.share += (lost - self.share) / self.count
+
+
+class SlowOperations:
+    """Notices that operations keep being slow. It times one at a time, so that a single stall counts once."""
+
+    __slots__ = ("_began_at", "_slow", "timed")
+
+    def __init__(self) -> None:
+        self.timed = 0
+        """The number of the operation that is being timed, or 0."""
+        self._began_at = 0.0
+        self._slow: list[tuple[float, float]] = []
+        """The end and the duration of the latest slow operations."""
+
+    def begin(self, number: int, now: float) -> None:
+        """Time the operation `number`, unless another one is being timed."""
+        if not self.timed:
+            self.timed, self._began_at = number, now
+
+    def end(self, now: float) -> None:
+        """Record that the timed operation has finished."""
+        if self.timed and now - self._began_at >= SLOW_S:
+            self._slow = [*self._slow, (now, now - self._began_at)][-SLOW_COUNT:]
+        self.timed = 0
+
+    def reset(self) -> None:
+        """Forget everything, after a membership change: it explains a delay, and may have removed its cause."""
+        self.timed, self._slow = 0, []
+
+    def slow_s(self, now: float) -> float:
+        """Return the median of SLOW_COUNT slow operations within SLOW_WINDOW_S, or 0 if there were fewer."""
+        recent = sorted(duration_s for ended_at, duration_s in self._slow if now - ended_at <= SLOW_WINDOW_S)
+        return recent[SLOW_COUNT // 2] if len(recent) == SLOW_COUNT else 0.0

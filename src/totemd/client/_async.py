@@ -498,6 +498,7 @@ class Client(BaseClient):
     stats = awaited(requests.stats)
     metrics = awaited(requests.metrics)
     link_matrix = awaited(requests.link_matrix)
+    hosts = awaited(requests.hosts)
     flight_record = awaited(requests.flight_record)
     renew_session = awaited(requests.renew_session)
     expected = awaited(requests.expected)

@@ -159,6 +159,7 @@ class BlockingClient(BlockingConnection):
     stats = answered(requests.stats)
     metrics = answered(requests.metrics)
     link_matrix = answered(requests.link_matrix)
+    hosts = answered(requests.hosts)
     flight_record = answered(requests.flight_record)
     renew_session = answered(requests.renew_session)
     expected = answered(requests.expected)

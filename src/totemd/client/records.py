@@ -362,6 +362,69 @@ class Vitals:
 
 
 @record
+class DiskUsage:
+    """The file system that holds `path`. The free space is what users other than root may use."""
+
+    path: str
+    total_bytes: int
+    free_bytes: int
+    free_inodes: int | None = None
+
+
+@record
+class UnitFacts:
+    """One of totemd's own systemd units."""
+
+    name: str
+    startup: str
+    """One of "enabled", "disabled" or "masked"."""
+    state: str
+    """One of "running", "frozen" or "stopped"."""
+
+
+@record
+class FileFault:
+    """A file that the daemon needs at its next start or change, and that is not as it should be.
+
+    `kind` is one of "configuration_invalid", "configuration_not_loaded", "configuration_edited",
+    "configuration_unwritable", "key_unusable", "key_changed", "identity", "versions_damaged", "state_unwritable" and
+    "state_missing". More may be added.
+    """
+
+    kind: str
+    path: str
+    error: str = ""
+
+
+@record
+class HostFacts:
+    """What a member's daemon has found on its host."""
+
+    cpus: int
+    cpu_percent: float
+    """The use of all CPUs together in the last 30 to 60 s."""
+    memory_bytes: int
+    memory_available_bytes: int | None
+    disks: tuple[DiskUsage, ...] = ()
+    units: tuple[UnitFacts, ...] = ()
+    """The daemon's unit comes first. Empty if systemd does not run the daemon."""
+    faults: tuple[FileFault, ...] = ()
+    slow_messages_s: float = 0.0
+    """The time that the member's messages take, if they keep being slow; otherwise 0."""
+
+
+@record
+class HostReport:
+    """A member's latest report. corosync and older totemd versions make none."""
+
+    nodeid: NodeId
+    age_s: float | None
+    silent_s: float | None
+    """For how long a new report has been due; None if this one is current."""
+    host: HostFacts | None
+
+
+@record
 class LinkMeasurement:
     """The round-trip time between two members, and the loss from `sender` to `receiver`. None means unmeasured."""
 
@@ -760,6 +823,10 @@ def decode_history_event(value: object) -> HistoryEvent:
 
 def decode_nodes(value: object) -> tuple[Node, ...]:
     return decode_list(Node, value, "nodes")
+
+
+def decode_hosts(value: object) -> tuple[HostReport, ...]:
+    return decode_list(HostReport, value, "hosts")
 
 
 def decode_link_matrix(value: object) -> tuple[LinkMeasurement, ...]:

@@ -82,6 +82,11 @@ def link_matrix() -> Request[tuple[records.LinkMeasurement, ...]]:
     return Request("link_matrix", {}, records.decode_link_matrix)
 
 
+def hosts() -> Request[tuple[records.HostReport, ...]]:
+    """Return the members' latest reports on their hosts, and ask for new ones, which a later call returns."""
+    return Request("hosts", {}, records.decode_hosts)
+
+
 def flight_record() -> Request[dict[str, Any]]:
     """Return this node's token statistics for each second of the last ten minutes, oldest first."""
     return Request("flight_record", {}, records.as_map)

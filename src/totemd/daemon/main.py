@@ -21,6 +21,7 @@ from totemd.daemon.clients.qb_clients import QbClients, open_qb_sockets
 from totemd.daemon.clients.shared_buffers import FileBuffers
 from totemd.daemon.driver import Driver
 from totemd.daemon.emitter import Emitter
+from totemd.daemon.inspection import Inspection, Running
 from totemd.daemon.last_will import CrashNotifier
 from totemd.daemon.net.host_prober import HostProber, endpoints_of
 from totemd.daemon.net.transport import Transport
@@ -41,6 +42,7 @@ from totemd.host.service_manager import (
     send_watchdog_and_status,
 )
 from totemd.host.state import StateDirectory
+from totemd.host.usage import CpuUsage
 from totemd.ids import NodeId
 from totemd.node import Node
 from totemd.node.effects import (
@@ -136,7 +138,7 @@ class Daemon:
             def read_configuration() -> Configuration:
                 return with_key(read())
 
-        self._configuration = configuration
+        self._configuration = self._last_read = configuration
         self._logger = logger
         self._read_configuration = read_configuration
         self._managed = managed
@@ -171,6 +173,9 @@ class Daemon:
         self._stalls = Stalls(lambda text: logger.log("warning", "MAIN", text))
         self._pressure = Pressure()
         self._opened.callback(self._pressure.close)
+        self._cpu = CpuUsage(self._pressure.host_idle_s)
+        self._inspection = Inspection(state_dir, read_configuration, managed)
+        self._inspection_due = trio.Event()
         self._exit: Exit | None = None
         self._ended = trio.Event()
 
@@ -193,6 +198,7 @@ class Daemon:
                 await nursery.start(self._handle_signals)
                 nursery.start_soon(self._watch_interface)
                 nursery.start_soon(self._watch_disk)
+                nursery.start_soon(self._inspect_host)
                 self._start_host_prober()
                 if self._crash_notifier is not None:
                     nursery.start_soon(self._watch_crash_notifier, self._crash_notifier)
@@ -320,6 +326,7 @@ class Daemon:
                 self._managed.on_versions = self._transport.listen_for
         self._stalls.on_stall = self._on_stall
         self._stalls.on_sample = self._sample_pressure
+        self._node.versions.inspect = lambda: self._inspection_due.set()
         self._node.machine_statistics = self._statistics
         self._node.clock_ahead_s = lambda: time.time() - trio.current_time()
         self._node.api.shared_buffers = FileBuffers()
@@ -544,6 +551,9 @@ class Daemon:
         except (TotemdError, OSError) as error:
             # The node keeps its current configuration, even if the file is missing at the moment.
             configuration = str(error)
+        else:
+            assert not isinstance(configuration, str)
+            self._last_read = configuration
         self._node.configuration_read(configuration, trio.current_time())
         self._apply_configuration()
         self._pump()
@@ -622,8 +632,24 @@ class Daemon:
     async def _watch_disk(self) -> None:
         while True:
             await trio.sleep(DISK_CHECK_S)
+            self._cpu.sample()
             problem = await trio.to_thread.run_sync(disk_problem, self._state.path, abandon_on_cancel=True)
             self._node.disk_looked_at(problem, trio.current_time())
+            self._pump()
+
+    async def _inspect_host(self) -> None:
+        """Answer the members' questions about this host. A hung disk blocks one thread, and shows as silence."""
+        while True:
+            await self._inspection_due.wait()
+            self._inspection_due, sealing = trio.Event(), self._node.sealing
+            running = Running(self._configuration, self._last_read, () if sealing is None else sealing.keys.secrets())
+            try:
+                facts = await trio.to_thread.run_sync(self._inspection.facts, running, abandon_on_cancel=True)
+            except Exception as error:
+                # Whatever the files hold, a health check must not end the daemon.
+                self._log_rate_limited("err", "MAIN", f"cannot inspect this host: {error!r}")
+                continue
+            self._node.host_inspected({**facts, "cpu_percent": self._cpu.percent()}, trio.current_time())
             self._pump()
 
     def _check_mtu(self) -> None:

@@ -1,6 +1,12 @@
-"""Looks up the name of a process by its pid, in /proc."""
+"""Looks up processes in /proc and in the cgroup hierarchy."""
 
+import os
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
+
+EXAMINED_MAX: Final = 64
+"""How many processes of a cgroup are examined for a stop by a signal."""
 
 
 def process_name(pid: int) -> str:
@@ -10,3 +16,25 @@ def process_name(pid: int) -> str:
     except OSError:
         return ""
     return name.rstrip(b"\n").decode(errors="replace").replace("\0", "?")
+
+
+def cgroup_processes(cgroup: str) -> set[int]:
+    """Return the processes in a cgroup and its descendants."""
+    found: set[int] = set()
+    for directory, _, _ in os.walk(cgroup):
+        with suppress(OSError):
+            found.update(map(int, Path(directory, "cgroup.procs").read_bytes().split()))
+    # 0 stands for a process in another pid namespace.
+    return found - {0}
+
+
+def is_frozen(cgroup: str) -> bool:
+    """Return whether a cgroup is frozen, or one of its processes has been stopped by a signal."""
+    with suppress(OSError):
+        if b"frozen 1" in Path(cgroup, "cgroup.events").read_bytes():
+            return True
+    for pid in sorted(cgroup_processes(cgroup))[:EXAMINED_MAX]:
+        with suppress(OSError):
+            if Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].startswith(b" T"):
+                return True
+    return False

@@ -69,12 +69,12 @@ from totemd.services.base import Listener, Service, ServiceId
 from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap
 from totemd.services.cpg import Cpg
+from totemd.services.host_reports import HostReports
 from totemd.services.keepalives import Keepalives
 from totemd.services.links import Network, OneLink
 from totemd.services.pauses import PAUSE_FUNCTION, Pauses
 from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
-from totemd.services.versions import Versions
 from totemd.services.votequorum.service import EV_TRACKING_FILE, VoteQuorum, encode_ev_tracking
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
@@ -359,7 +359,7 @@ class Node:
             READMIT_FUNCTION: self.readmissions.receive,
         }
         self._registry.add_internal(ServiceId.NODELISTS, NodelistService(self.nodelists, handlers))
-        self.versions = Versions(self.service_host("MAIN"), __version__)
+        self.versions = HostReports(self.service_host("MAIN"), __version__)
         self._registry.add_internal(ServiceId.VERSIONS, self.versions)
 
     def _make_history(self, boot: str) -> None:
@@ -890,6 +890,14 @@ class Node:
 
     def metrics(self) -> list[dict[str, object]]:
         return metrics.described(self)
+
+    def hosts(self) -> list[dict[str, object]]:
+        return self.versions.results()
+
+    def host_inspected(self, facts: Mapping[str, object], now: float) -> None:
+        """Report the facts about this node's host, for which `versions.inspect` has asked."""
+        self.context.now = now
+        self.versions.inspected(facts)
 
     def link_matrix(self) -> list[dict[str, object]]:
         return self.beats.matrix()

@@ -40,9 +40,19 @@ class Versions:
         Call this after service synchronization, and again when a full send queue has room.
         """
         if self._unsent:
-            body = self._own.encode() + b"\0"
-            header = encode_service_header(ServiceId.VERSIONS, ANNOUNCE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
-            self._unsent = not self._host.multicast(header + body)
+            self._unsent = not self._announce(self._greeting())
+
+    def _announce(self, attachment: bytes, *, safe: bool = False) -> bool:
+        body = self._own.encode() + b"\0" + attachment
+        header = encode_service_header(ServiceId.VERSIONS, ANNOUNCE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
+        return self._host.multicast(header + body, safe=safe)
+
+    def _greeting(self) -> bytes:
+        """Return the attachment of a ring's first announcement."""
+        return b""
+
+    def _attached(self, sender: NodeId, attachment: bytes) -> None:
+        """Handle the bytes that follow a version. Release 0.2.0 ignores them."""
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         """Record a member's version. Raise BadPacket if the message is invalid."""
@@ -55,3 +65,5 @@ class Versions:
         if found is None:
             raise BadPacket("version announcement damaged", f"node {sender} sent an invalid software version string")
         self._known[sender] = found[1].decode()
+        if attachment := message[found.end() :]:
+            self._attached(sender, attachment)

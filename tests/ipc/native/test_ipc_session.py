@@ -35,6 +35,7 @@ def test_hello_identifies_the_daemon() -> None:
                     "presence",
                     "lease_poll",
                     "link_matrix",
+                    "hosts",
                     "keepalive",
                     "api_tokens",
                     "witness",

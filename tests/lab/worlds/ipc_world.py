@@ -63,6 +63,9 @@ class FakeNode:
     def metrics(self) -> Sequence[Mapping[str, object]]:
         return [{"name": "ring.tokens", "value": 7}]
 
+    def hosts(self) -> Sequence[Mapping[str, object]]:
+        return []
+
     def link_matrix(self) -> Sequence[Mapping[str, object]]:
         return []
 

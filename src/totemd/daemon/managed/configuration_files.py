@@ -238,6 +238,11 @@ class ConfigurationFiles:
         objections = (*self.places.objections(configuration), self.keys.objection(configuration.seal))
         return tuple(objection for objection in objections if objection)
 
+    @property
+    def last_seen(self) -> FileState:
+        """The result of the latest comparison of corosync.conf with the committed configuration."""
+        return self._state
+
     def look(self) -> FileState:
         """Check whether corosync.conf matches the committed configuration, rereading it only if it has changed.
         Recreate the file if it is missing.

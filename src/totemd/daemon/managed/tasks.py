@@ -5,16 +5,22 @@ daemon is given a `Managed` object and calls `Managed.open`, `Managed.attach` an
 """
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 import trio
 
 from totemd.config.model import Configuration, LoggingSettings
+from totemd.daemon.inspection import fault
 from totemd.daemon.managed.cluster import ClusterFront
 from totemd.daemon.managed.configuration_effects import ConfigurationEffect, ConfigurationWriter, ParseText
-from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, ConfigurationFiles, stored_ledger
+from totemd.daemon.managed.configuration_files import (
+    CHANGES_DIRECTORY,
+    ConfigurationFiles,
+    committed_change,
+    stored_ledger,
+)
 from totemd.daemon.managed.configuration_requests import ConfigurationFront
 from totemd.daemon.managed.node_files import JOINING_FILE, load_identity, remove
 from totemd.daemon.managed.proposals import Proposer
@@ -23,7 +29,7 @@ from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.logs import Logger
 from totemd.managed.boxes import open_box
 from totemd.managed.change import Change, box_context
-from totemd.managed.identity import Identity
+from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.managed.node_status import joining_votes
 from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
@@ -214,6 +220,30 @@ class Managed:
                 nursery.start_soon(self._witness.run)
             await self._front.run(nursery)
             await self._cluster.run(nursery)
+
+    def file_faults(self) -> list[dict[str, object]]:
+        """Return what is wrong with corosync.conf, which is only a copy of the committed text. Blocks on the disk."""
+        found = self._files.last_seen
+        if found.edited:
+            return [fault("configuration_edited", found.path, found.problem)]
+        try:
+            self._files.check_writable()
+        except MachineError as error:
+            return [fault("configuration_unwritable", self._files.file.parent, error)]
+        return []
+
+    def state_faults(self) -> Iterator[dict[str, object]]:
+        """Yield the damaged state files that would fail the next start. Blocks on the disk."""
+        try:
+            if load_identity(self._state_dir) != self.identity:
+                yield fault("identity", self._state_dir / IDENTITY_FILE, "it is missing or has been replaced")
+        except (OperatorError, MachineError) as error:
+            yield fault("identity", self._state_dir / IDENTITY_FILE, error)
+        try:
+            stored_ledger(self._state_dir)
+            committed_change(self._state_dir)
+        except (OperatorError, MachineError) as error:
+            yield fault("versions_damaged", self._state_dir / CHANGES_DIRECTORY, error)
 
     def text_in_force(self) -> str:
         """Return the corosync.conf text that the cluster has committed, which is what a reload must use.

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.runner.units import template_of
+from totemd.host.processes import cgroup_processes
 
 KILL_ROUNDS_MAX: Final = 100
 """Without cgroup.kill, how often to look for processes that were forked during the previous round."""
@@ -44,16 +45,6 @@ def find(units: Collection[str]) -> dict[str, str]:
     return found
 
 
-def processes(cgroup: str) -> set[int]:
-    """Return the processes in a cgroup and its descendants."""
-    found: set[int] = set()
-    for directory, _, _ in os.walk(cgroup):
-        with suppress(OSError):
-            found.update(map(int, Path(directory, "cgroup.procs").read_bytes().split()))
-    # 0 stands for a process in another pid namespace.
-    return found - {0}
-
-
 def populated(units: Collection[str]) -> Iterator[str]:
     """Yield those of the units that have a process."""
     for cgroup, name in find(units).items():
@@ -61,7 +52,7 @@ def populated(units: Collection[str]) -> Iterator[str]:
             # Unlike cgroup.procs, this also counts a process that is exiting but still has its files open.
             is_populated = b"populated 1" in Path(cgroup, "cgroup.events").read_bytes()
         except OSError:
-            is_populated = bool(processes(cgroup))
+            is_populated = bool(cgroup_processes(cgroup))
         if is_populated:
             yield name
 
@@ -80,7 +71,7 @@ def kill_each(cgroup: str, *, spare_stop_commands: bool = False) -> None:
     """Kill a cgroup's processes one by one, except the caller."""
     seen = {os.getpid()}
     for _ in range(KILL_ROUNDS_MAX):
-        if not (new := processes(cgroup) - seen):
+        if not (new := cgroup_processes(cgroup) - seen):
             return
         seen |= new
         kill_processes(pid for pid in new if not (spare_stop_commands and _is_stop_command(pid)))

@@ -12,6 +12,7 @@ from totemd.ha.core.model import ESCAPES, Caveat
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit
+from totemd.host.processes import cgroup_processes
 
 SCRIPT_BYTES_MAX: Final = 65536
 READ_TIMEOUT_S: Final = 1.0
@@ -99,7 +100,7 @@ async def observe(systemd: Systemd, unit: Unit, known: Collection[int] = ()) -> 
 
 
 def _find(name: str, known: Collection[int]) -> dict[int, int]:
-    inside = {pid for cgroup in cgroups.find([name]) for pid in cgroups.processes(cgroup)}
+    inside = {pid for cgroup in cgroups.find([name]) for pid in cgroup_processes(cgroup)}
     family = list({*inside, *known} - {0, 1})
     seen = set(family)
     for pid in family:

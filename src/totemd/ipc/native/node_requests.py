@@ -38,6 +38,10 @@ def _link_matrix(services: Services, client: Client, ident: int, given: Argument
     return {"links": services.node.link_matrix()}
 
 
+def _hosts(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"hosts": services.node.hosts()}
+
+
 def _renew_session(services: Services, client: Client, ident: int, given: Arguments) -> object:
     services.renew_session()
     return {}
@@ -81,6 +85,7 @@ NODE_REQUESTS = (
     Request("metrics", (), _metrics, for_readers=True),
     Request("flight_record", (), _flight_record, for_readers=True),
     Request("link_matrix", (), _link_matrix, for_readers=True),
+    Request("hosts", (), _hosts, for_readers=True),
     Request("renew_session", (), _renew_session, administrative=True),
     Request(
         "track",

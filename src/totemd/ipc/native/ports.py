@@ -143,6 +143,9 @@ class NodePort(Protocol):
     def metrics(self) -> Sequence[Mapping[str, object]]:
         """Return the node's statistics as a list of metrics, each with its description."""
 
+    def hosts(self) -> Sequence[Mapping[str, object]]:
+        """Return the members' latest reports on their hosts, and ask for new ones."""
+
     def link_matrix(self) -> Sequence[Mapping[str, object]]:
         """Return the latency and packet loss between each pair of members."""
 

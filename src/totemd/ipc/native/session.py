@@ -44,6 +44,7 @@ FEATURES: Final = (
     "presence",
     "lease_poll",
     "link_matrix",
+    "hosts",
     "keepalive",
     "api_tokens",
     "witness",

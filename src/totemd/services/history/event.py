@@ -128,20 +128,20 @@ def _check(time: Any, kind: Any, nodes: Any, text: Any, details: Any) -> None:
         and type(text) is str
         and len(text) <= TEXT_MAX
         and type(details) is dict
-        and _is_json_compatible(details, DEPTH_MAX)
+        and is_json_compatible(details, DEPTH_MAX)
     )
     if not good:
         raise BadPacket(_DROP_REASON, text=f"a cluster history event of kind {str(kind)[:50]!r} has an invalid field")
 
 
-def _is_json_compatible(value: Any, depth: int) -> bool:
+def is_json_compatible(value: Any, depth: int) -> bool:
     """Return whether the value is JSON-compatible and shallow enough for clients to parse safely."""
     if type(value) is dict:
         return depth > 0 and all(
-            type(key) is str and _is_json_compatible(item, depth - 1) for key, item in value.items()
+            type(key) is str and is_json_compatible(item, depth - 1) for key, item in value.items()
         )
     if type(value) is list:
-        return depth > 0 and all(_is_json_compatible(item, depth - 1) for item in value)
+        return depth > 0 and all(is_json_compatible(item, depth - 1) for item in value)
     if type(value) is float:
         return isfinite(value)
     return value is None or type(value) in (str, int, bool)

@@ -1,0 +1,123 @@
+"""Inspects the daemon's host for the health checks: its load, its units, and the files that the next start needs."""
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from totemd.config.model import Configuration
+from totemd.errors import TotemdError
+from totemd.host import usage
+from totemd.host.own_units import own_units
+from totemd.record import record
+
+if TYPE_CHECKING:
+    from totemd.daemon.managed.tasks import Managed
+
+ERROR_CHARS_MAX: Final = 300
+PATH_CHARS_MAX: Final = 255
+
+
+@record
+class Running:
+    """What the daemon runs with."""
+
+    configuration: Configuration
+    last_read: Configuration
+    """As read at the start or the last reload, with the settings that take effect only at a restart."""
+    secrets: Sequence[bytes]
+    """The keys of totemd's own encryption."""
+
+
+def fault(kind: str, path: Path | str, error: object = "") -> dict[str, object]:
+    """Describe a file that is not as the daemon needs it. See `totemd.client.records.FileFault`."""
+    return {"kind": kind, "path": str(path)[:PATH_CHARS_MAX], "error": str(error)[:ERROR_CHARS_MAX]}
+
+
+class Inspection:
+    """`facts` blocks on the disk and on name lookups. It writes nothing."""
+
+    def __init__(self, state_dir: Path, read: Callable[[], Configuration], managed: "Managed | None") -> None:
+        self._state_dir = state_dir
+        self._read = read
+        self._managed = managed
+        self._intact: object = None
+        """The inputs of the last inspection that found no fault. Only a change makes it parse the files again."""
+
+    def facts(self, running: Running) -> dict[str, object]:
+        """Return the fields of `totemd.client.records.HostFacts`."""
+        total, available = usage.memory()
+        inputs = running, _stamps(self._files(running.configuration))
+        faults = [] if inputs == self._intact else [*self._faults(running)]
+        self._intact = None if faults else inputs
+        if self._managed is not None:
+            faults += self._managed.file_faults()
+        return {
+            "cpus": os.cpu_count() or 1,
+            "memory_bytes": total,
+            "memory_available_bytes": available,
+            "disks": usage.disks([Path("/"), self._state_dir, Path("/var/log"), Path("/run")]),
+            "units": own_units(),
+            "faults": faults,
+        }
+
+    def _files(self, configuration: Configuration) -> Iterator[Path]:
+        file = Path(configuration.file)
+        yield from (file, Path("/etc/hosts"), *file.parent.glob("uidgid.d/*"))
+        for settings in (configuration.seal, configuration.transport.knet):
+            if settings is not None and settings.keyfile is not None:
+                yield Path(settings.keyfile)
+        yield from (self._state_dir, *self._state_dir.glob("*"), *self._state_dir.glob("changes/*"))
+
+    def _faults(self, running: Running) -> Iterator[dict[str, object]]:
+        configuration = running.configuration
+        if self._managed is not None:
+            yield from self._managed.state_faults()
+        state = [self._state_dir, *self._state_dir.glob("ringid_*"), *self._state_dir.glob("changes")]
+        if locked := [path for path in (*state, *self._state_dir.glob("changes/*")) if _is_locked(path)]:
+            yield fault("state_unwritable", self._state_dir, f"{locked[0]} is not writable")
+        elif not self._state_dir.is_dir():
+            yield fault("state_missing", self._state_dir)
+        if key_fault := _key_fault(running):
+            yield key_fault
+        elif self._managed is None:
+            try:
+                if self._read().entries != running.last_read.entries:
+                    yield fault("configuration_not_loaded", configuration.file)
+            except (TotemdError, OSError) as error:
+                yield fault("configuration_invalid", configuration.file, error)
+
+
+def _is_locked(path: Path) -> bool:
+    return not os.access(path, os.R_OK | os.W_OK) and path.exists()
+
+
+def _stamps(paths: Iterator[Path]) -> dict[Path, tuple[int, int, int, bool]]:
+    found = {}
+    for path in paths:
+        with suppress(OSError):
+            status = path.stat()
+            found[path] = status.st_ino, status.st_size, status.st_ctime_ns, os.access(path, os.W_OK)
+    return found
+
+
+def _key_fault(running: Running) -> dict[str, object] | None:
+    seal, knet, path = running.configuration.seal, running.last_read.transport.knet, ""
+    try:
+        if seal is not None:
+            from totemd.daemon.net.encryption import read_keys
+
+            keys, _ = read_keys(Path(path := seal.keyfile))
+            # During a rotation, the file and the daemon are one step apart.
+            if not any(key.secret in running.secrets for key in (keys.sending, *keys.accepted)):
+                return fault("key_changed", path)
+        elif knet is not None and knet.keyfile is not None and knet.hash != "none":
+            from totemd.daemon.net.knet import read_protection
+
+            path = knet.keyfile
+            if read_protection(knet).key != knet.key:
+                return fault("key_changed", path)
+    except TotemdError as error:
+        return fault("key_unusable", path, error)
+    return None

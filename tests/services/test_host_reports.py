@@ -1,0 +1,117 @@
+"""The members' reports on their hosts, and the timing of slow operations."""
+
+from contextlib import suppress
+from types import SimpleNamespace
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.errors import BadPacket
+from totemd.measures import SLOW_COUNT, SLOW_S, SLOW_WINDOW_S, SlowOperations
+from totemd.services.host_reports import REPORT_BYTES_MAX, REUSE_S, HostReports
+from totemd.services.versions import ANNOUNCE_FUNCTION, Versions
+from totemd.totem.api import MembershipKind
+from totemd.wire.service import SERVICE_HEADER_SIZE
+
+
+class Ring:
+    """Nodes 1 and 2 make reports. Node 3 knows only versions, as in release 0.2.0."""
+
+    def __init__(self):
+        self.sent, self.inspections, self.hung = [], [], set()
+        self.hosts = {n: SimpleNamespace(nodeid=n, now=0.0, between_rings=False) for n in (1, 2, 3)}
+        self.nodes = {n: (HostReports if n < 3 else Versions)(host, "1") for n, host in self.hosts.items()}
+        for n, host in self.hosts.items():
+            host.multicast = lambda message, safe=False, n=n: not self.sent.append((n, message))
+            self.nodes[n].inspect = lambda n=n: self.inspections.append(n)
+        self.change((1, 2, 3))
+
+    def change(self, members):
+        self.members = members
+        for n in members:
+            self.nodes[n].membership_changed(SimpleNamespace(members=members, kind=MembershipKind.REGULAR))
+            self.nodes[n].retry_pending()
+        self.deliver()
+
+    def wait(self, seconds):
+        for host in self.hosts.values():
+            host.now += seconds
+
+    def deliver(self, delay_s=0.0):
+        count = 0
+        while self.sent:
+            self.wait(delay_s)
+            batch, self.sent, self.inspections = self.sent, [], []
+            count += len(batch)
+            for sender, message in batch:
+                for n in self.members:
+                    self.nodes[n].receive(ANNOUNCE_FUNCTION, sender, message)
+            for n in set(self.inspections) - self.hung:
+                self.nodes[n].inspected({"cpus": n})
+        return count
+
+    def seen(self, field):
+        return {each["nodeid"]: each[field] for each in self.nodes[1].results()}
+
+
+def test_reports_are_made_only_on_request_and_reused():
+    ring = Ring()
+    assert ring.seen("host") == ring.seen("host") == {1: None, 2: None}
+    assert ring.deliver() == 3
+    assert [facts["cpus"] for facts in ring.seen("host").values()] == [1, 2]
+    ring.nodes[2].results()
+    ring.wait(REUSE_S)
+    assert ring.deliver() == 0
+    assert ring.seen("silent_s") == {1: 0, 2: 0}
+    assert ring.nodes[3].of(1) == "1"
+
+
+def test_a_member_that_does_not_answer_is_silent_until_it_leaves():
+    ring = Ring()
+    ring.hung.add(2)
+    for waited_s in range(0, 20, 5):
+        ring.seen("host")
+        ring.deliver()
+        assert ring.seen("silent_s") == {1: None, 2: waited_s}
+        ring.wait(5)
+    ring.change((1, 3))
+    assert list(ring.seen("host")) == [1]
+
+
+@pytest.mark.parametrize("delay_s", [0.5, 1.5, 2.5])
+def test_slow_deliveries_are_reported(delay_s):
+    ring = Ring()
+    for _ in range(SLOW_COUNT):
+        ring.wait(REUSE_S)
+        ring.seen("host")
+        ring.deliver(delay_s)
+    assert ring.seen("host")[1]["slow_messages_s"] == (delay_s if delay_s >= SLOW_S else 0)
+
+
+@given(st.binary(max_size=30))
+def test_any_attachment_is_taken_or_dropped(attachment):
+    node = Ring().nodes[1]
+    with suppress(BadPacket):
+        node.receive(ANNOUNCE_FUNCTION, 2, bytes(SERVICE_HEADER_SIZE) + b"2\0" + attachment)
+    assert node.of(2) == "2"
+
+
+@pytest.mark.parametrize("facts", [{"a": b"bytes"}, {1: 2}, [], {"a": "x" * REPORT_BYTES_MAX}])
+def test_facts_must_be_a_small_json_object(facts):
+    with pytest.raises(BadPacket):
+        Ring().nodes[1].receive(0, 2, bytes(SERVICE_HEADER_SIZE) + b"2\0" + msgpack.packb([False, facts]))
+
+
+@given(st.lists(st.sampled_from([0.001, 0.9, 1.5, 3.0]), max_size=15))
+def test_operations_are_slow_only_repeatedly_and_recently(durations):
+    operations, now = SlowOperations(), 0.0
+    for number, duration_s in enumerate(durations, 1):
+        # The others wait for the same stall.
+        for other in range(5):
+            operations.begin(10 * number + other, now)
+        assert operations.timed == 10 * number
+        operations.end(now := now + duration_s)
+    assert (operations.slow_s(now) >= SLOW_S) == (sum(each >= SLOW_S for each in durations) >= SLOW_COUNT)
+    assert operations.slow_s(now + SLOW_WINDOW_S + 1) == 0
