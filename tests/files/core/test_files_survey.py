@@ -8,7 +8,16 @@ import pytest
 from totemd.client._decoding import decode
 from totemd.diagnosis.health.model import SurveyResults
 from totemd.errors import BadPacket
-from totemd.files.core.survey import Report, Survey, decode_report
+from totemd.files.core.survey import (
+    MOUNT_SILENCE_S,
+    MOUNTS_MAX,
+    Mount,
+    Mounts,
+    Report,
+    Survey,
+    decode_report,
+    encode_report,
+)
 
 
 class Group:
@@ -69,3 +78,21 @@ def test_a_stalled_ring_is_blamed_on_no_store():
 def test_a_malformed_report_is_rejected(fields):
     with pytest.raises(BadPacket):
         decode_report(msgpack.packb(fields))
+
+
+def test_the_newer_fields_are_optional():
+    report = Report(1, False, "", 2, 3, "gone", 4, (Mount("/a", "failed", True, "why"),))
+    data = encode_report(report, asks=False)
+    assert decode_report(data) == (report, False)
+    assert decode_report(msgpack.packb(msgpack.unpackb(data)[:6])) == (Report(1, False, "", 2, 3), False)
+
+
+def test_mounts_fall_silent_and_only_the_unit_is_missed():
+    mounts = Mounts()
+    for number in range(2 * MOUNTS_MAX):
+        mounts.heard(Mount(f"/{number}", "answers", False), 0.0)
+    assert [each.state for each in mounts.current(MOUNT_SILENCE_S)] == ["answers"] * MOUNTS_MAX
+    assert {each.state for each in mounts.current(MOUNT_SILENCE_S + 1)} == {"silent"}
+    for number in range(2 * MOUNTS_MAX):
+        mounts.heard(Mount(f"/{number}", "stopped", number < 2), 0.0)
+    assert mounts.current(1000.0) == (Mount("/1", "stopped", True),)

@@ -5,6 +5,7 @@ It never affects replication.
 """
 
 from collections.abc import Callable, Collection
+from dataclasses import asdict
 from math import inf
 from typing import Final
 
@@ -13,7 +14,7 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.files.core.messages import Member
 from totemd.files.core.operation_bytes import unpack
-from totemd.record import record
+from totemd.record import record, replace
 
 REUSE_S: Final = 1.0
 """Seconds for which nodes reuse the file replicas' health reports instead of requesting new ones.
@@ -22,6 +23,49 @@ This limits the network traffic that a user can cause by running health checks.
 """
 
 ERROR_CHARS_MAX: Final = 200
+
+MOUNT_PROBE_S: Final = 2.0
+"""The interval at which a mount's supervisor tests the mount, and tells the store."""
+MOUNT_SILENCE_S: Final = 6.0
+MOUNTS_MAX: Final = 8
+MOUNT_PATH_MAX: Final = 1024
+MOUNT_STATES: Final = ("answers", "failed", "stopped")
+
+
+@record
+class Mount:
+    """A FUSE mount on the reporting node. `state` is one of MOUNT_STATES, or "silent"."""
+
+    path: str
+    state: str
+    is_unit: bool
+    """Whether systemd runs it."""
+    error: str = ""
+
+
+class Mounts:
+    """The local mounts, as their supervisors have described them since this store started."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[Mount, float]] = {}
+
+    def heard(self, mount: Mount, now: float) -> None:
+        # There is one unit, whose mount point may have been changed.
+        self._known = {
+            path: entry
+            for path, entry in self._known.items()
+            if path != mount.path and not (mount.is_unit and entry[0].is_unit)
+        }
+        if mount.is_unit or mount.state != "stopped":
+            self._known[mount.path] = mount, now
+        if len(self._known) > MOUNTS_MAX:
+            del self._known[next(iter(self._known))]
+
+    def current(self, now: float) -> tuple[Mount, ...]:
+        return tuple(
+            replace(mount, state="silent") if mount.state == "answers" and now > at + MOUNT_SILENCE_S else mount
+            for _, (mount, at) in sorted(self._known.items())
+        )
 
 
 @record
@@ -34,12 +78,19 @@ class Report:
     disk_error: str
     disk_write_us: int
     disk_free_bytes: int
+    disk_fault: str = ""
+    """Why the next write or start would fail, although no write has failed yet."""
+    slow_writes_us: int = 0
+    """The time that this node's writes take, if they keep being slow."""
+    mounts: tuple[Mount, ...] = ()
 
 
 def encode_report(report: Report, *, asks: bool) -> bytes:
     """Encode a replica's health report. With `asks`, the message also asks all other nodes to send theirs."""
     error = report.disk_error[-ERROR_CHARS_MAX:]
     fields = [asks, report.stored, report.behind, error, report.disk_write_us, report.disk_free_bytes]
+    mounts = [[one.path, one.state, one.is_unit, one.error] for one in report.mounts]
+    fields += [report.disk_fault[-ERROR_CHARS_MAX:], report.slow_writes_us, mounts]
     return bytes(msgpack.packb(fields, unicode_errors="replace"))
 
 
@@ -49,11 +100,30 @@ def decode_report(data: bytes) -> tuple[Report, bool]:
     Raise BadPacket if `data` is malformed.
     """
     match unpack(data):
-        case [bool(asks), int(stored), bool(behind), str(error), int(write_us), int(free), *_] if (
+        case [bool(asks), int(stored), bool(behind), str(error), int(write_us), int(free), *more] if (
             min(stored, write_us, free) >= 0 and len(error) <= ERROR_CHARS_MAX
         ):
-            return Report(int(stored), behind, error, int(write_us), int(free)), asks
-    raise BadPacket("files report", text="a replica of the shared files sent a malformed health report")
+            return Report(int(stored), behind, error, int(write_us), int(free), *_decode_more(more)), asks
+    raise _malformed()
+
+
+def _decode_more(fields: list[object]) -> tuple[str, int, tuple[Mount, ...]]:
+    """Decode the fields that release 0.2.0 does not send. Ignore any others."""
+    match fields:
+        case [str(fault), int(slow_us), list(mounts) | tuple(mounts), *_] if len(mounts) <= MOUNTS_MAX:
+            return fault[-ERROR_CHARS_MAX:], max(0, slow_us), tuple(map(_decode_mount, mounts))
+    return "", 0, ()
+
+
+def _decode_mount(fields: object) -> Mount:
+    match fields:
+        case [str(path), str(state), bool(is_unit), str(error), *_]:
+            return Mount(path, state, is_unit, error[:ERROR_CHARS_MAX])
+    raise _malformed()
+
+
+def _malformed() -> BadPacket:
+    return BadPacket("files report", text="a replica of the shared files sent a malformed health report")
 
 
 class Survey:
@@ -135,4 +205,7 @@ class Survey:
             "disk_error": report.disk_error,
             "disk_write_s": report.disk_write_us / 1e6,
             "disk_free_bytes": report.disk_free_bytes,
+            "disk_fault": report.disk_fault,
+            "slow_writes_s": report.slow_writes_us / 1e6,
+            "mounts": [asdict(mount) for mount in report.mounts],
         }

@@ -1,6 +1,6 @@
 """The two processes of the FUSE mount: a supervisor and a FUSE server.
 
-The supervisor runs as root and only mounts, waits and unmounts. The FUSE server answers the kernel's requests. It
+The supervisor runs as root and only mounts, tests and unmounts. The FUSE server answers the kernel's requests. It
 inherits an open /dev/fuse, and runs without privileges as the same user as totemd-files.
 
 When the FUSE server exits, the kernel fails all waiting requests and the supervisor unmounts. If the supervisor was
@@ -19,6 +19,7 @@ from totemd.errors import MachineError, OperatorError
 from totemd.files.mount.calls import StoreCalls
 from totemd.files.mount.mountpoint import DEAD_MOUNT_ERRORS, FILES, GUARD_TMPFS, Log, locked, mounted_source, unmount
 from totemd.files.mount.operations import Operations
+from totemd.files.mount.probe import MountProbe
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.threads import STOP_SIGNALS, Threads, who
 from totemd.host.core_files import disable_core_dumps
@@ -41,6 +42,13 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
     Raise MachineError or OperatorError if mounting fails or the server process exits unexpectedly.
     """
     uid, gid = _store_owner(socket)
+    with MountProbe(directory, socket) as probe:
+        _supervise(directory, socket, uid, gid, log, ready, probe)
+
+
+def _supervise(
+    directory: Path, socket: str, uid: int, gid: int, log: Log, ready: Callable[[], None], probe: MountProbe
+) -> None:
     with locked(directory):
         _prepare(directory, log)
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
@@ -58,6 +66,7 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
         if not os.read(ready_reader, 1):
             raise MachineError(f"the FUSE server for {directory} failed to start: see the error above")
         log("notice", f"the shared files are mounted at {directory}")
+        probe.start()
         ready()
         while signal.sigwait(_SIGNALS) == signal.SIGCHLD:
             ended, status = os.waitpid(server, os.WNOHANG)
@@ -69,6 +78,7 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
                 log("notice", f"{directory} was unmounted by another process")
                 break
     finally:
+        probe.stop()
         # After a manual unmount, the topmost mount may be the guard.
         if mounted_source(directory) == FILES:
             unmount(directory)

@@ -21,6 +21,7 @@ from totemd.files.core.rights import Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
 from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
+from totemd.files.core.survey import ERROR_CHARS_MAX, MOUNT_PATH_MAX, MOUNT_STATES, Mount
 from totemd.files.store import verification
 from totemd.files.store.arguments import (
     CALLER,
@@ -44,6 +45,7 @@ from totemd.files.store.service_guard import RUNNER_CLIENTS, guarded
 from totemd.files.store.store import FileStore
 from totemd.files.store.watching import RecentEvents, Watcher, event_map
 from totemd.ipc.native.arguments import (
+    BOOLEAN,
     BYTES,
     Argument,
     Arguments,
@@ -244,6 +246,14 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         Also ask the nodes for fresh reports, without waiting for them. A later call returns those.
         """
         return self._store.survey()
+
+    def mounted(self, given: Arguments, ident: int) -> Answer:
+        """Record what the supervisor of a local mount has found, for the health reports."""
+        if given["state"] not in MOUNT_STATES or len(given["path"]) > MOUNT_PATH_MAX:
+            raise FileError("invalid", f"expected a path and one of the states {', '.join(MOUNT_STATES)}")
+        mount = Mount(given["path"], given["state"], given["unit"], given["error"][:ERROR_CHARS_MAX])
+        self._store.mounts.heard(mount, trio.current_time())
+        return {}
 
     # Changing
 
@@ -559,6 +569,12 @@ REQUESTS: Final = {
         Request("authenticate", (Argument("secret", TEXT),), Interface.authenticate, waits=True),
         Request("files_status", (), Interface.status),
         Request("files_survey", (), Interface.survey),
+        Request(
+            "files_mounted",
+            (Argument("path", TEXT), Argument("state", TEXT), Argument("unit", BOOLEAN), optional("error", TEXT, "")),
+            Interface.mounted,
+            for_root=True,
+        ),
         *READ_REQUESTS,
         Request(CHANGE, (STEPS, TIMEOUT, CALLER), Interface.change, waits=True),
         Request("files_barrier", (TIMEOUT,), Interface.barrier, waits=True),

@@ -109,12 +109,12 @@ class Journal:
         """
         self._database_id = copy
         self._worker = helper
-        self._paths = [Path(f"{beside}-operations{number}") for number in (1, 2)]
-        self._files = [_open_direct(path) for path in self._paths]
+        self.paths = [Path(f"{beside}-operations{number}") for number in (1, 2)]
+        self._files = [_open_direct(path) for path in self.paths]
         self._sizes = [os.fstat(file).st_size for file in self._files]
         if not all(self._sizes):
             # Syncing a new file does not make its name durable.
-            sync_directory(self._paths[0].parent)
+            sync_directory(self.paths[0].parent)
         self._last_versions = [-1, -1]
         """For each of the journal's two files, the file system's version number just before the file's newest record.
 
@@ -137,7 +137,7 @@ class Journal:
         Corrupt records are skipped. Records that the database has applied already may be included.
         """
         found = []
-        for number, path in enumerate(self._paths):
+        for number, path in enumerate(self.paths):
             for end, batch in self._read(path):
                 found.append(batch)
                 if batch.before > max(self._last_versions):
@@ -167,7 +167,7 @@ class Journal:
         """
         # Writes that must extend a file take 50 % longer. If preallocation fails, the files grow on demand.
         with suppress(OSError):
-            if disk_usage(self._paths[0]).free < PREALLOCATE_MIN_FREE_BYTES:
+            if disk_usage(self.paths[0]).free < PREALLOCATE_MIN_FREE_BYTES:
                 return
             for number, file in enumerate(self._files):
                 for offset in range(_round_up(self._sizes[number], BLOCK_BYTES), PART_BYTES, _BUFFER_BYTES):

@@ -42,7 +42,7 @@ from totemd.files.core.reads.committed import Scope
 from totemd.files.core.replica import UNICAST_ACK_S, Identity, Replica
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import Outcome, State, Stored
-from totemd.files.core.survey import Report, Survey
+from totemd.files.core.survey import Mounts, Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.disk import Disk
@@ -53,6 +53,8 @@ from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
+from totemd.measures import SlowOperations
+from totemd.record import replace
 from totemd.wire.epochs import REQUESTED_MAX
 from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreReport, StoreView
@@ -148,6 +150,8 @@ class FileStore:
         """
         self._survey: Survey | None = None
         """Collects health reports from the file replicas on all nodes; None while totemd is disconnected."""
+        self.mounts = Mounts()
+        self._writes = SlowOperations()
 
     # Clients
 
@@ -168,7 +172,8 @@ class FileStore:
         return self._survey.results(self._clock())
 
     def _own_report(self) -> Report:
-        return self.disk.report(behind=self.replica is not None and self.replica.behind)
+        report, now = self.disk.report(behind=self.replica is not None and self.replica.behind), self._clock()
+        return replace(report, slow_writes_us=round(self._writes.slow_s(now) * 1e6), mounts=self.mounts.current(now))
 
     async def do(
         self, operation: Operation, timeout_s: float, numbered: Callable[[int], None] | None = None
@@ -212,6 +217,8 @@ class FileStore:
         finally:
             self._holds_back = False
         self._waiting[number] = answer
+        if not self._writes.timed and not self.replica.reason:
+            self._writes.begin(number, self._clock())
         if numbered is not None:
             numbered(number)
         if not was_blocked:
@@ -310,6 +317,8 @@ class FileStore:
         elif isinstance(effect, ReadReady):
             self._waiting_reads.pop(effect.number)[1](FileError(effect.code, effect.text) if effect.code else None)
         elif isinstance(effect, Answer):
+            if effect.number == self._writes.timed:
+                self._writes.end(self._clock())
             answer = self._waiting.pop(effect.number, None)
             if answer is not None:
                 answer(effect.outcome)
@@ -548,6 +557,7 @@ class FileStore:
                 assert self._survey is not None
                 self._survey.set_members(members)
             else:
+                self._writes.reset()
                 self.replica.view((self.nodeid, os.getpid()), members, now)
                 self._has_tried_to_join.set()
         elif isinstance(event, Countdowns):
