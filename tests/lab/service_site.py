@@ -17,7 +17,7 @@ from managed_nodes import ManagedCluster, wait
 from store_process import stores
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
-from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, ManagedUnit
+from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, LogAnswer, ManagedUnit
 from totemd.ha.core.ownership import Contender
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.runner import Runner
@@ -109,7 +109,7 @@ class FakeHost:
             runner.observe(snapshot, *times)
 
         self.files = Follower(self.store.socket, ROOT, observe, trusted=root_only)
-        self.inquiries = Inquiries(self.store.socket, me.nodeid, self._assess, lambda: None, lambda _: None)
+        self.inquiries = Inquiries(self.store.socket, me.nodeid, self._assess, self._log, lambda: None, lambda _: None)
         poll = partial(poll_lease, signals=runner.signals)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.files.run)
@@ -123,6 +123,9 @@ class FakeHost:
                         runner.workload_changed(name)
                 runner.step(clock())
                 await anyio.sleep(0.02)
+
+    async def _log(self, inquiry):
+        return LogAnswer((f"{inquiry.unit} on node {self.node.nodeid}\x1b",))
 
     async def _assess(self, name, definition):
         if self.faults & {"mute", "old"}:

@@ -7,7 +7,10 @@ from typing import Any, Final
 from totemd.admin.operation import Declaration, Operation
 
 AREAS: Final[dict[str, tuple[str, ...]]] = {
-    "management": ("nodes.daemons",),
+    "management": (
+        "hosts",
+        "nodes.daemons",
+    ),
     #
     "configuration": (
         "configuration.versions",

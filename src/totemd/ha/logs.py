@@ -15,14 +15,15 @@ def log_path(name: str, nodeid: NodeId) -> str:
 
 def encode_log(lines: Sequence[str]) -> bytes:
     """Return the content of a file with the last of `lines`."""
-    return "".join(f"{line}\n" for line in _bounded(lines)).encode()
+    return "".join(f"{line}\n" for line in bounded(lines)).encode()
 
 
 def decode_log(data: bytes) -> tuple[str, ...]:
     """Return a log's lines, which are safe to print whatever the file holds."""
-    return _bounded(data.decode(errors="replace").splitlines())
+    return bounded(data.decode(errors="replace").splitlines())
 
 
-def _bounded(lines: Sequence[str]) -> tuple[str, ...]:
+def bounded(lines: Sequence[str]) -> tuple[str, ...]:
+    """Return the last of `lines`, shortened and safe to print."""
     last = lines[-SERVICE_LOG_LINES_MAX:]
     return tuple(printable(line[:SERVICE_LOG_LINE_MAX])[:SERVICE_LOG_LINE_MAX] for line in last)

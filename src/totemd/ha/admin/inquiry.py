@@ -1,4 +1,4 @@
-"""Asks the nodes what a proposed definition would do. `totemd.ha.runner.inquiries` answers."""
+"""Asks the nodes what a proposed definition would do, or what a unit has logged. `ha.runner.inquiries` answers."""
 
 import os
 import time
@@ -11,9 +11,12 @@ from totemd.ha.admin.access import Access
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import (
     INQUIRIES,
+    LOG_QUESTION,
     QUESTION,
     Assessment,
     Inquiry,
+    LogAnswer,
+    LogInquiry,
 )
 from totemd.ha.status import (
     View,
@@ -30,10 +33,11 @@ VIEW_S: Final = 1.0
 
 
 @contextmanager
-def posted(access: Access, inquiry: Inquiry) -> Iterator[str]:
+def posted(access: Access, inquiry: Inquiry | LogInquiry) -> Iterator[str]:
     """Publish `inquiry` for the duration of the block, and yield its directory."""
     directory = f"{INQUIRIES}/{os.urandom(8).hex()}"
-    question = {"do": "put", "path": f"{directory}/{QUESTION}", "data": encode(inquiry), "mode": 0o600}
+    name = QUESTION if isinstance(inquiry, Inquiry) else LOG_QUESTION
+    question = {"do": "put", "path": f"{directory}/{name}", "data": encode(inquiry), "mode": 0o600}
     try:
         access.change([*private_directory(INQUIRIES), *private_directory(directory), question])
         yield directory
@@ -66,6 +70,18 @@ def collect(access: Access, directory: str, view: View, report: Callable[[str], 
             report(f"waiting for {view.label(*awaited)} to examine the service")
             view, viewed_at = access.view(), time.monotonic()
         time.sleep(min(0.1, 0.01 + spent_s / 10))
+
+
+def ask_for_log(access: Access, inquiry: LogInquiry) -> LogAnswer | None:
+    """Return the node's answer, or None if none arrives in time."""
+    with posted(access, inquiry) as directory:
+        deadline, path = time.monotonic() + START_S, f"{directory}/{inquiry.nodeid}"
+        while time.monotonic() < deadline:
+            if any(entry.path == path for entry in root_only(access.files.list(directory))):
+                with suppress(InvalidDocument):
+                    return decode(LogAnswer, access.files.get(path).data or b"")
+            time.sleep(0.05)
+    return None
 
 
 def _decoded(answer: bytes) -> Assessment:

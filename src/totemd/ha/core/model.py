@@ -15,6 +15,8 @@ Before a definition is stored, the nodes examine it in the temporary directory /
 
 - question: the proposed definition (`Inquiry`).
 - ID: a node's answer (`Assessment`).
+
+A request for a unit's log lines uses such a directory too, with `log-question` (`LogInquiry`) and a `LogAnswer`.
 """
 
 import re
@@ -39,11 +41,15 @@ LOGS: Final = f"{NODES}/logs"
 # Outside ROOT, where each change makes every runner read the services again.
 INQUIRIES: Final = "/totemd-inquiries"
 QUESTION: Final = "question"
+LOG_QUESTION: Final = "log-question"
 
 RUNNER_LEVEL: Final = 1
 """Rises when runners learn settings that older ones would ignore. Runners of release 0.2.0 have level 0."""
 ESCAPES: Final = "escapes"
 """The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
+# The kinds of warning about a unit that does not run although it is active, and about what a unit needs to start.
+FROZEN_UNIT: Final = "frozen"
+MISSING: Final = "missing"
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+(?!\.mount$))?\.(service|mount|socket|timer|path)", re.ASCII)
@@ -245,6 +251,31 @@ class Inquiry:
     def validate(self) -> None:
         """Raise InvalidDocument if the name is not allowed."""
         validate_name(self.name)
+
+
+@record
+class LogInquiry:
+    """A question to one node: what has this unit logged last?"""
+
+    nodeid: NodeId
+    unit: str
+
+    def validate(self) -> None:
+        """Raise InvalidDocument unless `unit` is the name of one unit. journalctl would also take a pattern."""
+        if len(self.unit) > _UNIT_LENGTH_MAX or not _SHARED_UNIT.fullmatch(self.unit):
+            raise InvalidDocument(f"invalid unit {self.unit!r}: {_unit_advice(self.unit)}")
+
+    @property
+    def is_for_cluster_unit(self) -> bool:
+        return bool(_CLUSTER_UNIT.match(self.unit))
+
+
+@record
+class LogAnswer:
+    """A unit's last log lines, or the reason why the node does not give them."""
+
+    lines: tuple[str, ...] = ()
+    refusal: str = ""
 
 
 @record

@@ -1,4 +1,4 @@
-"""Answers administrators' inquiries about proposed services, and publishes the logs of failed ones."""
+"""Answers administrators' inquiries about proposed services and units' logs, and publishes the logs of failures."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -14,8 +14,19 @@ from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, QUESTION, Assessment, Definition, Inquiry
+from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    INQUIRIES,
+    LOG_QUESTION,
+    LOGS,
+    QUESTION,
+    Assessment,
+    Definition,
+    Inquiry,
+    LogAnswer,
+    LogInquiry,
+)
 from totemd.ha.logs import encode_log, log_path
 from totemd.ha.trust import private_directory, root_only
 from totemd.ids import NodeId
@@ -36,6 +47,7 @@ class Inquiries:
         socket: Socket,
         nodeid: NodeId,
         assess: Callable[[str, Definition], Awaitable[Assessment]],
+        read_log: Callable[[LogInquiry], Awaitable[LogAnswer]],
         changed: Callable[[], object],
         failed: Callable[[TotemdClientError], object],
     ) -> None:
@@ -43,6 +55,7 @@ class Inquiries:
         self._socket = socket_path(socket, TOTEMD_FILES)
         self._nodeid = nodeid
         self._assess = assess
+        self._read_log = read_log
         self._changed = changed
         self._failed = failed
         self._expiries: dict[str, float] = {}
@@ -110,9 +123,10 @@ class Inquiries:
         self._taken.intersection_update(directories)
         trusted = {one.path for one in root_only(entries) if one.kind == "file"}
         for directory in directories:
-            if f"{directory}/{QUESTION}" in trusted and directory not in self._taken:
-                self._taken.add(directory)
-                tasks.start_soon(self._answer, store, directory)
+            for name, examine in ((QUESTION, self._examine), (LOG_QUESTION, self._look_up_log)):
+                if f"{directory}/{name}" in trusted and directory not in self._taken:
+                    self._taken.add(directory)
+                    tasks.start_soon(self._answer, store, directory, name, examine)
         if was_busy != self.busy:
             self._changed()
 
@@ -123,14 +137,17 @@ class Inquiries:
                     await store.remove(directory, whole=True)
                     await store.remove(INQUIRIES)
 
-    async def _answer(self, store: AsyncFiles, directory: str) -> None:
+    async def _answer(
+        self, store: AsyncFiles, directory: str, name: str, examine: Callable[[bytes], Awaitable[bytes]]
+    ) -> None:
         answer = b""
         while directory in self._expiries:
             # A late answer leaves nothing behind, because its directory is gone.
             with self._reporting(), _ignoring("not_found"):
                 async with self._slots:
-                    answer = answer or await self._examine((await store.get(f"{directory}/{QUESTION}")).data or b"")
-                    await store.put(f"{directory}/{self._nodeid}", answer, mode=0o600)
+                    answer = answer or await examine((await store.get(f"{directory}/{name}")).data or b"")
+                    if answer:
+                        await store.put(f"{directory}/{self._nodeid}", answer, mode=0o600)
                 return
             await anyio.sleep(RETRY_S)
 
@@ -144,6 +161,14 @@ class Inquiries:
             # A question must never end the runner, whose services would be killed.
             cause = str(error) or repr(error)
         return encode(Assessment(problem=f"the service could not be examined: {cause}"))
+
+    async def _look_up_log(self, question: bytes) -> bytes:
+        """Return the answer, or b"" if the question is invalid or for another node."""
+        try:
+            inquiry = decode(LogInquiry, question)
+        except InvalidDocument:
+            return b""
+        return encode(await self._read_log(inquiry)) if inquiry.nodeid == self._nodeid else b""
 
     async def _write_logs(self, store: AsyncFiles) -> None:
         for name, data in list(self._logs.items()):

@@ -11,15 +11,16 @@ from typing import Final, Protocol
 import trio
 
 from totemd.ha import host_files
-from totemd.ha.core.model import Resources
+from totemd.ha.core.model import Caveat, Resources
 from totemd.ha.runner import escapes
+from totemd.ha.runner.audit import audit
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, is_manageable, template_of
 
 AUDIT_S: Final = 5.0
-"""How often to look for unit files that have changed without a `systemctl daemon-reload`."""
+"""How often to look for unit files that have changed without a `systemctl daemon-reload`, and to run `audit`."""
 RETRY_S: Final = 1.0
 NEW_UNITS_MAX: Final = 1000
 
@@ -39,6 +40,9 @@ class Subscriber(Protocol):
 
     def rescoped(self, scope: Scope) -> None:
         """Take the service's current scope. Its units are guarded, unless it reports a problem."""
+
+    def audited(self, caveats: tuple[Caveat, ...]) -> None:
+        """Take the result of the latest audit: what is frozen, and what a start would lack."""
 
 
 class Inventory:
@@ -68,7 +72,7 @@ class Inventory:
     async def run(self) -> None:
         """Follow the host until cancelled."""
         async with trio.open_nursery() as tasks:
-            for task in (self.systemd.run, self._audit, self._examine_new_units):
+            for task in (self.systemd.run, self._audit, self._audit_units, self._examine_new_units):
                 tasks.start_soon(task)
             while True:
                 with trio.move_on_after(RETRY_S if self.error else float("inf")):
@@ -183,6 +187,13 @@ class Inventory:
             if self._reload_refused:
                 self._must_reload = True
                 self.forget(())
+
+    async def _audit_units(self) -> None:
+        while True:
+            await trio.sleep(AUDIT_S)
+            found = await trio.to_thread.run_sync(audit, self._scopes, abandon_on_cancel=True)
+            for name in found.keys() & self._subscribers.keys():
+                self._subscribers[name].audited(found[name])
 
     async def _compare_files(self) -> None:
         before = self._stamps

@@ -20,18 +20,20 @@ from totemd.client.errors import TotemdClientError
 from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
 from totemd.ha import host_files
-from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition
+from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.flag import FLAG
+from totemd.ha.logs import bounded
 from totemd.ha.runner import review
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint, Killer
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.workload import Facilities, SystemdWorkload
 from totemd.ha.trust import root_only
@@ -118,7 +120,9 @@ class RunnerProcess:
         self._runner = Runner(me, self, _boot_id())
         self._inventory = Inventory(self._wake, self._log_rate_limited)
         self._network = Network()
-        self._inquiries = Inquiries(DEFAULT_SOCKET, me.nodeid, self._assess, self._wake, self._log_rate_limited)
+        self._inquiries = Inquiries(
+            DEFAULT_SOCKET, me.nodeid, self._assess, self._read_log, self._wake, self._log_rate_limited
+        )
         self._killer = Killer()
         self._to_kill: list[Footprint] = []
         self._facilities = Facilities(
@@ -260,6 +264,14 @@ class RunnerProcess:
             objections=objections,
             warnings=units.warnings + addresses.warnings,
         )
+
+    async def _read_log(self, inquiry: LogInquiry) -> LogAnswer:
+        # The rest of the host's journal is not the cluster's business.
+        known = {unit.name for one in self._workloads.values() for unit in one.units}
+        known.update(unit for one in self._workloads.values() for unit in one.resources.units)
+        if not (inquiry.is_for_cluster_unit or inquiry.unit in known or template_of(inquiry.unit) in known):
+            return LogAnswer(refusal=f"{inquiry.unit} belongs neither to a highly available service nor to totemd")
+        return LogAnswer(bounded(await self._inventory.systemd.log([inquiry.unit])))
 
     def _observe(self, files: Mapping[str, tuple[int, bytes]], read_at: float, now: float) -> None:
         self._has_news |= self._snapshot is None

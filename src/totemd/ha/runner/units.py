@@ -7,9 +7,13 @@ from typing import Any, Final
 
 PROBE: Final = "totemdprobe"
 """systemd cannot load a template, so this instance stands in for it."""
+INSTALLED: Final = ("/usr/", "/bin/", "/sbin/", "/opt/")
 
 _NO_TIMEOUT: Final = (0, 2**64 - 1)
 _MANAGEABLE: Final = (".service", ".mount", ".automount", ".socket", ".timer", ".path", ".target")
+_PATH_TESTS: Final = ("PathExists", "PathIsDirectory", "FileNotEmpty", "FileIsExecutable")
+_OWN_VIEW: Final = ("RootDirectory", "RootImage", "BindPaths", "BindReadOnlyPaths")
+_CREATED: Final = ("StateDirectory", "CacheDirectory", "LogsDirectory", "ConfigurationDirectory")
 _VITAL: Final = {
     "the cluster": re.compile(r"(totemd|corosync)[.@-]"),
     "ssh": re.compile(r"(sshd?|dropbear)[.@]"),
@@ -41,6 +45,13 @@ def mount_point(name: str) -> str:
     """Return the path that a mount unit's name encodes."""
     escaped = name.removesuffix(".mount").replace("-", "/").encode()
     return "/" + os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda match: bytes([int(match[1], 16)]), escaped))
+
+
+def _programs(properties: Mapping[str, Any]) -> list[str]:
+    """Return the programs that must exist before a start. The first command may create those that are not installed."""
+    commands = (*properties.get("ExecStartPre", ()), *properties.get("ExecStart", ()))
+    # Each is (path, arguments, whether its failure is ignored, ...).
+    return [one[0] for n, one in enumerate(commands) if not any(one[2:3]) and (not n or one[0].startswith(INSTALLED))]
 
 
 class Unit:
@@ -86,6 +97,16 @@ class Unit:
         self.commands = tuple(" ".join([one[0], *one[1][1:]]) for one in properties.get("ExecStart", ()))
         self.delegates = bool(properties.get("Delegate"))
         self.pam_name: str = properties.get("PAMName", "")
+        is_confined = any(map(properties.get, _OWN_VIEW))
+        self.programs = () if is_confined else tuple(_programs(properties))
+        directory = "" if is_confined or any(map(properties.get, _CREATED)) else properties.get("WorkingDirectory", "")
+        environment = (path for path, optional in properties.get("EnvironmentFiles", ()) if not optional)
+        self.paths = (*self.programs, directory, *(path for path in environment if "*" not in path))
+        """The files and directories without which a start fails. Only those that begin with "/" count."""
+        tests = (*properties.get("Conditions", ()), *properties.get("Asserts", ()))
+        self.tested_paths = tuple(one[3] for one in tests if one[0].endswith(_PATH_TESTS) and not (one[1] or one[2]))
+        user = "" if properties.get("DynamicUser") else properties.get("User", "")
+        self.user: str = "" if user.isdecimal() else user
         self.handover: str | None = None
         """How the unit hands its payload to another cgroup; set by `escapes.examine`."""
 

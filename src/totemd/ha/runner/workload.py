@@ -81,6 +81,7 @@ class SystemdWorkload:
         self._deadline = inf
         self._is_killed = False
         self._broken: Sequence[str] = ()
+        self._audited: tuple[Caveat, ...] = ()
         host.inventory.subscribe(name, self)
 
     @property
@@ -158,6 +159,11 @@ class SystemdWorkload:
             if self.condition not in (Condition.UNKNOWN, Condition.STOPPED):
                 self._record()
 
+    def audited(self, caveats: tuple[Caveat, ...]) -> None:
+        if caveats != self._audited:
+            self._audited = caveats
+            self._group.wake()
+
     # State
 
     def _footprint(self) -> Footprint:
@@ -198,6 +204,7 @@ class SystemdWorkload:
             *caveats(scope, has_watchdog=has_watchdog),
             *(Caveat(f"failed:{name}", f"the optional unit {name} has failed to start") for name in self._broken),
             *self._addresses.warnings,
+            *self._audited,
         ]
         self.warnings = tuple({caveat.id: caveat for caveat in found}.values())
 

@@ -1,4 +1,4 @@
-"""The argument parser for `totemctl cluster node set`, which changes a node's address, name or votes."""
+"""The argument parser for `totemctl cluster node`."""
 
 import argparse
 
@@ -7,18 +7,20 @@ from totemd.presentation.terminal.command_line import Commands, add_file_options
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """Add `node`, with its subcommand `set`, to `totemctl cluster`."""
+    """Add `node`, with its subcommands, to `totemctl cluster`."""
     node = commands.add(
         "node",
         None,
-        "change a node's address, name or votes",
-        "Change a node while the cluster is running. `totemctl cluster nodes` lists the nodes.",
+        "change a node, or show its load or a unit's log",
+        "Inspect or change a node while the cluster is running. `totemctl cluster nodes` lists the nodes.",
         """\
 example:
   # Change the address of the node named ling
   totemctl cluster node set ling --address 198.51.100.2""",
     )
-    change = Commands(node, common, "actions").add(
+    actions = Commands(node, common, "actions")
+    _add_views(actions)
+    change = actions.add(
         "set",
         "cli.cluster.node.change:set_node",
         "change a node's address, name or votes",
@@ -65,3 +67,31 @@ examples:
     )
     change.add_argument("--timeout", metavar="SECONDS", type=seconds, default=120.0, help="time limit (default: 120)")
     add_file_options(change)
+
+
+def _add_views(actions: Commands) -> None:
+    actions.add(
+        "usage",
+        "admin.hosts:list_hosts",
+        "show each node's use of CPU, memory and disks",
+        "Show each node's use of CPU, memory and disks. The CPU figure covers the last 30 to 60 s.",
+        """\
+Exit status: 0 done, 1 error, 64 usage error.
+
+example:
+  totemctl cluster node usage --json""",
+    )
+    log = actions.add(
+        "log",
+        "admin.hosts:read_unit_log",
+        "show a unit's last log lines on any node",
+        "Show the last 10 log lines of a unit on any node. The unit must belong to a highly available service or to "
+        "totemd. This needs root, and writable shared files on both nodes.",
+        """\
+Exit status: 0 done, 1 error, 2 no quorum, 64 usage error.
+
+example:
+  totemctl cluster node log ling nginx.service""",
+    )
+    log.add_argument("node", metavar="NODE", help="the node's name or id")
+    log.add_argument("unit", metavar="UNIT", help="the unit's full name")

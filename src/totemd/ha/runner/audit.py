@@ -1,0 +1,83 @@
+"""Finds what systemd does not report: units that are frozen, and files or users that the next start would lack."""
+
+import os
+import pwd
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from totemd.ha.core.model import FROZEN_UNIT, MISSING, Caveat
+from totemd.ha.runner import cgroups
+from totemd.ha.runner.scope import Role, Scope
+from totemd.ha.runner.units import INSTALLED, Unit, mount_point
+from totemd.host.processes import is_frozen
+
+_VOLATILE: Final = ("/run/", "/tmp/", "/dev/", "/sys/", "/proc/", "/etc/totemd/shared/")
+"""What is below these may appear with the service."""
+_MAY_HANG: Final = ("fuse", "nfs", "cifs", "smb", "ceph", "autofs", "gfs", "ocfs", "9p")
+_LINKS_MAX: Final = 40
+
+
+def audit(scopes: Mapping[str, Scope]) -> dict[str, tuple[Caveat, ...]]:
+    """Return the warnings for each service. Blocks on local disks and on the lookup of users."""
+    frozen: set[str] = set()
+    exempt: tuple[str, ...] = _VOLATILE
+    if names := {name for scope in scopes.values() for name in scope.members}:
+        with suppress(OSError):
+            exempt += tuple(_remote_mounts())
+            frozen = {name for cgroup, name in cgroups.find(names).items() if is_frozen(cgroup)}
+    return {name: tuple(_caveats(scope, frozen, exempt)) for name, scope in scopes.items()}
+
+
+def _remote_mounts() -> Iterator[str]:
+    for line in os.fsdecode(Path("/proc/self/mounts").read_bytes()).split("\n")[:-1]:
+        _, path, kind, *_ = line.split(" ")
+        if kind.startswith(_MAY_HANG) and path != "/":
+            yield path.replace("\\040", " ") + "/"
+
+
+def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterator[Caveat]:
+    exempt += tuple(f"{mount_point(name)}/" for name in scope.members if name.endswith(".mount"))
+    # Such a unit may mount a disk or create files for the others.
+    preparing = {name for name, member in scope.members.items() if member.unit.type == "oneshot"}
+    for name, member in scope.members.items():
+        if name in frozen:
+            yield Caveat(f"{FROZEN_UNIT}:{name}", f"{name} is frozen, or one of its processes is suspended")
+        elif member.role >= Role.NEEDED and not member.unit.is_template:
+            # A condition may skip any other member without failing the service.
+            paths = (*member.unit.paths, *(member.unit.tested_paths if name in scope.listed else ()))
+            paths = tuple(path for path in paths if path.startswith(INSTALLED if preparing - {name} else "/"))
+            for what, fault in _lacking(member.unit, paths, exempt):
+                yield Caveat(f"{MISSING}:{what}", f"{name} cannot start, because {fault}")
+
+
+def _lacking(unit: Unit, paths: tuple[str, ...], exempt: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+    for path in paths:
+        if (real := _resolved(path, exempt)) is None:
+            continue
+        if not os.path.exists(real):
+            yield path, f"{path} is missing"
+        elif path in unit.programs and not os.access(real, os.X_OK):
+            yield path, f"{path} is not executable"
+    try:
+        if unit.user:
+            pwd.getpwnam(unit.user)
+    except KeyError:
+        yield unit.user, f"the user {unit.user} does not exist"
+
+
+def _resolved(path: str, exempt: tuple[str, ...]) -> str | None:
+    """Resolve symbolic links without touching anything below `exempt`. Return None if the path leads there."""
+    done, rest, links = "/", path.split("/"), 0
+    while rest:
+        step = os.path.normpath(os.path.join(done, rest.pop(0)))
+        if f"{step}/".startswith(exempt) or links > _LINKS_MAX:
+            return None
+        try:
+            target = os.readlink(step)
+        except OSError:
+            done = step
+        else:
+            done, rest, links = "/" if target.startswith("/") else done, [*target.split("/"), *rest], links + 1
+    return done
