@@ -159,7 +159,7 @@ def run_change(
     elif result.confirmed:
         print("Confirmed: the cluster has quorum with the new configuration.")
     if result.confirmed and not arguments.json:
-        print_restart_notice(result.after_restart)
+        print_restart_notice(result)
     return EXIT_OK if result.confirmed else NOT_QUORATE
 
 

@@ -5,11 +5,11 @@ import os
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from totemd.admin.configuration import versions
+from totemd.admin.configuration.proposals import Change
 from totemd.admin.configuration.text import read_text
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
 from totemd.errors import printable, printable_lines
@@ -74,7 +74,7 @@ def validate(arguments: Namespace) -> int:
         print_json({**facts, "after_restart": outcome.after_restart, "warnings": session.warnings})
     elif outcome.accepted:
         print(f"{path} is valid: every node that is present accepts it. Nothing was changed.")
-        print_restart_notice(outcome.after_restart)
+        print_restart_notice(outcome)
     else:
         print_refusal(f"{path} would be refused", outcome)
     return 0 if outcome.accepted else REFUSED if outcome.quorate else NOT_QUORATE
@@ -151,11 +151,11 @@ def shown(lines: str) -> str:
     return "".join(f"{printable(line.replace(chr(9), '    '))}\n" for line in lines.splitlines())
 
 
-def print_restart_notice(keys: Sequence[str]) -> None:
+def print_restart_notice(outcome: ChangeOutcome | Change) -> None:
     """Print the settings that take effect only after a restart."""
-    if keys:
+    if outcome.after_restart:
         print(
-            f"These settings need a daemon restart: {', '.join(map(printable, keys))}.\n"
+            f"These settings need a daemon restart: {', '.join(map(printable, outcome.after_restart))}.\n"
             "Packet settings (transport, ciphers, sizes) must change on all nodes at once: stop all daemons,"
             "\nthen start them. A node that is restarted alone loses contact with the others."
         )
