@@ -32,7 +32,7 @@ help:
 	@echo "make image   build a container image with docker, podman or buildah; BASE= selects another Debian image (docs/service.md)"
 	@echo "make image-test  test that image in a cluster of three containers (root, buildah)"
 	@echo "make man     generate man pages and shell completion (bash, zsh, fish), into build/man and build/completion"
-	@echo "make pages   regenerate docs/commands.md, configuration.md, limits.md and metrics.md from the code"
+	@echo "make pages   regenerate docs/commands.md, configuration.md, limits.md, metrics.md and operations.md from the code"
 	@echo "make docs    build the manual as a site, into build/site; fails on any broken link"
 	@echo "make clean   remove generated files"
 

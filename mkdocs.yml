@@ -93,6 +93,7 @@ nav:
       - SECURITY.md
   - Reference:
       - commands.md
+      - operations.md
       - configuration.md
       - api.md
       - metrics.md

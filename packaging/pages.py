@@ -15,6 +15,7 @@ from typing import Final
 
 import manuals
 from totemd import limits
+from totemd.admin import catalogue
 from totemd.client.metrics import decode_metrics
 from totemd.client.prometheus import FAMILIES, labels_of, name_of
 from totemd.config.directives import IGNORED_SECTIONS, SCHEMA
@@ -517,11 +518,35 @@ def commands_page() -> str:
     return COMMANDS_HEAD + "".join(f"\n{block}\n" for command in commands for block in command_section(command))
 
 
+OPERATIONS_HEAD: Final = """\
+# Operations and roles
+
+Each management operation has one implementation, which `totemctl`, the [HTTP API](http-api.md) and the
+[web UI](web.md) share. The role is the lowest that an [API token](tokens.md) needs. Routes are below `/api/v1`.
+
+"""
+
+
+def operations_page() -> str:
+    """Return the text of docs/operations.md."""
+    remote, local = [], []
+    for each in catalogue.declarations():
+        named = (each.title, f"`totemctl {each.command}`" if each.command else "")
+        if each.local:
+            local.append((*named, each.local))
+        else:
+            remote.append((*named, f"`{each.route.replace('*', '')}`", each.role))
+    lines = [*table(("operation", "command", "route", "role"), remote), "", "## Only on the host", ""]
+    lines += ["No API token can run these, whatever its role.", "", *table(("operation", "command", "reason"), local)]
+    return OPERATIONS_HEAD + "\n".join(lines) + "\n"
+
+
 PAGES: Final = {
     "commands.md": commands_page,
     "configuration.md": configuration_page,
     "limits.md": limits_page,
     "metrics.md": metrics_page,
+    "operations.md": operations_page,
 }
 
 

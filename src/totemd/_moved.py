@@ -373,6 +373,7 @@ MOVED_MODULES = {
     "totem.stored_number": "totem.membership.stored_number",
     "totem.token": "totem.ordering.token",
     "totem.window": "totem.ordering.window",
+    "web.api.management": "admin.nodes.nodelist",
     "wire.takeover": "wire.epochs",
 }
 """A map from each moved module's old import path to its current one, both relative to `totemd`."""
@@ -796,6 +797,7 @@ The old name of a class member is written as "CurrentClassName.old_name".
 
 MOVED_NAMES = {
     "admin.files.tree_upload": {"cli.files.progress": "report_refused"},
+    "admin.nodes.nodelist": {"admin.nodes.daemons": "Reloaded", "admin.nodes.tickets": "NewTicket TicketState"},
     "cli.cluster.change": {"admin.configuration.proposals": "CONFIRM_EXTRA_S POLL_S"},
     "cli.cluster.join": {"admin.inviter": "ANSWER_TIMEOUT_S CONNECT_TIMEOUT_S EXPIRED_TIMEOUT_S JoinLacksQuorum"},
     "cli.cluster.link": {"admin.configuration.links": "LINK_UP_TIMEOUT_S POLL_S"},

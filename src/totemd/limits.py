@@ -186,7 +186,7 @@ API_ROLES: Final = ("viewer", "operator", "admin")
 """The roles of API tokens. Each includes the ones before it."""
 
 API_TOKENS_MAX: Final = 1000
-"""The maximum number of API tokens in a cluster, including revoked ones and those that expired in the last day."""
+"""The maximum number of API tokens in a cluster that are not revoked, including those that expired in the last day."""
 
 API_TOKEN_TTL_MAX_S: Final = 3650 * 86400
 """The longest lifetime of an API token that expires."""

@@ -2,6 +2,8 @@
 
 from contextlib import suppress
 from hashlib import sha256
+from itertools import count
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -11,12 +13,14 @@ from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ipc.native.requests import REQUESTS
 from totemd.ipc.native.token_requests import authorize
 from totemd.limits import API_ROLES
+from totemd.services import api_tokens
 from totemd.services.api_tokens import ApiTokens, decode_table, encode_table
 from totemd.services.history.event import SERVICE_KINDS
 from worlds.histories import Histories, Host
 from worlds.ipc_world import World
 
 NODES = (1, 2, 3)
+_numbers = count()
 
 
 def digest(name):
@@ -67,6 +71,46 @@ def test_tables_converge_and_a_revoked_token_never_returns(steps):
         cluster.settle()
         assert replies == [None]
     assert [cluster.valid(nodeid) for nodeid in NODES] == [expected] * 3
+
+
+def churn(cluster, nodeid, count):
+    """Create and revoke `count` tokens."""
+    for _ in range(count):
+        name = f"c{next(_numbers)}"
+        replies = cluster.create(nodeid, name)
+        cluster.settle()
+        cluster.nodes[nodeid].revoke(name, replies.append)
+        cluster.settle()
+        assert replies == [None, None]
+
+
+@given(st.integers(0, 15), st.integers(0, 15), st.booleans(), st.booleans(), st.sampled_from([0, 1, -1]))
+def test_revoked_tokens_stop_counting_and_do_not_return(before, after, restart, via_new_node, tick_s):
+    """[SRV-9]"""
+    with patch.multiple(api_tokens, API_TOKENS_MAX=4, REVOKED_KEPT=3):
+        cluster = Cluster((*NODES, 4))
+        cluster.now += 1000
+        cluster.form(NODES, [4])
+        for name in ("kept", "leaked"):
+            cluster.create(1, name)
+        churn(cluster, 2, before)
+        cluster.settle()
+        cluster.form([1, 2], [3], [4])
+        cluster.nodes[1].revoke("leaked", lambda _: None)
+        for number in range(after):
+            cluster.now += tick_s
+            churn(cluster, 1 + number % 2, 1)
+        cluster.create(2, "new")
+        cluster.settle()
+        for nodeid in NODES if restart else ():
+            cluster.start(nodeid)
+        # Node 4 has never seen the revocation, and may be the only one to meet node 3.
+        for rings in ([[1, 2, 4], [3]], [[1, 2], [3, 4]]) if via_new_node else ([[1, 2, 3, 4]],):
+            cluster.form(*rings)
+            cluster.settle()
+        for nodeid, tokens in cluster.nodes.items():
+            assert cluster.valid(nodeid) == {"kept", "new"}
+            assert len(tokens.all()) <= 2 * 4 + 3
 
 
 def test_tokens_stay_in_their_cluster_and_sessions_on_their_node():
@@ -125,6 +169,7 @@ def test_each_role_may_send_exactly_its_requests(world):
         "viewer": " ".join(name for name, each in REQUESTS.items() if each.for_readers and name != "cpg_join"),
         "operator": "config_validate readmit pause reload token_announce",
         "admin": "kill shutdown cluster_invite cluster_tickets cluster_revoke cluster_remove config_propose "
+        "cluster_invite_witness cluster_invite_replacement cluster_set_node token_create token_list token_revoke "
         "config_rollback config_rotate_key",
     }
     expected = set()

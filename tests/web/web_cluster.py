@@ -18,7 +18,8 @@ from web_service import web_service
 def web_cluster(directory, *names):
     """The web service runs on the first node. A token of each role is created on the last one."""
     with ExitStack() as opened:
-        nodes = cluster_of(opened.enter_context(closing(Machines(directory))), *names)
+        machines = opened.enter_context(closing(Machines(directory)))
+        nodes = cluster_of(machines, *names)
         with blocking.connect(nodes[-1].socket) as client:
             # A busy test host must not cause evictions.
             text = re.sub(r"\btoken: \d+", "token: 10000", client.config_show().text)
@@ -38,7 +39,7 @@ def web_cluster(directory, *names):
             assert status in (None, response.status), (method, path, response.status, response.body)
             return response
 
-        yield SimpleNamespace(nodes=nodes, stores=replicas, web=web, tokens=tokens, api=api)
+        yield SimpleNamespace(machines=machines, nodes=nodes, stores=replicas, web=web, tokens=tokens, api=api)
 
 
 @contextmanager
@@ -46,7 +47,8 @@ def service_runners(cluster):
     """Run a service runner with in-memory units on each node, and yield their hosts."""
     with start_blocking_portal() as portal, ExitStack() as running:
         hosts = []
-        for nodeid, (node, store) in enumerate(zip(cluster.nodes, cluster.stores, strict=True), 1):
+        for node, store in zip(cluster.nodes, cluster.stores, strict=True):
+            nodeid = node.status()["nodeid"]
             hosts.append(FakeHost(portal, SimpleNamespace(nodeid=nodeid, name=node.name, socket=node.socket), store))
             hosts[-1].boot()
             running.callback(hosts[-1].halt)

@@ -7,10 +7,7 @@ from typing import Any, Final
 from totemd.admin.operation import Declaration, Operation
 
 AREAS: Final[dict[str, tuple[str, ...]]] = {
-    "management": (
-        "hosts",
-        "nodes.daemons",
-    ),
+    "management": ("nodes.tickets", "nodes.nodelist", "nodes.daemons", "nodes.tokens", "hosts"),
     #
     "configuration": (
         "configuration.versions",

@@ -16,9 +16,9 @@ from totemd.admin.service_units import (
     stop_runner,
     systemctl,
 )
+from totemd.admin.session import Session
 from totemd.client import Files, open_files
 from totemd.client.errors import TotemdClientError
-from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE
 from totemd.host.configuration import DEFAULT_FILE
 
@@ -30,8 +30,6 @@ START: Final = "totemd-files serve"
 # Short, because these commands can do their work without the reply.
 REPLY_TIMEOUT_S: Final = 2.0
 """How long `totemctl cluster` commands wait for a reply from the totemd-files service."""
-
-NAMED_MAX: Final = 20
 
 COUNTED_TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.1
@@ -119,41 +117,28 @@ def wait_until_counted(config: str | Path, timeout_s: float = COUNTED_TIMEOUT_S)
     return False
 
 
-def secrets() -> list[str]:
-    """Return the paths of the secret shared files (those under /private), or [] if totemd-files cannot list them."""
+def secrets(session: Session) -> tuple[str, ...]:
+    """Return the paths of the secret shared files (those under /private), or () if totemd-files cannot list them."""
     try:
-        with connect_store() as store:
-            return [entry.path for entry in store.list(f"/{PRIVATE}", whole=True) if entry.kind == "file"]
+        entries = session.connect_store(REPLY_TIMEOUT_S).list(f"/{PRIVATE}", whole=True)
+        return tuple(entry.path for entry in entries if entry.kind == "file")
     except (TotemdClientError, TypeError, ValueError):
         # The node has already been removed, so no error here may fail the command.
-        return []
+        return ()
 
 
-def about_replacement() -> str:
-    """Return what the administrator must do about the shared files when replacing a node; "" if nothing."""
-    text = (
-        f"\nThe replaced node's disk may still hold the secrets from /{PRIVATE} in the shared files: "
-        "wipe the disk, or change the secrets."
-        if secrets()
-        else ""
-    )
-    with suppress(TotemdClientError), connect_store() as store:
-        if store.status()["reason"] == "no_majority":
-            text += (
-                "\nThe shared files are read-only because too few replicas are left. "
+def warn_about_replacement(session: Session) -> None:
+    """Say what the administrator must do about the shared files when replacing a node."""
+    if secrets(session):
+        session.warn(
+            f"The replaced node's disk may still hold the secrets from /{PRIVATE} in the shared files: "
+            "wipe the disk, or change the secrets."
+        )
+    with suppress(TotemdClientError):
+        if session.connect_store(REPLY_TIMEOUT_S).status()["reason"] == "no_majority":
+            session.warn(
+                "The shared files are read-only because too few replicas are left. "
                 "Writes need a majority of the existing replicas, so adding a new one will not help. "
                 "To continue without the absent replicas, and lose any writes stored only there: "
                 "totemctl cluster recover"
             )
-    return text
-
-
-def about_secrets(found: list[str]) -> str:
-    """Return advice to replace the secrets that a removed node may have seen, or "" if there are none."""
-    if not found:
-        return ""
-    more = len(found) - NAMED_MAX
-    listed = "".join(f"\n  {printable(path)}" for path in found[:NAMED_MAX]) + (
-        f"\n  and {more} more" if more > 0 else ""
-    )
-    return f"\nReplace the secrets in these shared files, because the removed node may have seen them:{listed}"

@@ -63,10 +63,14 @@ class Session(ExitStack):
     @cached_property
     def store(self) -> "Files":
         """The client of totemd-files. It connects at its first request."""
+        return self.connect_store(blocking.ANSWER_TIMEOUT_S)
+
+    def connect_store(self, timeout_s: float) -> "Files":
+        """Return a further client of totemd-files, which waits `timeout_s` for each reply."""
         from totemd.client import Files
         from totemd.client.files import TOTEMD_FILES
 
-        def connect(within_s: float = blocking.ANSWER_TIMEOUT_S) -> BlockingConnection:
+        def connect(within_s: float = timeout_s) -> BlockingConnection:
             with ExitStack() as on_error:
                 protocol = ClientProtocol(self._name, TOTEMD_FILES)
                 connection = BlockingConnection.connected(self.store_socket, protocol, within_s)
@@ -75,7 +79,7 @@ class Session(ExitStack):
                 on_error.pop_all()
             return connection
 
-        return self.enter_context(Files(connect, blocking.ANSWER_TIMEOUT_S))
+        return self.enter_context(Files(connect, timeout_s))
 
     def _log_in(self, connection: BlockingConnection) -> None:
         if self._token is not None:

@@ -18,7 +18,7 @@ The operator role can also readmit quarantined nodes, announce that a node will 
 configuration and take cluster locks. It writes shared files with the permissions of the
 user totemd-operator.
 
-The admin role can also change nodes, the configuration and all shared files.
+The admin role can also change nodes, the configuration, services, API tokens and all shared files.
 
 example:
   # Create an operator token named deploy that expires in 90 days.
@@ -39,7 +39,7 @@ example:
     )
     revoke = commands.add(
         "revoke",
-        "cli.api_tokens:revoke",
+        "admin.nodes.tokens:revoke_token",
         "revoke an API token",
         "Revoke an API token on all members. Absent nodes learn of the revocation when they return.",
         "example:\n  # Revoke the API token named deploy.\n  totemctl token revoke deploy",

@@ -2,17 +2,13 @@
 
 import os
 import sys
-import time
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from totemd.admin.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
 from totemd.cli.monitoring.health_state import quick_results
 from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
-from totemd.client import blocking
-from totemd.client.errors import Refused
-from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Status, Synchronized
+from totemd.client.records import Status
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.health.model import Result
 from totemd.diagnosis.names import counted, names_of, node_label, with_names
@@ -22,14 +18,12 @@ from totemd.presentation.failure_timeout import timeout_lines
 from totemd.presentation.terminal.command import (
     NOT_QUORATE,
     QUORATE,
-    CommandError,
     configured_votes,
     connect,
     find_node,
     forced_text,
     print_json,
     print_result,
-    progress,
 )
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 
@@ -125,89 +119,15 @@ def votes(arguments: Namespace) -> int:
     return 0
 
 
-def kill(arguments: Namespace) -> int:
-    with connect(arguments) as client:
-        known = client.nodes()
-        node = find_node(known, arguments.node)
-        label = node_label(node.nodeid, names_of(known))
-        if node.state not in ("member", "leaving"):
-            raise CommandError(f"cannot kill node {label}: it is not a member")
-        tracker = client.track()
-        begin_s = time.monotonic()
-        client.kill(node.nodeid, arguments.reason)
-        if node.local:
-            gone = client.wait_closed(arguments.wait) is not None
-        else:
-            gone = _wait_until_gone(tracker, node.nodeid, arguments.wait)
-        took_s = time.monotonic() - begin_s
-    if not gone:
-        raise CommandError(f"node {label} was told to exit, but has not left the ring within {arguments.wait:g} s")
-    if node.local:
-        text = f"Node {label} was told to exit; it exited after {took_s:.1f} s."
-    else:
-        text = f"Node {label} was told to exit; it left after {took_s:.1f} s."
-    print_result(arguments, text, nodeid=node.nodeid, took_s=round(took_s, 3), changed=True)
-    return 0
-
-
-def _wait_until_gone(
-    tracker: "blocking.Subscription[Membership | QuorumStatus | ExpectedVotes | Synchronized]",
-    nodeid: int,
-    timeout_s: float,
-) -> bool:
-    deadline = time.monotonic() + timeout_s
-    while (remaining_s := deadline - time.monotonic()) > 0:
-        event = tracker.next_event(remaining_s)
-        if isinstance(event, Membership) and event.kind == "regular" and nodeid not in event.members:
-            return True
-    return False
-
-
-def shutdown(arguments: Namespace) -> int:
-    with connect(arguments) as client:
-        nodeid = client.welcome.nodeid
-        if runs_services := has_runner(arguments.socket):
-            progress(arguments, "moving this node's highly available services to other nodes")
-            if not stop_runner():
-                raise CommandError(
-                    "cannot move highly available services to other nodes before the shutdown: run this command as root"
-                )
-        try:
-            client.shutdown()
-        except Refused:
-            if runs_services:
-                systemctl("start", RUNNER_TRIGGER)
-            raise
-        reason = client.wait_closed(arguments.wait)
-    if reason is None:
-        raise CommandError(f"the daemon did not exit within {arguments.wait:g} s; check its log")
-    print_result(arguments, f"Node {nodeid} has left the ring; its daemon is exiting.", nodeid=nodeid, changed=True)
-    return 0
-
-
-def pause(arguments: Namespace) -> int:
-    with connect(arguments) as client:
-        client.pause(arguments.seconds)
-    text = (
-        f"The other members will wait up to {arguments.seconds} s for this node. No messages flow while it is paused."
-    )
-    print_result(arguments, text, seconds=arguments.seconds, changed=True)
-    return 0
-
-
 def reload(arguments: Namespace) -> int:
-    with connect(arguments) as client:
-        try:
-            others = client.reload(local=arguments.local)
-        except Refused as refusal:
-            if refusal.code != "bad_request":
-                raise
-            raise CommandError(
-                "the running daemon is an older version that can only reload together with all nodes: "
-                "run totemctl reload without --local, or restart the daemon"
-            ) from None
-        configuration = client.status().configuration
-        names = names_of(client.nodes()) if others.refused or others.silent else {}
+    # Imported here, so that `totemctl status` starts quickly.
+    from totemd.admin.nodes import daemons
+    from totemd.presentation.terminal.operations import local_session
+
+    with local_session(arguments) as session:
+        others = daemons.reload(session, arguments.local)
+        configuration = session.daemon.status().configuration
+        names = names_of(session.daemon.nodes()) if others.refused or others.silent else {}
     waiting = list(render.pending_restart_lines(configuration))
     if others.refused or others.silent:
         text = (
@@ -222,11 +142,12 @@ def reload(arguments: Namespace) -> int:
     if others.silent:
         unknown = ", ".join(node_label(nodeid, names) for nodeid in others.silent)
         waiting.append(f"No reload result from {unknown}. Check the log there to see whether the file was reloaded.")
-    after_restart, all_at_once = (configuration.after_restart, configuration.all_at_once) if configuration else ((), ())
-    facts = {"reloaded": True, "after_restart": after_restart, "all_at_once": all_at_once}
-    refused = [{"nodeid": nodeid, "name": names.get(nodeid), "reason": reason} for nodeid, reason in others.refused]
-    print_result(arguments, "\n".join([text, *waiting]), **facts, refused=refused, silent=others.silent, changed=True)
-    for nodeid, reason in () if arguments.json else others.refused:
+    refused = {int(nodeid): reason for nodeid, reason in others.refused.items()}
+    facts = render.jsonable(others) | {
+        "refused": [{"nodeid": nodeid, "name": names.get(nodeid), "reason": why} for nodeid, why in refused.items()]
+    }
+    print_result(arguments, "\n".join([text, *waiting]), reloaded=True, **facts, changed=True)
+    for nodeid, reason in () if arguments.json else refused.items():
         print(
             f"totemctl: {node_label(nodeid, names)} rejected its configuration file and keeps its "
             f"previous settings: {printable(reason)}",

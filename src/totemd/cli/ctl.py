@@ -538,7 +538,7 @@ example:
     form.add_argument("--textfile", metavar="FILE", help="atomically write Prometheus metrics to FILE")
     kill = commands.add(
         "kill",
-        "cli.commands_ring:kill",
+        "admin.nodes.daemons:kill_node",
         "stop a member's daemon immediately",
         "Send a request over the ring that makes a member's daemon exit, and wait until the member has left.\n"
         "Does not ask for confirmation.",
@@ -553,14 +553,15 @@ example:
     kill.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
     shutdown = commands.add(
         "shutdown",
-        "cli.commands_ring:shutdown",
+        "admin.nodes.daemons:shut_down",
         "leave the ring and stop this node's daemon",
-        "Leave the ring cleanly and stop this node's daemon, without confirmation. The others continue immediately.",
+        "Leave the ring cleanly and stop this node's daemon, without confirmation. The others continue immediately. "
+        "This node's highly available services move to other nodes first.",
     )
     shutdown.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
     pause = commands.add(
         "pause",
-        "cli.commands_ring:pause",
+        "admin.nodes.daemons:pause",
         "announce that this host will pause, as for a VM snapshot",
         "Tell the other members that this host is about to pause, for example for a snapshot or a live migration.\n"
         "Returns when all members know. The ring delivers no messages while the host is paused.",

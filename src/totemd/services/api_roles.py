@@ -22,6 +22,9 @@ class Right:
 RIGHTS: Final = {
     # Requests to the daemon. Those that are open to readers (`Request.for_readers`) all count as "status".
     "status": Right("viewer"),
+    "token_list": Right("admin"),
+    "token_create": Right("admin", "requested the API token {name} with the role {role}"),
+    "token_revoke": Right("admin", "requested the revocation of API token {name}"),
     "token_announce": Right("operator"),
     "readmit": Right("operator", "requested the readmission of node {nodeid}"),
     "pause": Right("operator", "announced that this host will be paused for up to {seconds} s"),
@@ -30,6 +33,9 @@ RIGHTS: Final = {
     "shutdown": Right("admin", "requested a shutdown"),
     "cluster_tickets": Right("admin"),
     "cluster_invite": Right("admin", "requested a join ticket"),
+    "cluster_invite_witness": Right("admin", "requested a ticket for a witness"),
+    "cluster_invite_replacement": Right("admin", "requested a ticket to replace node {node}"),
+    "cluster_set_node": Right("admin", "requested a change of node {node}"),
     "cluster_revoke": Right("admin", "requested the revocation of a join ticket"),
     "cluster_remove": Right("admin", "requested the removal of node {node}"),
     "config_validate": Right("operator"),

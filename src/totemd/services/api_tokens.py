@@ -3,6 +3,9 @@
 Nodes multicast their lists of tokens, and merge each received list into their own. A token that is revoked in either
 list stays revoked. The order of merging therefore does not matter, and a node that was offline cannot bring a revoked
 token back.
+
+Only the latest revoked tokens are kept. The horizon is the newest creation time among those that were dropped. A token
+from before the horizon that this node does not know counts as revoked.
 """
 
 import re
@@ -22,11 +25,15 @@ TABLE_FUNCTION: Final = 0
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 
 SESSIONS_MAX: Final = 100
+REVOKED_KEPT: Final = 500
 EXPIRED_KEPT_S: Final = 86400
 EXPIRY_CHECK_S: Final = 5.0
 REPLICATION_TIMEOUT_S: Final = 8.0
 
 _ENTRY: Final = Struct("<32s64sQQB?")
+
+_HORIZON: Final = bytes(32)
+"""The digest of the entry that carries the horizon. Older daemons store and forward it as a revoked token."""
 
 Done = Callable[[ServiceError | None], None]
 
@@ -101,6 +108,7 @@ class ApiTokens:
         self._unix_time = unix_time
         self._file = state_file_name(host.nodeid)
         self._tokens: dict[bytes, StoredToken] = {}
+        self._horizon = 0
         self._sessions: dict[bytes, StoredToken] = {}
         self._unsent = False
         self._waiting: dict[Done, list[StoredToken]] = {}
@@ -117,6 +125,11 @@ class ApiTokens:
     def all(self) -> list[StoredToken]:
         """Return all tokens, including revoked and recently expired ones."""
         return [*self._tokens.values(), *self._sessions.values()]
+
+    def table(self) -> bytes:
+        """Return the encoded list of the replicated tokens, with the horizon."""
+        horizon = [StoredToken(_HORIZON, "older-revoked-tokens", API_ROLES[0], self._horizon, 0, True)]
+        return encode_table([*self._tokens.values(), *(horizon if self._horizon else ())])
 
     def state(self, token: StoredToken) -> str:
         """Return "valid", "revoked" or "expired"."""
@@ -143,26 +156,33 @@ class ApiTokens:
                 "use totemctl on the node, which needs no API token",
             )
 
-    def create(self, digest: bytes, name: str, role: str, ttl_s: int | None, done: Done, *, session: bool) -> None:
+    def create(
+        self, digest: bytes, name: str, role: str, ttl_s: int | None, done: Done, *, session: bool, not_after: int = 0
+    ) -> None:
         """Create an API token, and call `done` once all members accept it. May raise ServiceError.
 
-        `digest` is the hash of the token's secret. A `session` token is kept only in this node's memory.
+        `digest` is the hash of the token's secret. A `session` token is kept only in this node's memory. Unless
+        `not_after` is 0, the token expires at that time at the latest.
         """
         now = int(self._unix_time())
-        token = StoredToken(digest, name, role, now, now + ttl_s if ttl_s else 0, False, session)
+        expires = min(filter(None, (ttl_s and now + ttl_s, not_after)), default=0)
+        # The token must be after the horizon when it arrives, even if that moves meanwhile, or clocks differ.
+        horizon = max([self._horizon, *(each.created for each in self._revoked()[: -(REVOKED_KEPT // 2)])])
+        token = StoredToken(digest, name, role, max(now, horizon + 1), expires, False, session)
         if session:
             kept = [each for each in self._sessions.values() if self.state(each) == "valid"]
             self._sessions = {each.digest: each for each in [*kept, token][-SESSIONS_MAX:]}
             done(None)
             return
         self._merge(())
-        if digest in self._tokens or any(each.name == name and self.state(each) == "valid" for each in self.all()):
+        if digest in (*self._tokens, _HORIZON) or any(
+            each.name == name and self.state(each) == "valid" for each in self.all()
+        ):
             raise ServiceError(Code.EXIST, f"an API token named {name} exists: choose another name, or revoke it first")
-        if len(self._tokens) >= API_TOKENS_MAX:
+        if sum(not each.revoked for each in self._tokens.values()) >= API_TOKENS_MAX:
             raise ServiceError(
                 Code.NO_RESOURCES,
-                f"too many API tokens: the limit is {API_TOKENS_MAX}; "
-                "a token counts until a day after it expires, even if it is revoked",
+                f"too many API tokens: the limit is {API_TOKENS_MAX}; revoke those that are unused or have expired",
             )
         self._change([token], done)
 
@@ -244,24 +264,44 @@ class ApiTokens:
 
         Also drop the tokens that expired long ago.
         """
-        before, merged = self._tokens, dict(self._tokens)
+        before, merged, horizon = self._tokens, dict(self._tokens), self._horizon
+        # Partitions may each have created tokens up to the limit.
+        room = 2 * API_TOKENS_MAX + REVOKED_KEPT - len(merged)
         for entry in entries:
-            # Partitions may each have created tokens up to the limit.
-            if entry.revoked if entry.digest in merged else len(merged) < 2 * API_TOKENS_MAX:
-                merged[entry.digest] = entry
+            known = merged.get(entry.digest)
+            if entry.digest == _HORIZON:
+                self._horizon = max(self._horizon, entry.created)
+            elif known is not None:
+                if entry.revoked and not known.revoked:
+                    # The list keeps revoked tokens in the order of their revocation.
+                    merged[entry.digest] = replace(merged.pop(entry.digest), revoked=True)
+            elif room > 0 and (entry.created > horizon or not horizon):
+                merged[entry.digest], room = entry, room - 1
+            elif room > 0 and not entry.revoked and self.state(entry) == "valid":
+                # The sender missed the revocation, and must be told.
+                merged[entry.digest], room, self._unsent = replace(entry, revoked=True), room - 1, True
+                self._host.log("notice", f"API token {entry.name} is too old to be new here, so it counts as revoked")
         oldest = self._unix_time() - EXPIRED_KEPT_S
         self._tokens = {digest: each for digest, each in merged.items() if not 0 < each.expires < oldest}
         self._check_users()
-        return self._tokens != before
+        return self._tokens != before or self._horizon != horizon
+
+    def _revoked(self) -> list[StoredToken]:
+        return [each for each in self._tokens.values() if each.revoked]
+
+    def _drop_old_revocations(self) -> None:
+        for token in self._revoked()[:-REVOKED_KEPT]:
+            self._horizon = max(self._horizon, token.created, 1)
+            del self._tokens[token.digest]
 
     def membership_changed(self, change: RingMembership) -> None:
         """Schedule a multicast of this node's API tokens, so that all members of a new ring learn them."""
-        self._unsent |= change.kind is MembershipKind.REGULAR and bool(self._tokens)
+        self._unsent |= change.kind is MembershipKind.REGULAR and bool(self._tokens or self._horizon)
 
     def retry_pending(self) -> None:
         """Multicast this node's list of API tokens, if it is waiting to be sent and the ring has synchronized."""
         if self._unsent and not self._host.sync_in_progress:
-            body = encode_table(self._tokens.values())
+            body = self.table()
             header = encode_service_header(ServiceId.API_TOKENS, TABLE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
             self._unsent = not self._host.multicast(header + body, safe=True)
 
@@ -273,8 +313,13 @@ class ApiTokens:
                 f"node {sender} sent unknown message type {function} to the API token service",
             )
         table = decode_table(message[SERVICE_HEADER_SIZE:])
-        if self._merge(table):
+        changed = self._merge(table)
+        # A revocation is kept until it has been sent.
+        if not self._unsent:
+            self._drop_old_revocations()
+        if changed:
             self._save(self._log_failure)
+            self.retry_pending()
         for done, entries in self._waiting.items():
             self._waiting[done] = [each for each in entries if each not in table]
         self._finish_changes()
@@ -282,7 +327,7 @@ class ApiTokens:
     # The state file
 
     def _save(self, stored: Callable[[str | None], None]) -> None:
-        self._host.persist(self._file, state_file_content(self._cluster, encode_table(self._tokens.values())), stored)
+        self._host.persist(self._file, state_file_content(self._cluster, self.table()), stored)
 
     def _log_failure(self, error: str | None) -> None:
         if error is not None:
@@ -296,5 +341,7 @@ class ApiTokens:
                         "token table damaged", "the API token file is damaged or belongs to another cluster"
                     )
                 self._tokens = {each.digest: each for each in decode_table(data[32:])}
+                if horizon := self._tokens.pop(_HORIZON, None):
+                    self._horizon = horizon.created
         except (BadPacket, MachineError) as error:
             self._host.log("warning", f"ignoring the saved API tokens in {self._file}: {error}")

@@ -1,13 +1,35 @@
 """The operations on running daemons. They work in managed and in manually configured clusters."""
 
+import time
+from typing import Annotated, Final
+
 from totemd.admin.errors import CommandError
-from totemd.admin.operation import Declaration, NodeName, operation
+from totemd.admin.operation import Declaration, Field, NodeName, Timeout, operation
+from totemd.admin.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused
+from totemd.client.records import Membership
 from totemd.diagnosis.detector_messages import exclusion_text
 from totemd.diagnosis.names import names_of, node_label, with_names
 from totemd.ids import NodeId
 from totemd.record import record
+from totemd.services.pauses import PAUSE_MAX_S
+
+MOVE_TIMEOUT_S: Final = 80.0
+"""How long a shutdown waits for a drain."""
+
+_CLIENT: Final = "It acts as a client program of this node's daemon."
+_SERVER: Final = "It runs a service or its handlers on this host."
+
+LOCAL: Final = (
+    Declaration("Join a process group", "cpg join GROUP", local=_CLIENT),
+    Declaration("Send to a process group", "cpg send GROUP", local=_CLIENT),
+    Declaration("Set a cmap key", "cmap set KEY", local="Some keys overrule quorum."),
+    Declaration("Delete a cmap key", "cmap delete KEY", local="Some keys overrule quorum."),
+    Declaration("Serve the web UI", "web serve", local=_SERVER),
+    Declaration("Send alerts", "alerts run", local=_SERVER),
+    Declaration("Send a test alert", "alerts test", local=_SERVER),
+)
 
 
 @record
@@ -22,6 +44,54 @@ class Readmission:
             f"Node {node_label(self.nodeid, {self.nodeid: self.name})} may leave quarantine now. "
             "It rejoins if its links pass a test, which takes about a second."
         )
+
+
+@record
+class Killed:
+    """The node whose daemon has exited, and how long that took."""
+
+    nodeid: NodeId
+    name: str
+    took_s: float
+    local: bool
+
+    def __str__(self) -> str:
+        label, gone = node_label(self.nodeid, {self.nodeid: self.name}), "exited" if self.local else "left"
+        return f"Node {label} was told to exit; it {gone} after {self.took_s:.1f} s."
+
+
+@record
+class Shutdown:
+    """The node that has shut down."""
+
+    nodeid: NodeId
+
+    def __str__(self) -> str:
+        return f"Node {self.nodeid} has left the ring; its daemon is exiting."
+
+
+@record
+class AnnouncedPause:
+    """The pause that all members know of."""
+
+    seconds: int
+
+    def __str__(self) -> str:
+        return f"The other members will wait up to {self.seconds} s for this node. No messages flow while it is paused."
+
+
+@record
+class Reloaded:
+    """The result of a configuration reload.
+
+    `refused` has the reason for each node that rejected its corosync.conf, by node id. `silent` lists the nodes that
+    did not reply. The settings in `after_restart` need a restart, and those in `all_at_once` one of all nodes together.
+    """
+
+    refused: dict[str, str]
+    silent: tuple[NodeId, ...]
+    after_restart: tuple[str, ...]
+    all_at_once: tuple[str, ...]
 
 
 @operation(
@@ -56,3 +126,119 @@ def readmit_node(session: Session, node: NodeName) -> Readmission:
         }
         raise CommandError(text.get(refusal.code, str(refusal)), refusal.code) from None
     return Readmission(found.nodeid, found.name)
+
+
+@operation(
+    Declaration(
+        "Stop the daemon",
+        "kill NODE",
+        risk="This action ends the daemon without first stopping the highly available services that run on the node.",
+        route="POST /nodes/{nodeid}/kill",
+        right="kill",
+        destructive=True,
+        no_content=True,
+    )
+)
+def kill_node(
+    session: Session,
+    node: NodeName,
+    reason: Annotated[str, Field("Reason", local=True)] = "an HTTP API client asked to stop this daemon",
+    wait: Timeout = 10.0,
+) -> Killed:
+    """Make a node's daemon exit, so that the node leaves the ring at once."""
+    client = session.daemon
+    known = client.nodes()
+    found = find_node(known, node)
+    label = node_label(found.nodeid, names_of(known))
+    if found.state not in ("member", "leaving"):
+        raise CommandError(f"cannot kill node {label}: it is not a member", "not_exist")
+    tracker, begin = client.track(), time.monotonic()
+    client.kill(found.nodeid, reason)
+    gone = found.local and client.wait_closed(wait) is not None
+    while not gone and (remaining_s := begin + wait - time.monotonic()) > 0:
+        event = tracker.next_event(remaining_s)
+        gone = isinstance(event, Membership) and event.kind == "regular" and found.nodeid not in event.members
+    if not gone:
+        raise CommandError(f"node {label} was told to exit, but has not left the ring within {wait:g} s", "timeout")
+    return Killed(found.nodeid, found.name, round(time.monotonic() - begin, 3), found.local)
+
+
+@operation(
+    Declaration(
+        "Shut down the daemon",
+        "shutdown",
+        risk="Highly available services move to other nodes first. Other programs on this host that need the cluster "
+        "are not stopped. The web UI cannot start the daemon again.",
+        route="POST /shutdown",
+        right="shutdown",
+        destructive=True,
+        no_content=True,
+    )
+)
+def shut_down(session: Session, wait: Timeout = 10.0) -> Shutdown:
+    """Make this node's daemon leave the ring cleanly and exit, unless one of its clients objects."""
+    client = session.daemon
+    if stops_runner := session.is_local and has_runner(session.socket):
+        # Unlike a drain, this also works without quorum, and stops a service that no other node can run.
+        session.progress("moving this node's highly available services to other nodes")
+        if not stop_runner():
+            raise CommandError(
+                "cannot move highly available services to other nodes before the shutdown: run this command as root"
+            )
+    else:
+        # Imported here, so that `totemctl pause` starts quickly.
+        from totemd.admin.nodes.evacuation import move_before_shutdown
+
+        move_before_shutdown(session, MOVE_TIMEOUT_S)
+    try:
+        client.shutdown()
+    except Refused as refusal:
+        if stops_runner:
+            systemctl("start", RUNNER_TRIGGER)
+        # After a 503, a client or proxy might try another node, and shut that one down.
+        raise CommandError(str(refusal), "rejected" if refusal.code == "busy" else refusal.code) from None
+    if client.wait_closed(wait) is None:
+        raise CommandError(f"the daemon did not exit within {wait:g} s; check its log", "timeout")
+    return Shutdown(client.welcome.nodeid)
+
+
+@operation(
+    Declaration(
+        "Announce a pause",
+        "pause SECONDS",
+        risk="Message delivery stops on all nodes while this node is paused.",
+        route="POST /pause",
+        right="pause",
+        no_content=True,
+    )
+)
+def pause(session: Session, seconds: Annotated[int, Field("Seconds", 1, PAUSE_MAX_S)]) -> AnnouncedPause:
+    """Keep this node in the ring while its host is frozen, for example during a snapshot."""
+    session.daemon.pause(seconds)
+    return AnnouncedPause(seconds)
+
+
+@operation(
+    Declaration(
+        "Reload",
+        "reload",
+        risk="In a manually configured cluster, copy corosync.conf to all nodes before you reload: "
+        "each node reads only its own file.",
+        route="POST /reload",
+        right="reload",
+    )
+)
+def reload(session: Session, local: Annotated[bool, Field("Only this node")] = False) -> Reloaded:
+    """Make all members read their configuration file again."""
+    try:
+        others = session.daemon.reload(local=local)
+    except Refused as refusal:
+        if refusal.code != "bad_request":
+            raise
+        raise CommandError(
+            "the running daemon is an older version that can only reload together with all nodes: "
+            "run totemctl reload without --local, or restart the daemon"
+        ) from None
+    active = session.daemon.status().configuration
+    waiting = (active.after_restart, active.all_at_once) if active else ((), ())
+    return Reloaded({str(nodeid): reason for nodeid, reason in others.refused}, others.silent, *waiting)

@@ -2,18 +2,16 @@
 
 import shlex
 from argparse import Namespace
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Sequence
 
-from totemd.admin.replica_setup import connect_store
 from totemd.cli.services.showing import open_admin, warn, warning_lines
-from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.errors import Refused
 from totemd.ha.admin import Admin, Operation, find_service, summary
 from totemd.ha.core.service import FAILBACK_S
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.presentation.render import jsonable
-from totemd.presentation.terminal.command import CommandError, Reminder, ask_yes_no, connect, find_node, print_result
+from totemd.presentation.terminal.command import CommandError, Reminder, ask_yes_no, find_node, print_result
 from totemd.presentation.terminal.command_line import EXIT_OK
 from totemd.record import replace
 
@@ -130,59 +128,6 @@ def _change_node(arguments: Namespace, change: Callable[[Admin, NodeId], Operati
         nodeid = find_node(view.nodes, arguments.node).nodeid
         finish(arguments, admin, change(admin, nodeid), view.owned_by(nodeid), f"{view.label(nodeid)} {result}.")
     return EXIT_OK
-
-
-@contextmanager
-def evacuated(arguments: Namespace, node: str | None, *, moves: bool) -> Iterator[None]:
-    """Move highly available services off a node before the `with` block removes the node from the cluster.
-
-    `node` is None for the local node. Pass `moves=False` to skip the move. A failed move raises CommandError only for
-    the local node.
-
-    After the block, warn about each service that did not move or has no allowed node left.
-    """
-    with ExitStack() as stack:
-        try:
-            admin = Admin(stack.enter_context(connect(arguments)), stack.enter_context(connect_store()))
-            view = admin.view()
-            nodeid = view.ring.nodeid if node is None else find_node(view.nodes, node).nodeid
-        except TotemdClientError:
-            # The cluster may have no shared files. Any other cause makes the removal fail with its own message.
-            yield
-            return
-        owned = view.owned_by(nodeid)
-        if moves and owned and view.ring.quorate and nodeid in view.present.values():
-            try:
-                operation = admin.drain(nodeid)
-                if operation.changed:
-                    stack.callback(_undrain, admin, nodeid)
-                view, owned = _wait(arguments, admin, operation), []
-            except Refused as error:
-                if node is None:
-                    raise CommandError(
-                        f"this node cannot leave the cluster before its services have moved: {error.message}"
-                    ) from None
-        yield
-    label = view.label(nodeid)
-    for name, definition in () if arguments.json else view.snapshot.definitions.items():
-        if definition.allow == (nodeid,):
-            warn(
-                f"service {name} may run only on the removed node {label}: "
-                f"allow other nodes with `totemctl service set {name} --allow NODES"
-                + (" --prefer NODES`" if definition.prefer else "`")
-            )
-        elif name in owned:
-            warn(
-                f"service {name} was not moved off {label} before that node was removed: see `totemctl service status "
-                f"{name}`"
-            )
-
-
-def _undrain(admin: Admin, nodeid: NodeId) -> None:
-    # After the local node has left, its daemon is gone and the drain no longer matters.
-    with suppress(TotemdClientError):
-        if admin.view().ring.quorate:
-            admin.undrain(nodeid)
 
 
 def _wait(arguments: Namespace, admin: Admin, operation: Operation) -> View:

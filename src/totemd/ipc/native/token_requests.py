@@ -9,8 +9,8 @@ from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
-from totemd.services.api_roles import RIGHTS, request_denial
-from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, encode_table, sha256
+from totemd.services.api_roles import RIGHTS, request_denial, role_denial
+from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, sha256
 from totemd.services.history.event import EventKind
 
 _LOGIN: Final = -1
@@ -89,8 +89,18 @@ def _reply_later(client: Client, ident: int) -> Callable[[ServiceError | None], 
 
 
 def _create(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    name, role, done = given["name"], given["role"], _reply_later(client, ident)
-    _tokens(services).create(given["digest"], name, role, given["ttl_s"], done, session=given["session"])
+    name, role, tokens, not_after = given["name"], given["role"], _tokens(services), 0
+    if client.token_digest:
+        creator = tokens.verify(client.token_digest)
+        if denial := role_denial(creator.name, creator.role, role):
+            raise ServiceError(Code.ACCESS, denial)
+        # A session token may change the cluster without quorum, which its creator may not.
+        if given["session"]:
+            raise ServiceError(Code.ACCESS, "an API token cannot create a session token; use totemctl web login")
+        # A session token stands for a user of this host, whose rights do not expire.
+        not_after = 0 if creator.session else creator.expires
+    done = _reply_later(client, ident)
+    tokens.create(given["digest"], name, role, given["ttl_s"], done, session=given["session"], not_after=not_after)
     _note(services, name, f"API token {name} was created with the role {role}")
     return LATER
 
@@ -107,7 +117,7 @@ def _list(services: Services, client: Client, ident: int, given: Arguments) -> o
 
 
 def _export(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    return {"table": encode_table(each for each in _tokens(services).all() if not each.session)}
+    return {"table": _tokens(services).table()}
 
 
 def _name(value: object) -> str:

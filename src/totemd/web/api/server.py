@@ -19,7 +19,7 @@ from totemd.client import open_client
 from totemd.client._background import in_background
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
 from totemd.presentation.render import jsonable
-from totemd.web.api import configuration, derived, files, limits, management, monitoring, services
+from totemd.web.api import configuration, derived, files, limits, monitoring, services
 from totemd.web.api.arguments import read_arguments
 from totemd.web.api.errors import error_response
 from totemd.web.api.openapi import STALE, openapi_document
@@ -31,7 +31,6 @@ from totemd.web.source import REPLY_TIMEOUT_S, Source
 
 _WRITTEN: Final = (
     *monitoring.OPERATIONS,
-    *management.OPERATIONS,
     *configuration.OPERATIONS,
     *files.OPERATIONS,
     *services.OPERATIONS,

@@ -1,0 +1,97 @@
+"""Moves the highly available services off a node that is about to stop or be removed."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+
+from totemd.admin.errors import CommandError
+from totemd.admin.replica_setup import REPLY_TIMEOUT_S
+from totemd.admin.session import Session, find_node
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.ha.admin import Admin
+from totemd.ha.status import View
+from totemd.ids import NodeId
+
+
+def move_before_shutdown(session: Session, timeout_s: float) -> None:
+    """Move this node's services to other nodes, unless they are in maintenance. Raise CommandError if one stays."""
+    if not (found := _inspect(session)):
+        return
+    admin, view = found
+    if all(map(view.in_maintenance, view.owned_by(view.ring.nodeid))):
+        return
+    # The drain must end while the daemon can still write. Failback waits much longer than the shutdown takes.
+    with ExitStack() as drain:
+        try:
+            _drain(session, admin, view, view.ring.nodeid, timeout_s, drain)
+        except Refused as error:
+            raise CommandError(
+                f"this node cannot shut down before its services have moved or stopped: {error.message}"
+            ) from None
+
+
+@contextmanager
+def evacuated(session: Session, node: str | None, timeout_s: float, *, moves: bool) -> Iterator[None]:
+    """Move the services off a node before the `with` block removes it. `node` is None for the local node.
+
+    A failed move raises CommandError only for the local node. After the block, warn about each service that did not
+    move or has no allowed node left.
+    """
+    if not (found := _inspect(session)):
+        yield
+        return
+    admin, view = found
+    nodeid = view.ring.nodeid if node is None else 0
+    # The daemon has its own errors for an unknown node, and for removing the local one.
+    with suppress(CommandError):
+        if node is not None and not (other := find_node(view.nodes, node)).local:
+            nodeid = other.nodeid
+    with ExitStack() as drain:
+        try:
+            if moves:
+                view = _drain(session, admin, view, nodeid, timeout_s, drain)
+        except Refused as error:
+            if node is None:
+                raise CommandError(
+                    f"this node cannot leave the cluster before its services have moved: {error.message}"
+                ) from None
+        yield
+    for name, definition in view.snapshot.definitions.items() if nodeid else ():
+        label = view.label(nodeid)
+        if definition.allow == (nodeid,):
+            session.warn(
+                f"service {name} may run only on the removed node {label}: "
+                f"allow other nodes with `totemctl service set {name} --allow NODES"
+                + (" --prefer NODES`" if definition.prefer else "`")
+            )
+        elif name in view.owned_by(nodeid):
+            session.warn(
+                f"service {name} was not moved off {label} before that node was removed: "
+                f"see `totemctl service status {name}`"
+            )
+
+
+def _inspect(session: Session) -> tuple[Admin, View] | None:
+    """Return None if the store does not answer: a cluster need not have shared files."""
+    try:
+        admin = Admin(session.daemon, session.connect_store(REPLY_TIMEOUT_S))
+        return admin, admin.view()
+    except TotemdClientError:
+        return None
+
+
+def _drain(session: Session, admin: Admin, view: View, nodeid: NodeId, timeout_s: float, until: ExitStack) -> View:
+    """Drain a running node until `until` closes, and return the view after its services have moved."""
+    if not (view.owned_by(nodeid) and view.ring.quorate and nodeid in view.present.values()):
+        return view
+    session.progress(f"moving the highly available services off {view.label(nodeid)}")
+    draining = admin.drain(nodeid)
+    if draining.changed:
+        until.callback(_undrain, admin, nodeid)
+    return admin.wait(draining, timeout_s)
+
+
+def _undrain(admin: Admin, nodeid: NodeId) -> None:
+    # After the local node has left, its daemon is gone and the drain no longer matters.
+    with suppress(TotemdClientError):
+        if admin.view().ring.quorate:
+            admin.undrain(nodeid)

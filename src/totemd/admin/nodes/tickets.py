@@ -1,0 +1,138 @@
+"""The operations on join tickets. A ticket is known only to the node that issued it."""
+
+from typing import Annotated, Final
+
+from totemd.admin import replica_setup
+from totemd.admin.errors import CommandError
+from totemd.admin.operation import Declaration, Field, Name, NodeName, operation
+from totemd.admin.session import Session
+from totemd.client import requests
+from totemd.client._decoding import decode, decode_list
+from totemd.ids import NodeId
+from totemd.limits import TICKET_TTL_MAX_S, TICKET_USES_MAX, VOTES_MAX
+from totemd.record import record
+
+TIMEOUT_S: Final = 30.0
+
+Lifetime = Annotated[int, Field("Seconds until the ticket expires", 1, TICKET_TTL_MAX_S)]
+
+
+@record
+class NewTicket:
+    """A secret ticket, which cannot be retrieved again. The new host must reach one of `contacts` (address, port)."""
+
+    ticket: str
+    id: str
+    expires: int
+    contacts: tuple[tuple[str | int, ...], ...]
+
+
+@record
+class ReplacementTicket(NewTicket):
+    """A secret ticket with which a new host becomes the node `nodeid`."""
+
+    nodeid: NodeId
+    name: str
+
+
+@record
+class TicketUse:
+    """An attempt to join with a ticket."""
+
+    when: int
+    who: str
+    what: str
+    nodeid: NodeId | None
+
+
+@record
+class TicketState:
+    """The status of a ticket that this node has issued. The secret is omitted."""
+
+    id: str
+    state: str
+    expires: int
+    node_name: str | None
+    votes: int
+    uses: tuple[TicketUse, ...]
+    witness: bool = False
+    replaces: NodeId | None = None
+    max_uses: int = 1
+    uses_left: int | None = None
+
+
+@operation(
+    Declaration(
+        "Invite a node",
+        "cluster invite",
+        risk="Until the ticket expires, anyone who has it can join as a node and obtain the cluster's key.",
+        route="POST /tickets",
+        right="cluster_invite",
+    )
+)
+def invite(
+    session: Session,
+    node_name: Annotated[str | None, Field("Name of the new node (optional)", 1, 255, r"^[^\x00]+$")] = None,
+    ttl_s: Lifetime = 600,
+    votes: Annotated[int, Field("Votes of the new node", 0, VOTES_MAX)] = 1,
+    uses: Annotated[int, Field("Number of nodes", 1, TICKET_USES_MAX)] = 1,
+    witness: Annotated[bool, Field("Invite a witness instead of a node")] = False,
+) -> NewTicket:
+    """Create a ticket, then run totemctl cluster join on the new host."""
+    request = requests.cluster_invite(ttl_s, node_name, votes, uses)
+    if witness:
+        if (node_name, votes, uses) != (None, 1, 1):
+            raise CommandError(
+                "--node-name, --votes and --uses apply to nodes and cannot be combined with --witness", "usage"
+            )
+        session.require("witness", "a witness")
+        request = requests.cluster_invite_witness(ttl_s)
+    elif uses > 1:
+        if node_name is not None:
+            raise CommandError(f"--node-name cannot be combined with --uses {uses}: node names are unique", "usage")
+        session.require("ticket_uses", "--uses")
+    return decode(NewTicket, session.ask(request, TIMEOUT_S))
+
+
+@operation(
+    Declaration(
+        "Replace",
+        "cluster invite --replace NODE",
+        risk="Once the new host has joined, the cluster rejects any host that boots from the node's old disk.",
+        route="POST /nodes/{nodeid}/replace",
+        right="cluster_invite_replacement",
+        destructive=True,
+    )
+)
+def replace_node(session: Session, node: NodeName, ttl_s: Lifetime = 600) -> ReplacementTicket:
+    """Create a ticket with which a new host takes over the name, id and votes of a dead node."""
+    session.require("node_replace", "--replace")
+    ticket = decode(ReplacementTicket, session.ask(requests.cluster_invite_replacement(node, ttl_s), TIMEOUT_S))
+    replica_setup.warn_about_replacement(session)
+    return ticket
+
+
+@operation(Declaration("List the tickets", "cluster invite --list", route="GET /tickets", right="cluster_tickets"))
+def list_tickets(session: Session) -> tuple[TicketState, ...]:
+    """List the join tickets that this node has issued."""
+    return decode_list(TicketState, session.ask(requests.cluster_tickets(), TIMEOUT_S), "tickets")
+
+
+@operation(
+    Declaration(
+        "Revoke the ticket",
+        "cluster invite --revoke ID",
+        risk="Nodes that have already joined with the ticket stay in the cluster.",
+        route="DELETE /tickets/{ticket}",
+        right="cluster_revoke",
+        no_content=True,
+    )
+)
+def revoke_ticket(session: Session, ticket: Name) -> tuple[TicketState, ...]:
+    """Revoke the join ticket with this id, or "all"."""
+    revoked = decode_list(TicketState, session.ask(requests.cluster_revoke(ticket), TIMEOUT_S), "tickets")
+    for use in (use for each in revoked for use in each.uses if use.nodeid is not None):
+        session.warn(
+            f"{use.who} {use.what} with this ticket. To remove that node: totemctl cluster remove {use.nodeid}"
+        )
+    return revoked

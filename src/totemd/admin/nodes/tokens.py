@@ -1,0 +1,103 @@
+"""The operations on API tokens."""
+
+from typing import Annotated, Final, Literal
+
+from totemd.admin.operation import Declaration, Field, Name, operation
+from totemd.admin.session import Session
+from totemd.client.api_tokens import ApiToken, check_support
+from totemd.client.errors import ConnectionLost
+from totemd.ids import NodeId
+from totemd.limits import API_TOKEN_TTL_MAX_S
+from totemd.record import record
+
+LOCAL: Final = (
+    Declaration("Log in to the web UI", "web login", local="It derives a browser's rights from the user of this host."),
+)
+
+
+@record
+class NewToken:
+    """An API token with its secret, which cannot be retrieved again."""
+
+    token: str
+    name: str
+    role: str
+
+
+@record
+class Tokens:
+    """The cluster's API tokens, oldest first."""
+
+    tokens: tuple[ApiToken, ...]
+
+
+@record
+class Revocation:
+    """A revoked API token. The `absent` nodes learn of the revocation when they return."""
+
+    name: str
+    absent: tuple[NodeId, ...]
+
+    def __str__(self) -> str:
+        return f"Revoked token {self.name}."
+
+
+@operation(
+    Declaration(
+        "Create a token",
+        "token create NAME",
+        risk="Anyone who has the token has its role on every node. Treat an admin token like root's password.",
+        route="POST /tokens",
+        right="token_create",
+    )
+)
+def create_token(
+    session: Session,
+    name: Name,
+    role: Literal["viewer", "operator", "admin"] = "viewer",
+    ttl_s: Annotated[int | None, Field("Seconds until the token expires (optional)", 1, API_TOKEN_TTL_MAX_S)] = None,
+) -> NewToken:
+    """Create an API token that is valid on every node. Its secret is shown only once."""
+    check_support(session.daemon.welcome)
+    secret = session.daemon.token_create(name, role, ttl_s)
+    creator = session.identity
+    if creator and creator.expires and not creator.session:
+        tokens = session.daemon.token_list()
+        if any(each.name == name and each.expires == creator.expires for each in tokens):
+            session.warn(f"token {name} expires together with the token {creator.name} that created it")
+    return NewToken(secret, name, role)
+
+
+@operation(Declaration("List the tokens", "token list", route="GET /tokens", right="token_list"))
+def list_tokens(session: Session) -> Tokens:
+    """List the API tokens, without their secrets."""
+    check_support(session.daemon.welcome)
+    return Tokens(session.daemon.token_list())
+
+
+@operation(
+    Declaration(
+        "Revoke the token",
+        "token revoke NAME",
+        risk="Programs and browser sessions that use the token lose access at once.",
+        route="DELETE /tokens/{name}",
+        right="token_revoke",
+        destructive=True,
+    )
+)
+def revoke_token(session: Session, name: Name) -> Revocation:
+    """Revoke an API token on all members."""
+    check_support(session.daemon.welcome)
+    absent = tuple(node.nodeid for node in session.daemon.nodes() if node.state != "member")
+    try:
+        session.daemon.token_revoke(name)
+    except ConnectionLost as error:
+        # A token that revokes itself is disconnected before the reply.
+        if not (session.identity and session.identity.name == name and "API token" in error.reason):
+            raise
+    if absent:
+        session.warn(
+            f"the token still works on absent nodes ({', '.join(map(str, absent))}) until they rejoin or you run "
+            "`totemctl token revoke` on them"
+        )
+    return Revocation(name, absent)

@@ -1,0 +1,221 @@
+"""The rows for the operations on nodes, daemons, tickets and API tokens."""
+
+import itertools
+from contextlib import ExitStack, closing, contextmanager, suppress
+from types import SimpleNamespace
+
+from operation_rows import Row
+from web_cluster import service_runners
+
+from store_process import StoreProcess
+from totemd.client import blocking, open_files
+from totemd.client.errors import Refused
+from totemd.ha.admin import Admin, Proposal
+from totemd_lab.machines import settled, ticket, wait_until
+
+_numbers = itertools.count(10)
+
+
+def ask(cluster, method, *arguments, node=0, **keywords):
+    with blocking.connect(cluster.nodes[node].socket) as client:
+        return getattr(client, method)(*arguments, **keywords)
+
+
+@contextmanager
+def service_admin(cluster, node=1):
+    with blocking.connect(cluster.nodes[node].socket) as daemon, open_files(cluster.stores[node].socket) as files:
+        yield Admin(daemon, files)
+
+
+def recover(cluster):
+    for node in cluster.nodes:
+        if not node.running:
+            node.stop()
+            node.start()
+    settled(cluster.nodes, 60)
+    wait_until(lambda: all(store.is_writable() for store in cluster.stores), 60, "the files are writable")
+
+
+@contextmanager
+def restarting(cluster):
+    try:
+        yield {}
+    finally:
+        recover(cluster)
+
+
+@contextmanager
+def third_node(cluster):
+    """Add a node with a replica, and a secret file."""
+    number = next(_numbers)
+    node = cluster.machines.add(f"tope{number}", number)
+    node.join(ticket(cluster.nodes[0]))
+    settled([*cluster.nodes, node], 60)
+    try:
+        with closing(StoreProcess(node.socket, node.directory / "files")) as store:
+            wait_until(store.is_writable, 60, "the third replica works")
+            cluster.api("PUT", "/files/private/password", b"x")
+            three = SimpleNamespace(nodes=[*cluster.nodes, node], stores=[*cluster.stores, store])
+            yield {"node": node.name, "nodeid": node.status()["nodeid"], "three": three}
+    finally:
+        node.stop()
+        if not cluster.nodes[0].running:
+            cluster.nodes[0].stop()
+            cluster.nodes[0].start()
+        wait_until(lambda: is_removed(cluster, node.name), 60, "the third node is removed")
+        recover(cluster)
+        cluster.api("DELETE", "/files/private/password")
+
+
+def is_removed(cluster, name):
+    with suppress(Refused):
+        ask(cluster, "cluster_remove", name, node=1)
+    return name not in [node.name for node in ask(cluster, "nodes", node=1)]
+
+
+@contextmanager
+def dead_node(cluster):
+    with third_node(cluster) as values:
+        values["three"].nodes[2].stop()
+        wait_until(lambda: len(ask(cluster, "status").members) == 2, 60, "the third node has left")
+        yield values
+
+
+def service_on(index, *, only=False):
+    """Return a scene with three nodes, and a service that runs on one of them."""
+
+    @contextmanager
+    def scene(cluster):
+        with ExitStack() as stack:
+            values = stack.enter_context(third_node(cluster))
+            stack.enter_context(service_runners(values["three"]))
+            admin = stack.enter_context(service_admin(cluster))
+            nodeid = (1, 2, values["nodeid"])[index]
+            settings = {"units": ("app.service",), "prefer": (nodeid,), "allow": (nodeid,) if only else ()}
+            admin.wait(admin.define(Proposal("app", settings)), 60)
+            admin.wait(admin.move("app", nodeid), 60)
+            try:
+                yield values
+            finally:
+                admin.wait(admin.stop("app"), 60)
+                admin.remove("app")
+
+    return scene
+
+
+def has_moved(cluster, away_from):
+    """A failover would take longer than the operation, so the service must have its new owner already."""
+    with service_admin(cluster) as admin:
+        view = admin.view()
+    return view.service("app").nodeid not in (None, away_from) and not view.snapshot.policy.drained
+
+
+def removed(cluster, values, result):
+    names = [node.name for node in ask(cluster, "nodes")]
+    return names == ["hake", "ling"] and result["secrets"] == ["/private/password"]
+
+
+def stopped(index):
+    def effect(cluster, values, result):
+        wait_until(lambda: not cluster.nodes[index].running, 30, "the daemon exits")
+        return True
+
+    return effect
+
+
+@contextmanager
+def open_ticket(cluster):
+    try:
+        yield ask(cluster, "cluster_invite", 600)
+    finally:
+        ask(cluster, "cluster_revoke", "all")
+
+
+def ticket_has(**expected):
+    def effect(cluster, values, result):
+        ident = (result or {}).get("id") or values["id"]
+        (found,) = [each for each in ask(cluster, "cluster_tickets")["tickets"] if each["id"] == ident]
+        return expected.items() <= found.items()
+
+    return effect
+
+
+def ticket_is_listed(cluster, values, result):
+    return values["id"] in [each["id"] for each in (result["tickets"] if isinstance(result, dict) else result)]
+
+
+@contextmanager
+def token(cluster):
+    name = f"ci{next(_numbers)}"
+    ask(cluster, "token_create", name, "viewer")
+    yield {"name": name, "unused": f"{name}b"}
+
+
+def token_is_revoked(cluster, values, result):
+    return [each.state for each in ask(cluster, "token_list", node=1) if each.name == values["name"]] == ["revoked"]
+
+
+@contextmanager
+def node_settings(cluster):
+    try:
+        yield {}
+    finally:
+        ask(cluster, "cluster_set_node", "2", name="ling", votes=1)
+        recover(cluster)
+
+
+def second_node_has(**expected):
+    return lambda cluster, *_: all(getattr(ask(cluster, "nodes")[1], key) == it for key, it in expected.items())
+
+
+UNKNOWN = "is not a node of this cluster"
+
+# fmt: off
+ROWS = (
+    Row("invite", "admin", "cluster invite --node-name tope --votes 2", "POST /tickets",
+        {"node_name": "tope", "votes": 2}, open_ticket, ticket_has(node_name="tope", votes=2, state="open")),
+    Row("invite", "admin", "cluster invite --uses 3", "POST /tickets", {"uses": 3},
+        open_ticket, ticket_has(max_uses=3)),
+    Row("invite", "admin", "cluster invite --witness", "POST /tickets", {"witness": True},
+        open_ticket, ticket_has(witness=True)),
+    Row("invite", "admin", "cluster invite --uses 2 --node-name a", "POST /tickets", {"uses": 2, "node_name": "a"},
+        refusal=(64, 422, "node names are unique")),
+    Row("list_tickets", "admin", "cluster invite --list", "GET /tickets", None, open_ticket, ticket_is_listed),
+    Row("revoke_ticket", "admin", "cluster invite --revoke {id}", "DELETE /tickets/{id}", None,
+        open_ticket, ticket_has(state="revoked")),
+    Row("replace_node", "admin", "cluster invite --replace ling", "POST /nodes/ling/replace", refusal=(1, 409, "ling")),
+    Row("replace_node", "admin", "cluster invite --replace {node}", "POST /nodes/{node}/replace", None, dead_node,
+        lambda *given: ticket_has(replaces=given[1]["nodeid"])(*given), warning="may still hold the secret", slow=True),
+    Row("remove_node", "admin", "cluster remove ling", "DELETE /nodes/ling", refusal=(1, 409, "--force")),
+    Row("remove_node", "admin", "cluster remove {nodeid}", "DELETE /nodes/{nodeid}", None, dead_node, removed,
+        slow=True),
+    Row("remove_node", "admin", "cluster remove {node} --force", "DELETE /nodes/{node}?force=true", None, service_on(2),
+        lambda *given: removed(*given) and has_moved(given[0], given[1]["nodeid"]), slow=True),
+    Row("set_node", "admin", "cluster node set ling --name cod", "PATCH /nodes/ling", {"name": "cod"},
+        node_settings, second_node_has(name="cod")),
+    Row("set_node", "admin", "cluster node set 2 --votes 2", "PATCH /nodes/2", {"votes": 2},
+        node_settings, second_node_has(votes=2), warning="alone would have quorum", slow=True),
+    Row("set_node", "admin", "cluster node set 2", "PATCH /nodes/2", refusal=(64, 422, "nothing to change")),
+    Row("readmit_node", "operator", "cluster readmit ling", "POST /nodes/ling/readmit",
+        refusal=(1, 404, "not quarantined")),
+    Row("kill_node", "admin", "kill cod", "POST /nodes/cod/kill", refusal=(1, 404, UNKNOWN)),
+    Row("kill_node", "admin", "kill ling", "POST /nodes/ling/kill", None, restarting, stopped(1), slow=True),
+    Row("shut_down", "admin", "shutdown", "POST /shutdown", None, service_on(0),
+        lambda *given: has_moved(given[0], 1) and stopped(0)(*given), slow=True),
+    Row("shut_down", "admin", "shutdown", "POST /shutdown", None, service_on(0, only=True),
+        refusal=(1, 409, "cannot shut down before its services have moved"), slow=True),
+    Row("pause", "operator", "pause 1", "POST /pause", {"seconds": 1},
+        effect=lambda cluster, *_: cluster.nodes[1].logged("pause")),
+    Row("reload", "operator", "reload", "POST /reload",
+        effect=lambda cluster, values, result: not result["refused"] and result["silent"] == []),
+    Row("create_token", "admin", "token create {unused} --role operator", "POST /tokens",
+        {"name": "{unused}", "role": "operator"}, token,
+        lambda cluster, values, result: cluster.api("GET", "/whoami", role=result["token"]).body["role"] == "operator"),
+    Row("create_token", "admin", "token create the-viewer", "POST /tokens", {"name": "the-viewer"},
+        refusal=(1, 409, "exists")),
+    Row("list_tokens", "admin", "token list", "GET /tokens",
+        effect=lambda cluster, values, result: result["tokens"][:3]),
+    Row("revoke_token", "admin", "token revoke {name}", "DELETE /tokens/{name}", None, token, token_is_revoked),
+    Row("revoke_token", "admin", "token revoke nobody", "DELETE /tokens/nobody", refusal=(1, 404, "no API token")),
+)
+# fmt: on
