@@ -36,14 +36,14 @@ class WebService:
 
 
 @contextmanager
-def web_service(directory, daemon_socket, store_socket=None, python=PYTHON):
+def web_service(directory, daemon_socket, store_socket=None, python=PYTHON, options=()):
     command = [python, "-m", "totemd.cli.ctl", f"--socket={daemon_socket}", "web", "serve", "--port=0"]
-    command += [f"--run-dir={directory}", f"--state-dir={directory}"]
+    command += [f"--run-dir={directory}", f"--state-dir={directory}", *options]
     environment = {**os.environ, "TOTEMD_FILES_SOCKET": str(store_socket or "")}
     log = directory / "web.log"
     with log.open("w") as output, subprocess.Popen(command, stderr=output, env=environment) as process:
         try:
-            wait_until(lambda: "/\n" in log.read_text(), 60, f"the web service starts: see {log}")
+            wait_until(lambda: "the web UI is at" in log.read_text(), 60, f"the web service starts: see {log}")
             yield WebService(int(re.search(r":(\d+)/", log.read_text())[1]), directory)
         finally:
             process.terminate()

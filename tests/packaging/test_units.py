@@ -20,7 +20,7 @@ UNITS = (
     *("totemd-files-mount.service", "totemd-files-guard.service", "totemd-files-wait.service", "totemd-files.target"),
     *("totemd-metrics.service", "totemd-metrics.timer", "totemd-web.service", "totemd-witness.service"),
     *("totemd-alerts.service", "totemd-alerts-run.socket", "totemd-alerts-run@.service"),
-    *("totemd-services.service", "totemd-services.path"),
+    *("totemd-services.service", "totemd-services.path", "totemd-web.path"),
 )
 pytestmark = pytest.mark.systemd
 

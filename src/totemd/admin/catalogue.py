@@ -7,7 +7,7 @@ from typing import Any, Final
 from totemd.admin.operation import Declaration, Operation
 
 AREAS: Final[dict[str, tuple[str, ...]]] = {
-    "management": ("nodes.tickets", "nodes.nodelist", "nodes.daemons", "nodes.tokens", "hosts"),
+    "management": ("nodes.tickets", "nodes.nodelist", "nodes.daemons", "nodes.tokens", "hosts", "web_access"),
     #
     "configuration": (
         "configuration.versions",

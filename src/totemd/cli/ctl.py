@@ -671,10 +671,11 @@ def _add_web_commands(commands: Commands, *, fill: bool) -> None:
     web = commands.add(
         "web",
         None,
-        "web UI: log in, serve, create a metrics token",
+        "web UI: enable remote access, log in, serve",
         "The web UI shows and manages the cluster: health, nodes, links, history, configuration, shared files, locks.",
         """\
-totemd-web.service serves both the web UI and the HTTP API. To start it: systemctl enable --now totemd-web""",
+totemd-web.service serves both the web UI and the HTTP API. To start it on all nodes, with HTTPS:
+totemctl web enable. For this host only: systemctl enable --now totemd-web""",
     )
     if fill:
         from totemd.web.parsers import add_commands

@@ -181,11 +181,12 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.files.store.disk import REPLACED_BYTES, Disk
     from totemd.files.store.server import Server
     from totemd.files.store.store import FileStore
-    from totemd.ha.flag import ServicesFlag
+    from totemd.ha.flag import Flag, ServicesFlag
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
     from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
     from totemd.host.start_error import clear_start_error, note_start_error
+    from totemd.host.web.settings import FLAG, SETTINGS
 
     disable_core_dumps()
     enable_fatal_traceback()
@@ -203,6 +204,8 @@ def _serve(arguments: argparse.Namespace) -> int:
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__)
     store.commit_followers.append(ServicesFlag(store.view, arguments.run_dir).update)
+    view = store.view
+    store.commit_followers.append(Flag(arguments.run_dir / FLAG, lambda: view.tree.find(SETTINGS) is not None).update)
     # With up to a million files in memory, a garbage collection that scans them all would stall clients.
     gc.freeze()
     # Overwritten contents are freed in batches after the database write, while new contents keep arriving.

@@ -1,8 +1,6 @@
-"""Maintains the flag file that makes systemd start totemd-services.
+"""Maintains the flag files that make systemd start a unit on demand."""
 
-The file exists while at least one highly available service is defined, or the nodes are asked about a new one.
-"""
-
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -13,24 +11,31 @@ from totemd.ha.core.model import DEFINITIONS, INQUIRIES
 FLAG: Final = "services-defined"
 
 
-class ServicesFlag:
-    """Maintains a flag file that tells systemd to start totemd-services.
+class Flag:
+    """A file in the runtime directory of totemd-files that exists while `is_wanted`."""
 
-    The file is in the runtime directory of totemd-files.
-    """
-
-    def __init__(self, state: State | CommittedView, directory: Path) -> None:
-        self._state = state
-        self._path = directory / FLAG
+    def __init__(self, path: Path, is_wanted: Callable[[], bool]) -> None:
+        self._path = path
+        self._is_wanted = is_wanted
         self._exists = self._path.exists()
         self.update()
 
     def update(self, _changes: object = None) -> None:
         """Create or remove the flag file."""
-        tree = self._state.tree
-        wanted = any(one is not None and tree.has_children(one) for one in map(tree.find, (DEFINITIONS, INQUIRIES)))
+        wanted = self._is_wanted()
         if wanted and not self._exists:
             self._path.touch()
         elif self._exists and not wanted:
             self._path.unlink(missing_ok=True)
         self._exists = wanted
+
+
+class ServicesFlag(Flag):
+    """Starts totemd-services while a highly available service is defined, or the nodes are asked about a new one."""
+
+    def __init__(self, state: State | CommittedView, directory: Path) -> None:
+        def is_wanted() -> bool:
+            tree = state.tree
+            return any(one is not None and tree.has_children(one) for one in map(tree.find, (DEFINITIONS, INQUIRIES)))
+
+        super().__init__(directory / FLAG, is_wanted)

@@ -58,10 +58,11 @@ def own_certificate(file: Path, names: Iterable[str] = ()) -> bytes:
 
 
 def fingerprint(pem: bytes) -> bytes:
-    """Return the SHA-256 fingerprint of a PEM-encoded certificate."""
+    """Return the SHA-256 fingerprint of the first certificate in a PEM file."""
     text = pem.decode("ascii")
-    begin = text.index("-----BEGIN CERTIFICATE-----")
-    return sha256(ssl.PEM_cert_to_DER_cert(text[begin:])).digest()
+    begin = text.index(ssl.PEM_HEADER)
+    end = text.index(ssl.PEM_FOOTER, begin) + len(ssl.PEM_FOOTER)
+    return sha256(ssl.PEM_cert_to_DER_cert(text[begin:end])).digest()
 
 
 def _is_usable(pem: bytes) -> bool:

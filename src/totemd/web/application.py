@@ -57,6 +57,8 @@ BODY_TIMEOUT_S: Final = 5.0
 
 LOG_IN: Final = "You are not logged in. To get a login link, run: totemctl web login\n"
 
+LOGOUT_PENDING: Final = "The session has ended on this node. It ends on the others when this node can reach them.\n"
+
 FAILED_LOGIN_DELAY_S: Final = 1.0
 """The delay before an invalid login link is rejected."""
 
@@ -83,6 +85,7 @@ class Application:
         self._log = log
         self._templates = _templates()
         self._api = Api(source, logins)
+        self.sessions = self._api.sessions
         self._pages = Starlette(
             routes=[
                 *(Route(f"/{name}", _static_file(name, kind)) for name, kind in FILES.items()),
@@ -124,7 +127,7 @@ class Application:
         except TotemdClientError as error:
             return error_response(error)
         self._log(f"token {caller.name} has logged in")
-        return JSONResponse({"session": self._logins.with_token(caller.name, token, trio.current_time())})
+        return JSONResponse({"session": await self.sessions.begin(caller.name, token)})
 
     async def _login(self, request: Request) -> Response:
         link = (await _body(request)).decode("ascii", "replace")
@@ -144,7 +147,7 @@ class Application:
         The command does not run in the web server. It is forwarded to the user's own `totemctl web login --act`
         process.
         """
-        login = self._logins.find(_bearer_token(request), trio.current_time())
+        login = await self.sessions.find(_bearer_token(request))
         if login is None:
             return PlainTextResponse(LOG_IN, 401)
         try:
@@ -161,11 +164,12 @@ class Application:
             return PlainTextResponse(f"{error}\n", 503)
 
     async def _logout(self, request: Request) -> Response:
-        self._logins.end(_bearer_token(request))
-        return Response(status_code=204)
+        if await self.sessions.log_out(_bearer_token(request)):
+            return Response(status_code=204)
+        return PlainTextResponse(LOGOUT_PENDING, 202)
 
     async def _view(self, request: Request) -> Response:
-        login = self._logins.find(_bearer_token(request), trio.current_time())
+        login = await self.sessions.find(_bearer_token(request))
         if login is None:
             return PlainTextResponse(LOG_IN, 401)
         try:

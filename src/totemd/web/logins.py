@@ -51,13 +51,18 @@ class Secrets:
 
         If the user already has PER_USER_MAX secrets, the oldest is revoked.
         """
-        self._issued = {hashed: issued for hashed, issued in self._issued.items() if issued.until > now}
-        theirs = [hashed for hashed, issued in self._issued.items() if issued.user == user]
+        secret = secrets.token_urlsafe(32)
+        self.keep(secret, IssuedSecret(user, now + self._valid_s, agent, token), now)
+        return secret
+
+    def keep(self, secret: str, issued: IssuedSecret, now: float) -> None:
+        """Add or update a secret that was made elsewhere, within the same limit."""
+        self.revoke(secret)
+        self._issued = {hashed: other for hashed, other in self._issued.items() if other.until > now}
+        theirs = [hashed for hashed, other in self._issued.items() if other.user == issued.user]
         if len(theirs) >= PER_USER_MAX:
             del self._issued[theirs[0]]
-        secret = secrets.token_urlsafe(32)
-        self._issued[_hashed(secret)] = IssuedSecret(user, now + self._valid_s, agent, token)
-        return secret
+        self._issued[_hashed(secret)] = issued
 
     def find(self, secret: str, now: float) -> IssuedSecret | None:
         """Return the user and expiry time that belong to a login or session secret, or None if it is not valid."""
@@ -74,7 +79,7 @@ class Logins:
 
     def __init__(self) -> None:
         self._links = Secrets(LINK_S)
-        self._sessions = Secrets(SESSION_S)
+        self.sessions = Secrets(SESSION_S)
 
     def link(self, user: str, now: float, agent: Agent | None = None, token: str = "") -> str:
         """Create a single-use link that logs `user` in to the web UI, and return the link's secret.
@@ -91,22 +96,22 @@ class Logins:
         """
         issued = self._links.find(link, now)
         self._links.revoke(link)
-        return None if issued is None else self._sessions.give(issued.user, now, issued.agent, issued.token)
+        return None if issued is None else self.sessions.give(issued.user, now, issued.agent, issued.token)
 
     def with_token(self, name: str, token: str, now: float) -> str:
         """Start a browser session with the rights of an API token, and return the session's secret.
 
         The server keeps the API token, so that the browser need not store it.
         """
-        return self._sessions.give(f"token {name}", now, None, token)
+        return self.sessions.give(f"token {name}", now, None, token)
 
     def find(self, session: str, now: float) -> IssuedSecret | None:
         """Return the user and expiry of the browser session with this secret, or None if it is unknown or expired."""
-        return self._sessions.find(session, now)
+        return self.sessions.find(session, now)
 
     def end(self, session: str) -> None:
         """Log a browser out by revoking its session secret."""
-        self._sessions.revoke(session)
+        self.sessions.revoke(session)
 
 
 def _hashed(secret: str) -> bytes:

@@ -2,13 +2,15 @@
 
 from pathlib import Path
 
+from totemd.host.web.settings import PORT, PORT_MIN
 from totemd.limits import API_ROLES
-from totemd.presentation.terminal.command_line import Commands, common_options, number
-from totemd.web.paths import LOGIN_SOCKET, PORT, RUN, SOCKET_VARIABLE, STATE
+from totemd.presentation.terminal.command_line import Commands, common_options, number, time_up_to
+from totemd.web.paths import LOGIN_SOCKET, RUN, SOCKET_VARIABLE, STATE
 
 
 def add_commands(commands: Commands) -> None:
-    """Add the subcommands of `totemctl web` to the argument parser: login, token and serve."""
+    """Add the subcommands of `totemctl web` to the argument parser: enable, disable, login, token and serve."""
+    _add_remote(commands)
     own = common_options(default=False, daemon="the web UI", variable=SOCKET_VARIABLE, socket=LOGIN_SOCKET)
     login = commands.add(
         "login",
@@ -16,8 +18,8 @@ def add_commands(commands: Commands) -> None:
         "print a login link for this node's web UI",
         "Print a single-use login link for the web UI, valid for ten minutes. A session lasts up to twelve hours.",
         """\
-Only root and members of the group totemd-web may log in. By default the web UI is reachable from this host only;
-the command shows how to reach it from another host.
+Only root and members of the group totemd-web may log in. Without `totemctl web enable`, the web UI is reachable from
+this host only; the command then shows how to reach it through ssh.
 
 Without --role the session is read-only. With --role, which needs root, the session can manage the cluster. Those rights
 end when the session expires or this node's daemon restarts.
@@ -62,6 +64,69 @@ example:
     _add_serve(commands)
 
 
+def _add_remote(commands: Commands) -> None:
+    enable = commands.add(
+        "enable",
+        "admin.web_access:enable_remote_access",
+        "serve the web UI over HTTPS on all nodes",
+        "Make the web UI and the HTTP API of all nodes reachable over HTTPS, and print the links. Needs root.",
+        """\
+Nodes that are down or join later follow by themselves. Their certificates come from one authority of the cluster, cover
+their names and addresses and all floating addresses, and are renewed automatically.
+
+Run the command again to see the links and the fingerprint. Options that you leave out keep their values.
+
+examples:
+  # Enable remote access.
+  totemctl web enable
+  # Also accept a name that resolves to a floating address.
+  totemctl web enable --name console.example.org
+  # Replace the authority, for example after removing a node.
+  totemctl web enable --new-authority""",
+    )
+    enable.add_argument(
+        "--name",
+        metavar="NAME",
+        dest="names",
+        action="append",
+        help="a further name or address of all nodes; may be repeated, and replaces the earlier ones ('' for none)",
+    )
+    enable.add_argument(
+        "--domain",
+        metavar="DOMAIN",
+        dest="domains",
+        action="append",
+        help="name each node NODE.DOMAIN, and let the authority sign any name in DOMAIN; may be repeated like --name",
+    )
+    enable.add_argument(
+        "--port", metavar="P", type=number(PORT_MIN, "port", 65535), help=f"TCP port (at first: {PORT})"
+    )
+    enable.add_argument(
+        "--new-authority", action="store_true", help="replace the authority and its key; browsers must import it anew"
+    )
+    disable = commands.add(
+        "disable",
+        "admin.web_access:disable_remote_access",
+        "end remote access to the web UI on all nodes",
+        "Undo `totemctl web enable` on all nodes, and end the sessions of API tokens. Needs root.",
+        """\
+A node on which totemd-web.service is enabled keeps serving this host, or the address in its own --listen.
+
+example:
+  # End remote access.
+  totemctl web disable""",
+    )
+    for parser in (enable, disable):
+        parser.add_argument(
+            "--timeout",
+            metavar="TIME",
+            dest="timeout_s",
+            type=time_up_to(3600),
+            default=30.0,
+            help="how long to wait for the nodes (default: 30 s)",
+        )
+
+
 def _add_serve(commands: Commands) -> None:
     serve = commands.add(
         "serve",
@@ -69,20 +134,28 @@ def _add_serve(commands: Commands) -> None:
         "serve the web UI, as totemd-web.service does",
         "Serve this node's web UI and HTTP API until SIGTERM or Ctrl-C. Every change needs an API token.",
         """\
-The server uses plain HTTP if it listens on a loopback address, and HTTPS otherwise. Without --certificate, it generates
-an HTTPS certificate at its first start. `totemctl web login` prints the certificate's fingerprint.
+The server follows `totemctl web enable`; these options override that on this node. It accepts plain HTTP only on a
+loopback address. Without --certificate and without `totemctl web enable`, it generates a self-signed certificate at its
+first start. `totemctl web login` prints the certificate's fingerprint.
 
 examples:
   # Serve HTTP to this host only.
   totemctl web serve
   # Serve HTTPS to other hosts, which reach this one as hake.example.org.
-  totemctl web serve --listen 0.0.0.0 --name hake.example.org""",
+  totemctl web serve --listen 0.0.0.0 --name hake.example.org
+  # Use a certificate of your own. It is reloaded when its files change.
+  totemctl web serve --listen 0.0.0.0 --certificate web.crt --key web.key""",
     )
     serve.add_argument(
-        "--listen", metavar="ADDRESS", default="127.0.0.1", help="IP address to listen on (default: 127.0.0.1)"
+        "--listen",
+        metavar="ADDRESS",
+        help="IP address to listen on (default: 127.0.0.1, or all after totemctl web enable)",
     )
     serve.add_argument(
-        "--port", metavar="P", type=number(0, "port", 65535), default=PORT, help=f"TCP port (default: {PORT})"
+        "--port",
+        metavar="P",
+        type=number(0, "port", 65535),
+        help=f"TCP port (default: {PORT}, or that of totemctl web enable)",
     )
     serve.add_argument(
         "--name",
@@ -91,7 +164,13 @@ examples:
         default=[],
         help="an additional name by which browsers reach this host; may be repeated",
     )
-    serve.add_argument("--certificate", metavar="FILE", type=Path, help="PEM file with the TLS certificate and its key")
+    serve.add_argument(
+        "--certificate",
+        metavar="FILE",
+        type=Path,
+        help="PEM file with the TLS certificate, its chain and its key, in any order",
+    )
+    serve.add_argument("--key", metavar="FILE", type=Path, help="PEM file with the key, if --certificate lacks it")
     serve.add_argument(
         "--state-dir", metavar="DIR", default=STATE, type=Path, help=f"state directory (default: {STATE})"
     )

@@ -1,15 +1,13 @@
 """`totemctl web serve`: the server process of the web UI."""
 
-import ipaddress
 import logging
 import os
 import resource
 import signal
-import socket
 import sys
 from argparse import Namespace
-from collections.abc import Mapping
-from functools import partial
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from secrets import token_urlsafe
@@ -32,6 +30,11 @@ IDLE_S: Final = 5
 # The timeout keeps running while a response is being sent, so it must exceed the duration of an event stream.
 READ_TIMEOUT_S: Final = int(STREAM_S + 2 * REQUEST_TIMEOUT_S)
 """The HTTP server's timeout for reading from a browser."""
+
+REFRESH_S: Final = 5.0
+"""How often certificates, their files and this host's addresses are checked."""
+
+ENABLED_LINK: Final = Path("/etc/systemd/system/multi-user.target.wants/totemd-web.service")
 
 TOKEN_FILE: Final = "metrics_token.sha256"
 TOKEN_LENGTH_MIN: Final = 32
@@ -61,88 +64,40 @@ def serve(arguments: Namespace) -> int:
 
     from totemd.host.core_files import disable_core_dumps
 
-    names = ["localhost", socket.gethostname(), *arguments.name]
-    listening = _listen(arguments.listen, arguments.port)
     disable_core_dumps()
     os.umask(0o077)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES_MAX, hard_limit), hard_limit))
-    certificate = None
-    fingerprint = b""
-    if not ipaddress.ip_address(arguments.listen).is_loopback:
-        certificate, fingerprint = _certificate(arguments, names)
-    endpoint = _endpoint(listening, names, fingerprint)
-    trio.run(partial(_run, arguments, listening, certificate, names, endpoint))
+    trio.run(_run, arguments)
     return 0
 
 
-def _listen(address: str, port: int) -> socket.socket:
-    try:
-        family = socket.AF_INET6 if ipaddress.ip_address(address).version == 6 else socket.AF_INET
-    except ValueError:
-        raise CommandError(
-            f"invalid --listen {address}: expected an IP address, such as 127.0.0.1, or 0.0.0.0 for all interfaces"
-        ) from None
-    listening = socket.socket(family, socket.SOCK_STREAM)
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    try:
-        listening.bind((address, port))
-    except OSError as error:
-        listening.close()
-        raise CommandError(
-            f"cannot listen on {address}, port {port}: {error.strerror}; choose another port with --port"
-        ) from None
-    return listening
-
-
-def _certificate(arguments: Namespace, names: list[str]) -> tuple[Path, bytes]:
-    """Return the path of the file that holds the TLS certificate and key, and the certificate's fingerprint."""
-    from totemd.host.certificates import fingerprint, own_certificate
-
-    if arguments.certificate is None:
-        file = arguments.state_dir / "certificate.pem"
-        arguments.state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-        address = ipaddress.ip_address(arguments.listen)
-        return file, own_certificate(file, names if address.is_unspecified else [*names, str(address)])
-    try:
-        return arguments.certificate, fingerprint(arguments.certificate.read_bytes())
-    except (OSError, ValueError) as error:
-        raise CommandError(f"--certificate {arguments.certificate}: {error}") from None
-
-
-def _endpoint(listening: socket.socket, names: list[str], fingerprint: bytes) -> Endpoint:
-    address, port = listening.getsockname()[:2]
-    if not fingerprint:
-        # Avoid "localhost", because another user could listen on its other address (IPv4 or IPv6).
-        return Endpoint(f"http://{_in_url(address)}:{port}/", "", port)
-    host = names[-1] if ipaddress.ip_address(address).is_unspecified or len(names) > 2 else _in_url(address)
-    return Endpoint(f"https://{host}:{port}/", fingerprint.hex(":").upper(), port)
-
-
-def _in_url(address: str) -> str:
-    return f"[{address}]" if ":" in address else address
-
-
-async def _run(
-    arguments: Namespace, listening: socket.socket, certificate: Path | None, names: list[str], endpoint: Endpoint
-) -> None:
+async def _run(arguments: Namespace) -> None:
     import trio
-    from hypercorn.config import Config
-    from hypercorn.trio import run as hypercorn_run
-    from hypercorn.trio import serve as serve_http
 
     from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
     from totemd.web.agent import Agent
     from totemd.web.application import Application
     from totemd.web.connection_quota import SCAN_INTERVAL_S, ConnectionQuota
-    from totemd.web.http.connection import Connection
+    from totemd.web.guard import Guard, require_tls
     from totemd.web.login_socket import LoginSocket
     from totemd.web.logins import LINK_S, Logins
+    from totemd.web.remote.access import Access
+    from totemd.web.remote.cluster import watch_settings
+    from totemd.web.remote.listener import Listener
     from totemd.web.source import Source
     from totemd.web.views import Views
 
+    access = Access(arguments, _log)
+    await access.refresh()
     logins, tokens = Logins(), Tokens(arguments.state_dir)
     source = Source(arguments.socket)
+    views = Views(source, arguments.socket)
+    application = Application(source, views, logins, lambda: tokens.hashed, _log, access.names)
+    listener = Listener(access, _handler(application.asgi), _handler(Guard(require_tls, access.names)), IDLE_S)
+
+    def endpoint() -> Endpoint:
+        return Endpoint(*access.link(listener.port), listener.port)
 
     def answer(user: str, request: Mapping[str, Any], agent: Agent | None) -> Mapping[str, object]:
         if request.get("do") == "token":
@@ -151,45 +106,81 @@ async def _run(
         if request.get("do") != "login":
             raise CommandError("unknown request: restart totemd-web so that it runs the same version as totemctl")
         secret = logins.link(user, trio.current_time(), agent, str(request.get("api_token") or ""))
-        link = f"{endpoint.link}#login={secret}"
-        return {"link": link, "seconds": int(LINK_S), "fingerprint": endpoint.fingerprint, "port": endpoint.port}
+        here = endpoint()
+        link = f"{here.link}#login={secret}"
+        return {"link": link, "seconds": int(LINK_S), "fingerprint": here.fingerprint, "port": here.port}
 
-    application = Application(source, Views(source, arguments.socket), logins, lambda: tokens.hashed, _log, names)
     login_socket = LoginSocket(arguments.run_dir, answer)
-    # Hypercorn has no setting for the class of its connections.
-    vars(hypercorn_run)["TCPServer"] = Connection
-    config = Config()
-    config.bind = [f"fd://{listening.detach()}"]
-    config.alpn_protocols = ["http/1.1"]
-    config.keep_alive_timeout = config.ssl_handshake_timeout = IDLE_S
-    config.read_timeout = READ_TIMEOUT_S
-    config.include_server_header = False
-    config.loglevel = "WARNING"
-    if certificate is not None:
-        config.certfile = config.keyfile = str(certificate)
     # Otherwise a client that exhausts the descriptors could flood the journal.
     logging.getLogger("trio.serve_listeners").disabled = True
 
     async def enforce_quota() -> None:
-        quota = ConnectionQuota(endpoint.port, FILES_MAX, CONNECTIONS_MAX)
         while True:
-            await trio.sleep(SCAN_INTERVAL_S)
-            quota.make()
+            port = listener.port
+            quota = ConnectionQuota(port, FILES_MAX, CONNECTIONS_MAX)
+            while listener.port == port:
+                await trio.sleep(SCAN_INTERVAL_S)
+                quota.make()
+
+    def status() -> str:
+        return "; ".join(filter(None, (f"the web UI is at {endpoint().link}", listener.problem, access.problem)))
+
+    async def follow(nursery: trio.Nursery) -> None:
+        wake, woken = trio.open_memory_channel[None](1)
+
+        def changed() -> None:
+            with suppress(trio.WouldBlock):
+                wake.send_nowait(None)
+
+        nursery.start_soon(watch_settings, changed)
+        said = ""
+        while not (access.cluster.is_disabled and _runs_only_for_remote_access()):
+            if status() != said:
+                _log(said := status())
+            with trio.move_on_after(REFRESH_S):
+                await woken.receive()
+            await access.refresh()
+            listener.follow(nursery)
+            await application.sessions.retry_logouts()
+        _log("stopping, because remote access is disabled")
+        signal.raise_signal(signal.SIGTERM)
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
+            listener.start(nursery)
+            nursery.start_soon(follow, nursery)
             nursery.start_soon(enforce_quota)
             nursery.start_soon(source.run)
             nursery.start_soon(source.collect_samples)
             nursery.start_soon(login_socket.run)
-            await nursery.start(partial(serve_http, application.asgi, config))
-            _log(f"the web UI is at {endpoint.link}")
-            nursery.start_soon(send_watchdog_and_status, lambda: f"the web UI is at {endpoint.link}")
+            nursery.start_soon(send_watchdog_and_status, status)
             notify_service_manager("READY=1")
             async for _ in signals:
                 break
             notify_service_manager("STOPPING=1")
             nursery.cancel_scope.cancel()
+
+
+def _runs_only_for_remote_access() -> bool:
+    """Return whether totemd-web.path has started this process, and the service is not enabled on this host."""
+    return os.environ.get("TRIGGER_UNIT") == "totemd-web.path" and not ENABLED_LINK.is_symlink()
+
+
+def _handler(application: Any) -> Callable[[Any], Awaitable[None]]:
+    """Return a function that serves one connection with an ASGI application."""
+    from hypercorn.config import Config
+    from hypercorn.trio.worker_context import WorkerContext
+    from hypercorn.utils import wrap_app
+
+    from totemd.web.http.connection import Connection
+
+    config = Config()
+    config.keep_alive_timeout = config.ssl_handshake_timeout = IDLE_S
+    config.read_timeout = READ_TIMEOUT_S
+    config.include_server_header = False
+    config.loglevel = "WARNING"
+    wrapped, context = wrap_app(application, config.wsgi_max_body_size, "asgi"), WorkerContext(None)
+    return lambda stream: Connection(wrapped, config, context, {}, stream).run()
 
 
 class Tokens:

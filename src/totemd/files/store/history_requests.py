@@ -60,6 +60,7 @@ class HistoryRequests(Handler):
         data = await self._store.disk.ask(Database.old_content, path, version)
         if data is None or not self._store.disk.was_committed(version):
             raise FileError("not_found", f"version {version} of {printable(path)} is not kept on this node")
+        self._check_content(data)
         return {"data": data}
 
     async def history(self, given: Arguments, ident: int) -> Answer:
@@ -87,6 +88,7 @@ class HistoryRequests(Handler):
         The list is cut short if it does not fit in one reply.
         """
         found = await self._ask(Database.history_contents, given["records"], PART_BYTES)
+        found = [None if self._is_withheld(data) else data for data in found]
         shown = (self._store.disk.was_committed(version) for _, version in given["records"])
         return {"contents": [data if is_shown else None for data, is_shown in zip(found, shown, strict=False)]}
 

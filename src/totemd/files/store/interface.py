@@ -44,6 +44,7 @@ from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, opti
 from totemd.files.store.service_guard import RUNNER_CLIENTS, guarded
 from totemd.files.store.store import FileStore
 from totemd.files.store.watching import RecentEvents, Watcher, event_map
+from totemd.files.store.web_access import WEB_CERTIFICATE, WebRequests, check_token_step
 from totemd.ipc.native.arguments import (
     BOOLEAN,
     BYTES,
@@ -77,7 +78,7 @@ CHANGE: Final = "files_change"
 Reply: TypeAlias = Callable[[Answer | FileError | BadRequest], None]
 
 
-class Interface(LockRequests, HistoryRequests, ReadRequests):
+class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
     """Answers the file, lock and administration requests of one client connection to totemd-files."""
 
     def __init__(
@@ -313,6 +314,8 @@ class Interface(LockRequests, HistoryRequests, ReadRequests):
         steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
         steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
         for step in steps:
+            if self._token is not None:
+                check_token_step(self._store.state.tree, step)
             if isinstance(step, Put) and step.lock and not self._may_use(step.lock):
                 raise FileError("access", f"{caller.user} may bind files only to locks that begin with {caller.user}/")
         if self._token is not None or not (caller.is_root and self._client in RUNNER_CLIENTS):
@@ -622,6 +625,7 @@ REQUESTS: Final = {
         ),
         *LOCK_REQUESTS,
         CANDIDATE_PRESENT,
+        WEB_CERTIFICATE,
     )
 }
 

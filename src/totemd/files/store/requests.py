@@ -18,6 +18,7 @@ from totemd.files.store.arguments import (
     TEXT,
 )
 from totemd.files.store.store import FileStore
+from totemd.host.web.settings import KEY_MARK
 from totemd.ipc.native.arguments import Argument, Arguments
 from totemd.record import record
 from totemd.services.history.event import EventKind
@@ -101,6 +102,15 @@ class Handler:
     def _may_use(self, name: str) -> bool:
         """Return whether the client may use the lock `name`."""
         return self._caller.is_root or self._token is not None or name.startswith(f"{self._caller.user}/")
+
+    def _is_withheld(self, data: bytes | None) -> bool:
+        """Return whether `data` is the key of the web UI's authority, and the client has an API token."""
+        return self._token is not None and data is not None and data.startswith(KEY_MARK)
+
+    def _check_content(self, data: bytes) -> None:
+        """Raise FileError if `data` is withheld from the client."""
+        if self._is_withheld(data):
+            raise FileError("access", "only root on a node may read the key of the web UI's certificate authority")
 
     async def _commit(
         self,

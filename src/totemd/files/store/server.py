@@ -28,6 +28,7 @@ from totemd.files.store.store import FileStore
 from totemd.files.store.verification import Verification
 from totemd.files.store.watching import RecentEvents, follow_with_stamps
 from totemd.host.listener import Listener
+from totemd.host.web.settings import FEATURE as WEB_FEATURE
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
 from totemd.limits import FILES_BUFFER_BYTES
@@ -191,7 +192,7 @@ class Server:
                 "nodeid": self._store.nodeid,
                 "cluster_name": "",
                 "incarnation": self._incarnation,
-                "features": [*READ_FEATURES, *LOCK_FEATURES],
+                "features": [*READ_FEATURES, *LOCK_FEATURES, WEB_FEATURE],
                 "user": caller.user,
                 "session": self._receipts.session(session),
             }

@@ -24,9 +24,10 @@ from totemd.web.api.arguments import read_arguments
 from totemd.web.api.errors import error_response
 from totemd.web.api.openapi import STALE, openapi_document
 from totemd.web.api.operation import PREFIX, Call, Download, EventStream, Operation
-from totemd.web.callers import CLIENT_NAME, Caller, bearer_token, identify
+from totemd.web.callers import CLIENT_NAME, Caller, bearer_token
 from totemd.web.http.conditions import Conditions
 from totemd.web.logins import Logins
+from totemd.web.remote.sessions import Sessions
 from totemd.web.source import REPLY_TIMEOUT_S, Source
 
 _WRITTEN: Final = (
@@ -65,7 +66,7 @@ class Api:
 
     def __init__(self, source: Source, logins: Logins) -> None:
         self._source = source
-        self._logins = logins
+        self.sessions = Sessions(logins)
         self._by_address = limits.RateLimiter()
         self._by_secret = limits.RateLimiter()
         self._requests = trio.CapacityLimiter(limits.REQUESTS_MAX)
@@ -85,7 +86,7 @@ class Api:
         if not (self._by_secret.allows(digest, now) if known else self._by_address.allows(address, now)):
             raise Refused("rate_limited", f"too many requests: the limit is {limits.REQUESTS_PER_S} per second")
         async with self._verifications:
-            caller = await identify(secret, self._logins, self._source.socket)
+            caller = await self.sessions.identify(secret, self._source.socket)
         if not known:
             self._by_secret.allows(digest, now)
         return caller

@@ -13,6 +13,7 @@ from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
 from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Handler, Request, optional
+from totemd.host.web.settings import KEY_MARK
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, shown
 
 
@@ -62,6 +63,7 @@ class ReadRequests(Handler):
         if entry.kind == LINK:
             raise _link_error(entry, path)
         check(self._caller, self._store.view.tree, entry, READ)
+        self._check_content(entry.data)
         found = self._entry_map(entry, path)
         found["data"] = entry.data
         return found
@@ -141,7 +143,8 @@ class ReadRequests(Handler):
         if top.kind == LINK:
             raise _link_error(top, path)
         check(caller, view.tree, top, READ | SEARCH if top.kind == DIRECTORY else READ)
-        rows = subtree_rows(view, ctimes, caller, top, path)
+        self._check_content(top.data)
+        rows = subtree_rows(view, ctimes, caller, top, path, None if self._token is None else KEY_MARK)
         return subtrees.first_page(owner, view.version, rows, is_limited=not caller.is_root)
 
     def copy(self, given: Arguments, ident: int) -> Answer:
@@ -153,7 +156,8 @@ class ReadRequests(Handler):
             self._snapshot_index = 0
             if not contents:
                 view = self._store.view
-                self._snapshot = tuple((entry, view.lease_of(entry)) for entry in view.tree.entries())
+                shown = (entry for entry in view.tree.entries() if not self._is_withheld(entry.data))
+                self._snapshot = tuple((entry, view.lease_of(entry)) for entry in shown)
         entries: list[Answer] = []
         size = 0
         for place in range(self._snapshot_index, len(self._snapshot)):

@@ -25,12 +25,16 @@ Owner: TypeAlias = tuple[str, int]
 """The user and the number of a connection."""
 
 
-def subtree_rows(view: CommittedView, ctimes: ChangeTimes, caller: Caller, top: Entry, path: str) -> list[Row]:
-    """Return `top` and what the caller may see below it, parents first."""
+def subtree_rows(
+    view: CommittedView, ctimes: ChangeTimes, caller: Caller, top: Entry, path: str, withheld: bytes | None = None
+) -> list[Row]:
+    """Return `top` and what the caller may see below it, parents first, except files that start with `withheld`."""
     rows: list[Row] = []
     waiting, is_root = [(top, path)], caller.is_root
     while waiting:
         entry, place = waiting.pop()
+        if withheld is not None and entry.data.startswith(withheld):
+            continue
         data = entry.data if entry.kind == FILE and (is_root or may(caller, entry, READ)) else None
         kind = "file" if entry.kind == FILE else "link" if entry.kind == LINK else "directory"
         fields: list[object] = [

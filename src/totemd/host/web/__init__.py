@@ -1,0 +1,1 @@
+"""What the store, the web service and `totemctl web enable` share about remote access to the web UI."""

@@ -1,0 +1,167 @@
+"""Shares the sessions of API tokens between the nodes, so that a login survives a failover.
+
+A session is a shared file with the token, encrypted under a key that only the browser has. Its secret has three parts:
+GROUP.KEY.VERSION. The group is the same for all sessions of a token. The file's version keeps a restored backup from
+reviving a session. Without remote access, or without quorum, a new session is valid on its own node only.
+"""
+
+import json
+import re
+import secrets
+import time
+from contextlib import suppress
+from hashlib import sha256
+from typing import Final
+
+import trio
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from totemd.client import AsyncFiles
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.files import FileEntry
+from totemd.host.web.settings import SESSIONS
+from totemd.web.callers import UNAUTHENTICATED, Caller, identify
+from totemd.web.logins import PER_USER_MAX, SESSION_S, IssuedSecret, Logins
+from totemd.web.remote.cluster import open_store
+
+TIMEOUT_S: Final = 3.0
+LOGIN_INTERVAL_S: Final = 1.0
+"""How often a token with PER_USER_MAX sessions may replace one, so that logins cannot crowd out the files' history."""
+UNVERIFIED_MAX: Final = 1000
+"""The limit on logouts that wait for the store, although this node has never seen their sessions."""
+
+_SECRET: Final = re.compile(r"([0-9a-f]{16})\.([0-9a-f]{64})\.([0-9]{1,20})")
+# Each key encrypts one message.
+_NONCE: Final = bytes(12)
+
+
+class Sessions:
+    """The browser sessions of all nodes. `logins` has this node's own, and a copy of each shared one seen here."""
+
+    def __init__(self, logins: Logins) -> None:
+        self.logins = logins
+        self._ended: dict[str, float] = {}
+        """The files of sessions whose logout is not stored yet, with the time at which they expire at the latest."""
+        self._next_login: dict[str, float] = {}
+
+    async def begin(self, name: str, token: str) -> str:
+        """Start a session with the rights of an API token, and return its secret."""
+        group, key = sha256(f"web sessions {token}".encode()).hexdigest()[:16], secrets.token_hex(32)
+        plain = json.dumps({"name": name, "token": token, "until": time.time() + SESSION_S}).encode()
+        secret = ""
+        with trio.move_on_after(TIMEOUT_S), suppress(TotemdClientError):
+            async with open_store() as store:
+                stale = await self._displaced(group, await store.list(SESSIONS))
+                version = await store.put(_path(group, key), _cipher(key).encrypt(_NONCE, plain, None), mode=0o600)
+                secret = f"{group}.{key}.{version}"
+                for entry in stale:
+                    await _remove(store, entry.path)
+        if not secret:
+            return self.logins.with_token(name, token, trio.current_time())
+        now = trio.current_time()
+        self.logins.sessions.keep(secret, IssuedSecret(f"token {name}", now + SESSION_S, None, token), now)
+        return secret
+
+    async def _displaced(self, group: str, entries: tuple[FileEntry, ...]) -> list[FileEntry]:
+        """Return the sessions that a new one in `group` displaces, and those that have expired."""
+        own = sorted(
+            (one for one in entries if one.path.startswith(f"{SESSIONS}/{group}")), key=lambda one: one.version
+        )
+        if len(own) >= PER_USER_MAX:
+            now = trio.current_time()
+            self._next_login = {other: at for other, at in self._next_login.items() if at > now}
+            turn = self._next_login.get(group, now)
+            self._next_login[group] = min(turn + LOGIN_INTERVAL_S, now + 2 * TIMEOUT_S)
+            await trio.sleep_until(turn)
+        expired = [one for one in entries if one.mtime_ns < (time.time() - SESSION_S) * 1e9]
+        return own[: 1 - PER_USER_MAX] + expired
+
+    async def find(self, session: str) -> IssuedSecret | None:
+        """Return a valid session, which may have begun on another node."""
+        if parts := _SECRET.fullmatch(session):
+            await self._load(parts)
+            if _path(parts[1], parts[2]) in self._ended:
+                self.logins.end(session)
+        return self.logins.find(session, trio.current_time())
+
+    async def identify(self, secret: str, daemon_socket: str | None) -> Caller:
+        """Like `callers.identify`, for the sessions of all nodes. One with an invalid token ends everywhere."""
+        login = await self.find(secret)
+        try:
+            return await identify(secret, self.logins, daemon_socket)
+        except Refused as refusal:
+            if login is not None and refusal.code == UNAUTHENTICATED:
+                await self.log_out(secret)
+            raise
+
+    async def _load(self, secret: re.Match[str]) -> bool:
+        """Update this node's copy of a session. Return whether the store has answered."""
+        with trio.move_on_after(TIMEOUT_S), suppress(TotemdClientError):
+            async with open_store() as store:
+                found = await _read(store, secret[1], secret[2], int(secret[3]))
+            if found is None:
+                self.logins.end(secret[0])
+            else:
+                self.logins.sessions.keep(secret[0], found, trio.current_time())
+            return True
+        return False
+
+    async def log_out(self, session: str) -> bool:
+        """End a session. Return False if the other nodes cannot be told yet; `retry_logouts` then does that."""
+        if (parts := _SECRET.fullmatch(session)) is None:
+            self.logins.end(session)
+            return True
+        is_certain = await self._load(parts)
+        is_valid = self.logins.find(session, trio.current_time()) is not None
+        self.logins.end(session)
+        if is_certain and not is_valid:
+            return True
+        path = _path(parts[1], parts[2])
+        if is_valid or len(self._ended) < UNVERIFIED_MAX:
+            self._ended[path] = trio.current_time() + SESSION_S
+            await self.retry_logouts()
+            return path not in self._ended
+        return False
+
+    async def retry_logouts(self) -> None:
+        """Remove the files of the sessions that have ended."""
+        self._ended = {path: until for path, until in self._ended.items() if until > trio.current_time()}
+        if self._ended:
+            with trio.move_on_after(TIMEOUT_S), suppress(TotemdClientError):
+                async with open_store() as store:
+                    for path in list(self._ended):
+                        await _remove(store, path)
+                        self._ended.pop(path, None)
+
+
+def _path(group: str, key: str) -> str:
+    return f"{SESSIONS}/{group}-{sha256(f'name {key}'.encode()).hexdigest()[:32]}"
+
+
+def _cipher(key: str) -> AESGCM:
+    return AESGCM(bytes.fromhex(key))
+
+
+async def _read(store: AsyncFiles, group: str, key: str, version: int) -> IssuedSecret | None:
+    try:
+        entry = await store.get(_path(group, key))
+        session = json.loads(_cipher(key).decrypt(_NONCE, entry.data or b"", None))
+    except InvalidTag:
+        return None
+    except Refused as refusal:
+        if refusal.code in ("not_found", "access"):
+            return None
+        raise
+    left_s = min(session["until"] - time.time(), SESSION_S)
+    if entry.version != version or left_s <= 0:
+        return None
+    return IssuedSecret(f"token {session['name']}", trio.current_time() + left_s, None, session["token"])
+
+
+async def _remove(store: AsyncFiles, path: str) -> None:
+    try:
+        await store.remove(path)
+    except Refused as refusal:
+        if refusal.code != "not_found":
+            raise
