@@ -7,12 +7,12 @@ import pytest
 
 from totemd.alerts.policy import HOLD_DOWN_S, JOIN_S, LEFT_S, OPEN_PER_PROBLEM_MAX, START_S, AlertPolicy
 from totemd.client.records import ClusterWarning, decode_events
-from totemd.diagnosis.health.model import Observation, Outcome
+from totemd.diagnosis.finding import Outcome
 from totemd.diagnosis.health.registry import CHECKS
 from totemd.files.store.disk import WRITE_REPORTED_S
 from totemd.ipc.native.events import history_map
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
-from worlds.noting import Cluster
+from worlds.noting import Cluster, with_outcome
 
 
 class Watched(Cluster):
@@ -299,7 +299,8 @@ def alerts_of(facts, phases, monitors=(2,), **status):
     policy, now, found = AlertPolicy(2), 1.0, []
     policy.set_monitors(monitors, now)
     for duration_s, outcomes in phases:
-        results = [each.result(Observation(outcomes.get(each.id, Outcome.PASSED), each.id)) for each in CHECKS]
+        results = [each.result(with_outcome(outcomes.get(each.id, Outcome.PASSED), each.id)) for each in CHECKS]
+        results = [replace(each, cause=each.check) for each in results]
         looks = [policy.look(replace(facts[0], **status), facts[1], (), at, results) for at in (now, now + duration_s)]
         found.append([(alert.state, alert.check) for alerts in looks for alert in alerts])
         policy.restore(json.loads(json.dumps(policy.state())))

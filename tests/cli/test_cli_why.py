@@ -68,6 +68,7 @@ To do: check that host's console and power, then its cable and switch port.
 
 Other findings:
   n2 (2) is slow.
+    -> hurry
 """
     )
     assert run("why", "--json") == 0

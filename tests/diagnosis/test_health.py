@@ -13,7 +13,7 @@ import trio
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
 from totemd.admin import service_units
-from totemd.cli.monitoring import health_state
+from totemd.admin.monitoring import state as health_state
 from totemd.client.records import (
     ClusterWarning,
     HistoryEvent,
@@ -25,25 +25,18 @@ from totemd.client.records import (
     decode_status,
 )
 from totemd.diagnosis.detector_messages import quorum_blocker
+from totemd.diagnosis.finding import Outcome, passed
 from totemd.diagnosis.health.measure import measure
-from totemd.diagnosis.health.model import (
-    Measured,
-    Observation,
-    Outcome,
-    ReplicaStatus,
-    StoreReport,
-    StoreStatus,
-    SurveyResults,
-)
+from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import CHECKS, Verdict, concerns, diagnose, evaluate, verdict
 from totemd.files.store import disk
 from totemd.files.store.unwritten import Unwritten
 from totemd.presentation.render import jsonable
 from totemd.sim.verbs import NETWORK_ACTIONS
 from totemd.web import source
-from worlds.noting import Cluster
+from worlds.noting import Cluster, with_outcome
 
-PASSED = Observation(Outcome.PASSED, "works")
+PASSED = passed("works")
 STORE = StoreStatus(True, "", "", False, 1, 1, (ReplicaStatus(1, True),), "", 0.001, 1)
 VITALS = Vitals(1, 0, False, "none", 0)
 
@@ -82,7 +75,7 @@ def test_only_probes_confirm_a_slow_network(healthy, fastest_ms, root_cause):
 
 def test_healthy_only_if_every_applicable_check_passed(healthy):
     for outcomes in product(Outcome, repeat=3):
-        delivery, reply, commit = (Observation(outcome, "measured") for outcome in outcomes)
+        delivery, reply, commit = (with_outcome(outcome, "measured") for outcome in outcomes)
         state = replace(healthy, delivery=delivery, store_reply=reply, commit=commit)
         expected = 2 if Outcome.FAILED in outcomes else 3 if Outcome.UNKNOWN in outcomes else 0
         assert verdict(evaluate(state)) == expected
@@ -109,7 +102,7 @@ def test_each_fault_fails_only_its_check(healthy):
         ("files_space", store(entries=1)),
     ]:
         results = evaluate(state)
-        assert ([each.id for each in concerns(results)], verdict(results)) == ([check], Verdict.WARNING)
+        assert ([each.check for each in concerns(results)], verdict(results)) == ([check], Verdict.WARNING)
         assert diagnose(state, results)[0].cause == check
     assert verdict(evaluate(status(vitals=None))) is Verdict.UNKNOWN
 
@@ -144,7 +137,7 @@ def test_pending_messages_are_watched_if_the_probe_is_refused(tmp_path, delivere
 
 
 def test_a_missing_member_comes_before_its_symptoms(healthy):
-    failed = Observation(Outcome.FAILED, "stuck")
+    failed = with_outcome(Outcome.FAILED, "stuck")
     state = replace(healthy, status=replace(healthy.status, members=healthy.status.members[:2]))
     symptoms = replace(state, delivery=failed, commit=failed)
     first, *others = diagnose(symptoms, evaluate(symptoms))
@@ -295,7 +288,7 @@ def test_a_replica_that_has_not_reported_is_not_healthy(healthy, third):
 def test_a_remote_quorum_device_is_named(healthy):
     vitals = replace(VITALS, quorum_device="voting", member_devices=(MemberDevice(3, "unregistered"),))
     (found,) = concerns(evaluate(replace(healthy, status=replace(healthy.status, vitals=vitals))))
-    assert (found.id, found.subject) == ("quorum_device", "node:3")
+    assert (found.check, found.subject) == ("quorum_device", "node:3")
 
 
 @pytest.mark.parametrize("started", [(1,), (1, 2, 3)])

@@ -2,12 +2,13 @@
 
 from totemd.client.protocol import ClientProtocol
 from totemd.client.records import decode_status
+from totemd.diagnosis.finding import Outcome, passed
 from totemd.diagnosis.health.checks import slow_clients
-from totemd.diagnosis.health.model import Measured, Observation, Outcome
+from totemd.diagnosis.health.model import Measured
 from totemd.ipc.native.ports import Credentials
 from worlds.detector_world import formed
 
-PASSED = Observation(Outcome.PASSED, "works")
+PASSED = passed("works")
 
 
 def test_only_the_slow_clients_are_named():
@@ -20,7 +21,7 @@ def test_only_the_slow_clients_are_named():
         session = node.open_session(Credentials(pid, 0, 0), node.now)
         node.session_receive(session, ClientProtocol(name).hello(), node.now)
         session.send_chunks([bytes(mebibytes << 20)])
-    evidence = check().evidence
+    evidence = check().sentence
     assert evidence.startswith("clients read too slowly: stuck")
     assert evidence.endswith("(pid 9) is 15.0 MiB behind, an unnamed client (pid 7) is 3.0 MiB behind")
     assert evidence.isprintable()

@@ -6,12 +6,13 @@ from itertools import product
 import pytest
 
 from totemd.client.records import decode_status
+from totemd.diagnosis.finding import Outcome, passed
 from totemd.diagnosis.health.checks import clock_skew
-from totemd.diagnosis.health.model import Measured, Observation, Outcome
+from totemd.diagnosis.health.model import Measured
 from totemd.node.links.clock_offset import ClockOffset
 from worlds.detector_world import formed
 
-PASSED = Observation(Outcome.PASSED, "works")
+PASSED = passed("works")
 
 
 def check(status):
@@ -39,7 +40,7 @@ def test_all_members_name_the_same_clocks_until_they_are_corrected(offsets, node
     world = formed(len(offsets))
     for found in map(check, statuses(world, offsets)):
         assert (found.nodes, found.outcome is Outcome.FAILED) == (nodes, bool(nodes))
-        assert text in found.evidence
+        assert text in found.sentence
     assert {check(each).outcome for each in statuses(world, [0] * len(offsets))} == {Outcome.PASSED}
 
 

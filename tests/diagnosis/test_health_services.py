@@ -6,14 +6,15 @@ import pytest
 
 from totemd.alerts.policy import AlertPolicy
 from totemd.cli.cluster.status import status_text
+from totemd.diagnosis.finding import passed
 from totemd.diagnosis.health.metrics import metrics_text
-from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus
+from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
 from totemd.ha.core.model import Definition, Resources
 from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus
 from worlds.noting import Cluster
 
-PASSED = Observation(Outcome.PASSED, "works")
+PASSED = passed("works")
 STORE = StoreStatus(True, "", "", False, 1, 1, (), "", 0.001, 1)
 STATUS, NODES = Cluster().seen(1)
 DEFINITION = Definition(Resources(("nginx.service",)))
@@ -61,7 +62,7 @@ def test_only_a_running_or_stopped_service_is_healthy(state):
     ],
 )
 def test_risks_to_a_failover_are_warnings(seen, warning):
-    found = [(each.id, warning in each.observation.evidence) for each in concerns(evaluate(seen))]
+    found = [(each.check, warning in each.sentence) for each in concerns(evaluate(seen))]
     assert found == [("service_failover", True)] * bool(warning)
 
 

@@ -7,13 +7,14 @@ import pytest
 from totemd.alerts.problems import inhibited, is_local, problems
 from totemd.cli.doctor.health import check_health
 from totemd.client.records import Votes, WitnessStatus
+from totemd.diagnosis.finding import Outcome, passed
 from totemd.diagnosis.health.metrics import metrics_text
-from totemd.diagnosis.health.model import Measured, Observation, Outcome, ReplicaStatus, StoreStatus
+from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreStatus
 from totemd.diagnosis.health.registry import diagnose, evaluate
 from totemd.web.dashboard import quorum_margin
 from worlds.noting import Cluster
 
-PASSED = Observation(Outcome.PASSED, "works")
+PASSED = passed("works")
 REPLICAS = (ReplicaStatus(1, True), ReplicaStatus(2, True))
 STORE = StoreStatus(True, "", "", False, 1, 1, REPLICAS, "", 0.001, 1, witness="ready")
 READY = WitnessStatus("", "192.0.2.9", 5407, "ready", "", True, "", None, True, 0.2)
@@ -47,11 +48,11 @@ def measured(witness, members=2):
 def test_each_fault_raises_one_alert_and_only_a_ready_witness_is_a_reserve(witness, members, alerts):
     state = measured(witness, members)
     results = evaluate(state)
-    skipped = inhibited(results, is_paused=False)
-    raised = [each for each in problems(state.status, state.nodes, results, ()) if each.check not in skipped]
-    assert [each.check for each in raised] == alerts
-    assert all(is_local(each.keys) == (each.check == "witness") for each in raised)
-    assert any(each.observation.outcome is Outcome.FAILED for each in results) == bool(alerts)
+    muted = inhibited(results, is_paused=False)
+    raised = problems(state.status, state.nodes, [each for each in results if each not in muted], ())
+    assert [each.what.check for each in raised] == alerts
+    assert all(is_local(each.keys) == (each.what.check == "witness") for each in raised)
+    assert any(each.outcome is Outcome.FAILED for each in results) == bool(alerts)
     is_ready = witness.state == "ready"
     assert bool(quorum_margin(state.status)) == is_ready
     assert any("after losing 1 of them" in finding.text for finding in check_health(state)) == is_ready

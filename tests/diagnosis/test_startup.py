@@ -84,9 +84,9 @@ def test_permissions_are_judged_for_the_owner(tmp_path, name, mode):
     if os.geteuid() == 0:
         os.chown(tmp_path / name, 65534, 65534)
     (tmp_path / name).chmod(mode)
-    cause, remedy = access_fault(tmp_path)
-    assert cause == f"{tmp_path / name} has mode {mode:04o}"
-    subprocess.run(commands(remedy)[0], shell=True, check=True)
+    fault = access_fault(tmp_path)
+    assert fault.sentence == f"{tmp_path / name} has mode {mode:04o}"
+    subprocess.run(fault.advice(None).command, shell=True, check=True)
     assert access_fault(tmp_path) is None
 
 

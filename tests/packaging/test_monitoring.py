@@ -13,16 +13,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from totemd.client import prometheus
 from totemd.client.metrics import decode_metrics
 from totemd.client.records import decode_nodes, decode_status
+from totemd.diagnosis.finding import passed
 from totemd.diagnosis.health.metrics import metrics_text
-from totemd.diagnosis.health.model import (
-    Measured,
-    Observation,
-    Outcome,
-    StoreLimits,
-    StoreReport,
-    StoreStatus,
-    SurveyResults,
-)
+from totemd.diagnosis.health.model import Measured, StoreLimits, StoreReport, StoreStatus, SurveyResults
 from totemd.ha.core.model import Definition, Resources
 from totemd.ha.status import Overview, ServiceStatus
 from totemd_lab.requirements import refuse
@@ -55,10 +48,10 @@ def told(world, nodeid):
     # Once a node is missing, the disk of node 1 is slow too.
     survey = SurveyResults((StoreReport(1, None, 1, False, "", 3.0 - len(status.members), 2**30),))
     store = StoreStatus(True, "", "", False, 1, 1, (), "", limits=StoreLimits(9, 9), survey=survey)
-    nodes, passed = decode_nodes({"nodes": node.nodes()}), Observation(Outcome.PASSED, "")
+    nodes, works = decode_nodes({"nodes": node.nodes()}), passed("")
     state = {3: "running", 2: "lost", 1: "unknown"}[len(status.members)]
     services = Overview((ServiceStatus("web", state, "", 3, "", 7, "", Definition(Resources()), ()),), False, (), {})
-    return metrics_text(Measured(0.0, status, nodes, (), passed, passed, store, passed, services), metrics)
+    return metrics_text(Measured(0.0, status, nodes, (), works, works, store, works, services), metrics)
 
 
 def scene(world):

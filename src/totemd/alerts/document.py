@@ -8,18 +8,16 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from totemd.alerts.policy import Alert
-from totemd.cli.monitoring.why import explanation_lines, sentence, with_daemon_unit
 from totemd.client.records import Status
-from totemd.diagnosis.explanation import Explanation
-from totemd.diagnosis.names import with_names
+from totemd.presentation.findings import Explanation, explanation_lines, explanations
 
 OTHERS_MAX: Final = 20
 
 
 def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str, Any]:
     """Build the JSON object that describes an alert to the handlers, using the local daemon's status and node names."""
-    found = [with_daemon_unit(explanation) for explanation in alert.found]
-    first, *others = found
+    found = alert.found[: OTHERS_MAX + 1]
+    first, *others = explanations(found, names)
     return {
         "id": alert.ident,
         "state": alert.state,
@@ -30,17 +28,18 @@ def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str
         "teller": _node(status.nodeid, names),
         "quorate": status.quorate,
         **_finding(first, names),
-        "others": [_finding(other, names) for other in others[:OTHERS_MAX]],
-        "text": "\n".join(explanation_lines(found[: OTHERS_MAX + 1], names)),
+        "others": [_finding(other, names) for other in others],
+        "text": "\n".join(explanation_lines(found, names)),
     }
 
 
 def _finding(what: Explanation, names: Mapping[int, str]) -> dict[str, Any]:
     return {
         "cause": what.cause,
-        "sentence": sentence(what.sentence, names),
-        "undecided": with_names(what.undecided, names),
-        "remedy": with_names(what.remedy, names),
+        "code": what.code,
+        "sentence": what.sentence,
+        "undecided": what.undecided,
+        "remedy": what.remedy,
         "nodes": [_node(nodeid, names) for nodeid in what.nodes],
     }
 
@@ -52,7 +51,7 @@ def _node(nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
 def sample_alert(cluster: str, nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
     """Build the test alert that `totemctl alerts test` sends."""
     sentence = "This is a test: nothing is wrong."
-    finding = {"cause": "test", "sentence": sentence, "undecided": "", "remedy": "", "nodes": []}
+    finding = {"cause": "test", "code": "test", "sentence": sentence, "undecided": "", "remedy": "", "nodes": []}
     now = time.time()
     return {
         "id": "test",

@@ -12,14 +12,14 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
+from totemd.admin.monitoring.state import store_socket
 from totemd.alerts.document import document
 from totemd.alerts.policy import Alert, AlertPolicy
 from totemd.alerts.programs import Outcome, outcome_lines
-from totemd.cli.monitoring.health_state import store_socket
 from totemd.client import Client, Subscription, open_client
 from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.client.records import HistoryEvent, MembersChanged, Node, Status, WatchEvent
-from totemd.diagnosis.health import model
+from totemd.diagnosis.finding import found
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.registry import evaluate, without_daemon
 from totemd.diagnosis.names import counted, names_of
@@ -151,8 +151,7 @@ class AlertMonitor:
             return
         status, names = self._snapshot
         self._snapshot = replace(status, quorate=False), names
-        text = f"the daemon of node {status.nodeid} is not running or does not answer"
-        results = without_daemon(model.Observation(model.Outcome.FAILED, text, "run totemctl why there"))
+        results = without_daemon(found("daemon.gone", node=status.nodeid))
         self._enqueue(self._policy.look(status, (), (), time.time(), results))
         self._save()
 

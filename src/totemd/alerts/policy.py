@@ -25,19 +25,19 @@ from totemd.alerts.problems import (
     QUORUM,
     Key,
     Problem,
-    absent_nodes,
     check_of,
     inhibited,
     is_local,
     problems,
 )
 from totemd.client.records import HistoryEvent, Node, Status
-from totemd.diagnosis.explanation import Explanation, paused
-from totemd.diagnosis.health.model import Outcome, Result
+from totemd.diagnosis.absences import absent_nodes
+from totemd.diagnosis.finding import Finding, Outcome
+from totemd.diagnosis.finding import found as make_finding
 from totemd.diagnosis.health.registry import without_probes
-from totemd.diagnosis.incidents import rescues, returns, transient_incidents
+from totemd.diagnosis.incidents import paused, rescues, returns, transient_incidents
 from totemd.ids import NodeId
-from totemd.record import record
+from totemd.record import record, replace
 
 # Problems that appear within this time share one alert. A problem that ends sooner counts as a transient incident.
 SETTLE_S: Final = 5.0
@@ -105,7 +105,7 @@ class Alert:
     state: str
     """One of "firing" (the problem began), "resolved" (it ended) and "passed" (it ended before it was reported)."""
     since: float
-    found: tuple[Explanation, ...]
+    found: tuple[Finding, ...]
     """The descriptions of the problems that this alert reports, most important first."""
     check: str = ""
     """The id of the health check that found this alert's first problem. Set only if `state` is "firing"."""
@@ -184,7 +184,7 @@ class AlertPolicy:
         nodes: Sequence[Node],
         events: Sequence[HistoryEvent],
         now: float,
-        results: Sequence[Result] | None = None,
+        results: Sequence[Finding] | None = None,
     ) -> tuple[Alert, ...]:
         """Update the tracked problems from the cluster's current state, and return the alerts that this node must send.
 
@@ -194,13 +194,14 @@ class AlertPolicy:
         results = without_probes(status, nodes, events, now) if results is None else results
         self._past = {key: past for key, past in self._past.items() if past.over_at > now - REMEMBERED_S}
         paused_nodes, absent = paused(events, now), absent_nodes(status, nodes)
-        unknown = {each.id for each in results if each.observation.outcome is Outcome.UNKNOWN}
+        unknown = {each.check for each in results if each.outcome is Outcome.UNKNOWN}
         # While the ring synchronizes or the daemon is down, the membership is not known and nothing can be resolved.
         is_blind = status.syncing or "members" in unknown
         if is_blind:
-            results = [each for each in results if each.id in ("daemon", "ring_progress")]
-        skipped = inhibited(results, is_paused=bool(paused_nodes))
-        found = problems(status, nodes, [each for each in results if each.id not in skipped], paused_nodes)
+            results = [each for each in results if each.check in ("daemon", "ring_progress")]
+        muted = inhibited(results, is_paused=bool(paused_nodes))
+        skipped = {each.check for each in muted}
+        found = problems(status, nodes, [each for each in results if each not in muted], paused_nodes)
         passed, alerts = list[Problem](), list[_AlertAndSender]()
         if not is_blind:
             passed = self._incidents(events, absent, now, quorate=status.quorate)
@@ -314,7 +315,7 @@ class AlertPolicy:
         # Once one problem is due, those due within the next few seconds are included, so that related problems share an
         # alert.
         alerted = self._alerted_keys(now)
-        new = [Problem(each.what, each.keys - alerted, each.check) for each in found if not each.keys <= alerted]
+        new = [Problem(each.what, each.keys - alerted) for each in found if not each.keys <= alerted]
         if not any(self._due[key] <= now for each in new for key in each.keys):
             return []
         return [each for each in new if any(self._due[key] <= now + SETTLE_S for key in each.keys)]
@@ -330,7 +331,7 @@ class AlertPolicy:
         self._open[ident] = OpenProblem(ident, since, keys, first.cause, first.sentence, first.nodes)
         return [
             (
-                Alert(ident, "firing", since, tuple(each.what for each in new), new[0].check),
+                Alert(ident, "firing", since, tuple(each.what for each in new), first.check),
                 _ALONE if is_local(keys) else None,
             )
         ]
@@ -382,7 +383,7 @@ class AlertPolicy:
     def _hold_down_s(self, trouble: OpenProblem) -> float:
         return max(self._past[key].steady_s if key in self._past else HOLD_DOWN_S for key in trouble.keys)
 
-    def _resolution(self, trouble: OpenProblem, events: Sequence[HistoryEvent]) -> Explanation:
+    def _resolution(self, trouble: OpenProblem, events: Sequence[HistoryEvent]) -> Finding:
         """Build the text of a "resolved" alert. For nodes that have rejoined, include why they were absent."""
         gone = {nodeid for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT}
         # Include this node, because if it was isolated, it is the one that returned.
@@ -391,12 +392,13 @@ class AlertPolicy:
             for found in returns(events, trouble.since - CLOCK_SKEW_S)
             if gone and {self._me, *gone}.issuperset(found.nodes)
         ]
-        parts = ["there is quorum again"] * (QUORUM in trouble.keys) + [found.sentence for found in back]
-        if not parts:
-            return Explanation(trouble.cause, f"no longer the case: {trouble.sentence}", "", "", trouble.nodes)
-        remedy = next((found.remedy for found in back if found.remedy), "")
+        parts = [make_finding("resolved.quorum")] * (QUORUM in trouble.keys) + back
+        advised = next((found for found in back if found.remedy), None)
+        told, *others = parts or [make_finding("resolved", problem=trouble.sentence)]
+        for other in others:
+            told = make_finding("resolved.both", first=told, second=other, advised=advised)
         evidence = tuple(event for found in back for event in found.evidence)
-        return Explanation("back" if back else trouble.cause, "; ".join(parts), remedy, "", trouble.nodes, evidence)
+        return replace(told, cause="back" if back else trouble.cause, nodes=trouble.nodes, evidence=evidence)
 
     # Choosing the sender
 
@@ -483,11 +485,11 @@ class AlertPolicy:
 def _delay_s(problem: Problem, key: Key) -> float:
     """Return how long a problem must last before its alert fires."""
     # Other nodes report a crashed daemon at once. Its own monitor cannot tell the crash from maintenance.
-    if problem.check == "daemon" or (problem.what.cause == "left" and key != QUORUM):
+    if problem.what.check == "daemon" or (problem.what.cause == "left" and key != QUORUM):
         return LEFT_S
-    if problem.check == "files_disk":
+    if problem.what.check == "files_disk":
         return DISK_S
-    return MEASURED_S if problem.check and problem.check not in DIAGNOSED else SETTLE_S
+    return MEASURED_S if problem.what.check and problem.what.check not in DIAGNOSED else SETTLE_S
 
 
 def _announces_return(alert: Alert, nodes: Collection[NodeId]) -> bool:
@@ -498,12 +500,12 @@ def _announces_return(alert: Alert, nodes: Collection[NodeId]) -> bool:
     return alert.state == "passed" and all(each.cause == "back" and each.nodes[0] in nodes for each in alert.found)
 
 
-def _last_observed_at(what: Explanation) -> float:
+def _last_observed_at(what: Finding) -> float:
     """Return when a diagnosed problem was last observed: the time of the newest event that it cites as evidence."""
     return what.evidence[-1].time
 
 
-def _ident(what: Explanation) -> str:
+def _ident(what: Finding) -> str:
     """Derive an alert id from the diagnosis `what`. All nodes that see the same problem derive the same id."""
     about = ".".join(map(str, what.nodes[:IDENT_NODES_MAX])) or "all"
     event = f"-{what.evidence[-1].node}.{what.evidence[-1].number}" if what.evidence else ""

@@ -4,9 +4,10 @@ from collections.abc import Collection, Sequence
 from typing import Final, TypeAlias
 
 from totemd.client.records import Node, Status
-from totemd.diagnosis.explanation import Explanation
-from totemd.diagnosis.health.model import Outcome, Result
-from totemd.diagnosis.health.registry import concerns, explanation_of
+from totemd.diagnosis.absences import absent_nodes
+from totemd.diagnosis.explanation import is_consequence
+from totemd.diagnosis.finding import Finding, Severity
+from totemd.diagnosis.health.registry import concerns
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -55,10 +56,8 @@ class Problem:
     affected node.
     """
 
-    what: Explanation
+    what: Finding
     keys: frozenset[Key]
-    check: str = ""
-    """The id of the health check that failed. Empty for a brief problem that is reported after it has ended."""
 
 
 def is_local(keys: Collection[Key]) -> bool:
@@ -74,47 +73,36 @@ def check_of(key: Key) -> str:
     return key[0].removeprefix(LOCAL).partition("/")[0]
 
 
-def absent_nodes(status: Status, nodes: Sequence[Node]) -> set[NodeId]:
-    """Return the nodes that belong in the ring but are missing."""
-    return {node.nodeid for node in nodes if node.state != "leaving"} - {member.nodeid for member in status.members}
+def inhibited(results: Sequence[Finding], *, is_paused: bool) -> list[Finding]:
+    """Return the failures that raise no alert, because another alert or `totemctl pause` accounts for them."""
+    failed = [each for each in results if each.failed]
+    expected = {"files_writable", "files_replicas"} if is_paused else set()
+    if is_paused or any(each.check == "quorum" for each in failed):
+        expected |= {"ring_progress", "quorum_device", "witness"}
+    return [each for each in failed if each.check in expected or _is_covered(each)]
 
 
-def inhibited(results: Sequence[Result], *, is_paused: bool) -> set[str]:
-    """Return the ids of the health checks whose alerts are suppressed because the cause is already known.
-
-    For example, the shared files are expected to be unwritable without quorum or during a pause. `is_paused` says
-    whether `totemctl pause` is in effect.
-    """
-    failed = {each.id for each in results if each.observation.outcome is Outcome.FAILED}
-    found = set()
-    if failed & {"members", "quorum_device", "witness"}:
-        found |= {"quorum_margin", "service_failover"}
-    if is_paused or failed & {"quorum", "ring_progress"}:
-        found |= {"files_writable", "files_replicas"}
-    if is_paused or "quorum" in failed:
-        found |= {"ring_progress", "quorum_device", "witness"}
-    return found
+def _is_covered(finding: Finding) -> bool:
+    # The alert for a mere warning may come late, and must not stand in for a critical consequence.
+    cause = finding.caused_by
+    is_minor = finding.severity is Severity.WARNING
+    return cause is not None and is_consequence(finding) and (is_minor or cause.severity is Severity.CRITICAL)
 
 
 def problems(
-    status: Status, nodes: Sequence[Node], results: Sequence[Result], paused: Collection[NodeId]
+    status: Status, nodes: Sequence[Node], results: Sequence[Finding], paused: Collection[NodeId]
 ) -> list[Problem]:
     """Convert failed health checks to problems to alert on, ignoring nodes that are paused with `totemctl pause`."""
     me, absent, found = status.nodeid, absent_nodes(status, nodes), list[Problem]()
-    for result in (each for each in concerns(results) if each.observation.outcome is Outcome.FAILED):
-        what = explanation_of(result)
-        # The explanation of lost quorum includes the problem that caused it.
-        if found and found[0].check == "quorum" and found[0].what.sentence.endswith(what.sentence):
-            continue
-        if result.id in _LOCAL_CHECKS:
-            what = replace(what, nodes=(me,))
-        kind = f"{result.id}/{service}" if (service := result.observation.service) else result.id
+    for result in (each for each in concerns(results) if each.failed):
+        what = replace(result, nodes=(me,)) if result.check in _LOCAL_CHECKS else result
+        kind = f"{what.check}/{what.service}" if what.service else what.check
         if keys := frozenset(key for key in _keys(kind, what, me, absent) if key[1] not in paused):
-            found.append(Problem(what, keys, result.id))
+            found.append(Problem(what, keys))
     return found
 
 
-def _keys(check: str, what: Explanation, me: NodeId, absent: Collection[NodeId]) -> set[Key]:
+def _keys(check: str, what: Finding, me: NodeId, absent: Collection[NodeId]) -> set[Key]:
     if check in _LOCAL_CHECKS:
         return {(LOCAL + check, me)}
     if check == "daemon_warnings" and what.nodes == (me,):

@@ -6,15 +6,15 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from totemd.cli.monitoring.health_state import quick_results
-from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
+from totemd.admin.monitoring.state import quick_results
 from totemd.client.records import Status
 from totemd.diagnosis.detector_messages import quorum_blocker
-from totemd.diagnosis.health.model import Result
+from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.names import counted, names_of, node_label, with_names
 from totemd.errors import printable
 from totemd.presentation import render
 from totemd.presentation.failure_timeout import timeout_lines
+from totemd.presentation.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
 from totemd.presentation.terminal.command import (
     NOT_QUORATE,
     QUORATE,
@@ -45,7 +45,7 @@ def status(arguments: Namespace) -> int:
     return QUORATE if found.quorate else NOT_QUORATE
 
 
-def _notes(found: Status, results: Sequence[Result]) -> Iterator[str]:
+def _notes(found: Status, results: Sequence[Finding]) -> Iterator[str]:
     """Yield the notes and warnings that `totemctl status` prints in addition to corosync-quorumtool's output."""
     if not _output_is_discarded():
         yield from timeout_lines(found.failure_timeout)

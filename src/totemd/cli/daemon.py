@@ -5,7 +5,6 @@ import os
 import signal
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NoReturn, cast
@@ -14,6 +13,14 @@ from totemd.cli.deferred import defer
 from totemd.config import Configuration
 from totemd.config.document import Document
 from totemd.config.nodes import address_advice
+from totemd.daemon.start_files import (
+    check_key,
+    last_committed,
+    protection,
+    read_committed,
+    state_dir_of,
+    with_provisional,
+)
 from totemd.errors import AddressAway, ConfigError, MachineError, OperatorError
 from totemd.host.configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
 from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
@@ -189,16 +196,6 @@ def _check_state_dir(state_dir: Path) -> None:
             raise MachineError(f"cannot use the state directory {state_dir}: {path} is a file; choose a directory")
 
 
-def protection(configuration: Configuration) -> str:
-    """Describe how the ring's packets are encrypted or authenticated."""
-    knet = configuration.transport.knet
-    if configuration.seal is not None:
-        return f"encrypted by {configuration.seal.suite}"
-    if knet is None or knet.hash == "none":
-        return "open"
-    return f"authenticated by {knet.hash}" if knet.cipher == "none" else f"encrypted by {knet.cipher}/{knet.hash}"
-
-
 def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
     """Load the configuration, and wait until an interface has the ring address that it gives this node.
 
@@ -222,7 +219,7 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
 
     def start_search() -> "AddressSearch | None":
         state_dir = state_dir_of(options.config, options.state_dir)
-        committed = _committed(state_dir)
+        committed = last_committed(state_dir)
         if committed is None:
             return None
         from totemd.daemon.managed.own_address import AddressSearch
@@ -239,65 +236,6 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
     return configuration, committed
 
 
-def read_committed(
-    path: str,
-    text: str,
-    state_dir: Path,
-    node: str | None = None,
-    keyfile: str | None = None,
-    *,
-    address_needed: bool = True,
-) -> Configuration:
-    """Parse `text`, the corosync.conf that the cluster has agreed on, into this host's configuration.
-
-    Raise ConfigError or MachineError if the configuration is unusable. With `address_needed`, raise AddressAway if no
-    interface has this node's address.
-    """
-    from totemd.daemon.managed.own_address import own_node
-
-    # Node addresses can be changed locally while there is no quorum. Such changes override the agreed text.
-    text = _with_provisional(text, state_dir)
-    node = own_node(text, state_dir, node)
-    try:
-        return read_configuration(path, node, keyfile=keyfile, text=text)
-    except AddressAway as error:
-        if address_needed:
-            raise
-        return read_configuration(path, node, (error.address,), keyfile, text)
-
-
-def missing_address(path: str, state_dir_option: Path | str | None) -> tuple[str, str] | None:
-    """Return (problem, remedy) texts if none of this node's ring addresses exists on the host; else None.
-
-    The check applies only to clusters that replicate corosync.conf. `path` is the path of that file.
-    """
-    from totemd.host.addresses import may_bind
-
-    with suppress(OperatorError, MachineError):
-        state_dir = state_dir_of(path, state_dir_option)
-        if (committed := _committed(state_dir)) is not None:
-            known = read_committed(path, committed.text, state_dir, address_needed=False)
-            if known.allows_address_changes and not any(map(may_bind, known.local.bind_addresses.values())):
-                local = known.local
-                problem = f"the daemon waits at startup for this node's address {local.address}, which this host lacks"
-                other = next((node for node in known.nodes if node != local and may_bind(node.address)), None)
-                if other is None:
-                    return problem, f"restore the address or, {address_advice(local)}"
-                command = f"totemctl cluster node set {local.nodeid} --address {other.address}"
-                # Hosts that start with a provisional address disturb a ring that has quorum without them.
-                remedy = f"on a node that has quorum, run `{command}`; "
-                remedy += f"if none has, on every node run `{command} --without-quorum`"
-                return f"{problem}; it has {other.address}, the address of node {other.nodeid}", remedy
-    return None
-
-
-def _with_provisional(text: str, state_dir: Path) -> str:
-    from totemd.daemon.managed.provisional_files import load_provisional
-    from totemd.managed.editing.provisional import with_addresses
-
-    return with_addresses(text, load_provisional(state_dir))
-
-
 def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
     """Return the configuration to run with, and the `Change` that produced it, if any.
 
@@ -311,7 +249,7 @@ def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, 
         configuration = read_configuration(options.config, options.node, keyfile=options.keyfile)
     except (OperatorError, MachineError) as error:
         problem = error
-    committed = _committed(_state_dir(options, configuration))
+    committed = last_committed(_state_dir(options, configuration))
     if committed is None:
         if configuration is None:
             assert problem is not None
@@ -366,32 +304,9 @@ def _state_dir(options: argparse.Namespace, configuration: Configuration | None)
     return Path(options.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)
 
 
-def state_dir_of(path: str, option: Path | str | None) -> Path:
-    """Return the daemon's state directory, from the first of these sources that is set.
-
-    1. `option`, the value of --state-dir.
-    2. system.state_dir in the corosync.conf at `path`, even if that file is not valid for this host.
-    3. The built-in default.
-    """
-    if option is None:
-        with suppress(OSError, ConfigError):
-            option = Document(read_text(Path(path)), path).table("system").text("state_dir")
-    return Path(option or DEFAULT_STATE_DIR)
-
-
-def _committed(state_dir: Path) -> "Change | None":
-    """Read the last committed version of the replicated corosync.conf from `state_dir`; None if there is none."""
-    # Check for the directory first, so that unmanaged nodes do not import the modules that parse it.
-    if not (state_dir / "changes").exists():
-        return None
-    from totemd.daemon.managed.configuration_files import committed_change
-
-    return committed_change(state_dir)
-
-
 def _check_version(configuration: Configuration, options: argparse.Namespace) -> list[str]:
     """Return a warning if corosync.conf differs from the configuration that the managed cluster last committed."""
-    committed = _committed(_state_dir(options, configuration))
+    committed = last_committed(_state_dir(options, configuration))
     if committed is None:
         return []
     from totemd.managed.text import digest
@@ -438,20 +353,6 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def check_key(configuration: Configuration) -> list[str]:
-    """Return warnings about the ring's key file. Raise ConfigError or MachineError if it is unusable."""
-    if configuration.transport.knet is not None:
-        from totemd.daemon.net.knet import with_key
-
-        with_key(configuration)
-    if configuration.seal is None:
-        return []
-    from totemd.daemon.net.encryption import read_keys
-
-    _, warning = read_keys(Path(configuration.seal.keyfile))
-    return [] if warning is None else [warning]
-
-
 def _serve(
     configuration: Configuration, committed: "Change | None", options: argparse.Namespace, keeper: "CrashNotifier"
 ) -> int:
@@ -471,7 +372,7 @@ def _serve(
         own = daemon.address
         if text is None:
             return read_configuration(options.config, nodeid, (own,), options.keyfile, running_at=own)
-        return read_configuration(options.config, nodeid, (own,), options.keyfile, _with_provisional(text, state_dir))
+        return read_configuration(options.config, nodeid, (own,), options.keyfile, with_provisional(text, state_dir))
 
     try:
         managed = None

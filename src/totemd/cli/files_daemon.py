@@ -196,7 +196,8 @@ def _serve(arguments: argparse.Namespace) -> int:
     except MachineError as error:
         from totemd.diagnosis.store_startup import store_fault
 
-        text, remedy = store_fault(arguments.state_dir, error)
+        fault = store_fault(arguments.state_dir, error)
+        text, remedy = (fault.sentence, fault.remedy) if fault else (str(error), "")
         note_start_error(arguments.run_dir, text, remedy)
         raise MachineError(f"{text}. To do: {remedy}" if remedy else text) from error
     clear_start_error(arguments.run_dir)

@@ -22,8 +22,8 @@ from totemd.admin.service_units import (
     systemctl,
 )
 from totemd.cli.corosync_stack import Resources, Votes, check_no_locks, resources, votes
-from totemd.cli.daemon import check_key
 from totemd.daemon.managed.node_files import PUBLIC, write_file
+from totemd.daemon.start_files import check_key
 from totemd.errors import MachineError, OperatorError
 from totemd.host.configuration import DEFAULT_FILE, read_configuration
 from totemd.presentation.terminal.command import CommandError, print_result, progress

@@ -194,6 +194,10 @@ class ClusterWarning:
     """The kind of warning, such as "nodelist", "transport" or "options". More values may be added."""
     nodes: tuple[NodeId, ...]
     text: str
+    problem: str = ""
+    """The part of `text` that describes the problem. Older daemons do not send it."""
+    remedy: str = ""
+    """The part of `text` that says what to do, if there is one."""
 
 
 @record

@@ -1,298 +1,166 @@
-"""Diagnosis of why a node is absent from the ring.
-
-It uses this node's observations and, once the absent node has rejoined, that node's own event log.
-"""
+"""Why nodes are absent from the ring."""
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
-from totemd.diagnosis.causes import current_state, path_to
-from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text, quarantine_text
-from totemd.diagnosis.event_order import ring_seq_of
-from totemd.diagnosis.remedies import is_managed, rejoin
+from totemd.diagnosis.causes import current_state, path_faults, path_to, sign_of, with_ruled_out
+from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text
+from totemd.diagnosis.finding import Finding, because, found
+from totemd.diagnosis.incidents import departures, joined_in
+from totemd.diagnosis.older import problem_and_remedy
 from totemd.ids import NodeId
-from totemd.record import record
+from totemd.record import replace
 
-CLOCK_SKEW_S: Final = 60.0
-"""Clock skew tolerated when comparing events from different nodes."""
+TOGETHER_S: Final = 3.0
+"""Nodes that became unreachable within this time of each other are taken to share a cause."""
 
-
-OVERLOAD_PERCENT: Final = 40.0
-"""Share of time spent waiting for CPU, memory or disk above which a host counts as overloaded."""
-
-
-@record
-class AbsenceTexts:
-    """The texts that `totemctl why` prints for one cause of a node's absence from the ring, such as a crash.
-
-    - `of_one`: the sentence for one node, in which `{nodes}` becomes, for example, "node 3".
-    - `of_several`: the same sentence in the plural.
-    - `remedy`: what the operator should do.
-    - `undecided`: a sentence that says what is not yet known about the cause.
-    """
-
-    of_one: str
-    of_several: str
-    remedy: str
-    undecided: str = ""
-
-
-_START: Final = "to see why the daemon is not running, run `systemctl status totemd` and `totemctl why` on that node"
-_CABLE: Final = "check the cables, switches and firewalls between the nodes"
-
-ABSENT: Final = {
-    "left": AbsenceTexts(
-        "{nodes} has left the ring: its daemon was stopped, or stopped itself after an error",
-        "{nodes} have left the ring: their daemons were stopped, or stopped themselves after an error",
-        "run `totemctl why` on that node; if its daemon was only stopped, run `systemctl start totemd` there",
-    ),
-    "crash": AbsenceTexts(
-        "{nodes} has crashed: its host is up, but its daemon exited unexpectedly",
-        "{nodes} have crashed: their hosts are up, but their daemons exited unexpectedly",
-        _START,
-    ),
-    "hang": AbsenceTexts(
-        "{nodes} has an unresponsive daemon, though its host answers",
-        "{nodes} have unresponsive daemons, though their hosts answer",
-        "check that host's load and the daemon's log: top; journalctl -u totemd",
-        "the daemon may be suspended, or its host may be overloaded; the node will report the cause when it is back",
-    ),
-    "silence": AbsenceTexts(
-        "{nodes} is unreachable (no reply from daemon or host)",
-        "{nodes} are unreachable (no reply from daemons or hosts)",
-        "check that host's console and power, then its cable and switch port",
-        "the node may have lost power, stalled or been disconnected; the cause will be known when it is back",
-    ),
-    "cut": AbsenceTexts("{nodes} is cut off by a broken link", "{nodes} are cut off by broken links", _CABLE),
-    "quarantined": AbsenceTexts(
-        "{nodes} was excluded because the links to it were lossy, slow or flapping",
-        "{nodes} were excluded because the links to them were lossy, slow or flapping",
-        _CABLE,
-    ),
-    "key": AbsenceTexts(
-        "{nodes} uses a different key: its packets cannot be decrypted here",
-        "{nodes} use a different key: their packets cannot be decrypted here",
-        "copy the key file from a member to that node, and restart its daemon",
-    ),
-    "file": AbsenceTexts(
-        "{nodes} has a different configuration",
-        "{nodes} have a different configuration",
-        "compare that node's configuration file with that of a member, and reload",
-    ),
-    "unknown": AbsenceTexts(
-        "{nodes} is running but absent from the ring: cause unknown",
-        "{nodes} are running but absent from the ring: cause unknown",
-        "run `totemctl why` on each absent node, and look for errors in that node's log: journalctl -u totemd",
-    ),
-    "unseen": AbsenceTexts(
-        "{nodes} has not been seen since the daemon here started",
-        "{nodes} have not been seen since the daemon here started",
-        "run `systemctl start totemd` on the absent nodes; if a daemon is already running there, run: totemctl why",
-        "the absent nodes may be stopped, or they may be running but unreachable",
-    ),
-}
-"""The message texts that describe an absent node, keyed by the cause of its absence, such as "crash"."""
-
-_CAUSES: Final = {
-    "left": "left",
-    "crashed": "crash",
-    "no_daemon": "crash",
-    "unresponsive": "hang",
-    "machine_silent": "silence",
-    "silent": "silence",
-    "cut_off": "cut",
-    "quarantined": "quarantined",
-}
-"""A map from the reason code that the daemon records when a node leaves the ring to the cause shown to the operator.
-
-For example, "no_daemon" (the host is up but its daemon is gone) becomes "crash". The reason codes are defined in
-protocol/, chapter "History".
-"""
-
-_OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
-"""For each suspected reason why a node left the ring, the kind of event in that node's own log that would confirm it.
-
-For example, a node that seemed to leave cleanly ("left") should have recorded a "stopped" event.
-"""
+FAST_ROUND_TRIP_MS: Final = 100.0
+"""A network path is blamed for delays only if even its fastest probe takes this long."""
 
 _OTHER_KEY: Final = "neighbour"
 _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
 _MISMATCH_KINDS: Final = ("nodelist", "transport")
 ABSENCE_WARNING_KINDS: Final = (_OTHER_KEY, QUARANTINE, *_BROKEN_LINK_KINDS, *_MISMATCH_KINDS)
-"""The kinds of daemon warning that explain why a node is missing from the ring, such as a key mismatch."""
+"""The kinds of daemon warning that explain why a node is missing from the ring."""
 
 
-@record
-class Absence:
-    """The diagnosis of why one node is missing from the ring.
-
-    `cause` is a code such as "crash", and each code has a standard description and advice for the operator. `sentence`
-    and `remedy` replace those two texts unless they are empty.
-    """
-
-    nodeid: NodeId
-    cause: str
-    event: HistoryEvent | None = None
-    sentence: str = ""
-    remedy: str = ""
+def absent_nodes(status: Status, nodes: Sequence[Node]) -> set[NodeId]:
+    """Return the nodes that belong in the ring but are missing."""
+    return {node.nodeid for node in nodes if node.state != "leaving"} - {member.nodeid for member in status.members}
 
 
-def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Absence:
-    """Diagnose why `node` is missing from the ring, using the local daemon's status and the event history."""
-    nodeid = node.nodeid
-    path = path_to(nodeid, status)
-    departure = next(departures(nodeid, _since_last_presence(nodeid, events)), None)
-    event = None if departure is None else departure[0]
-    case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
-    waits = case is not None and case.state == "waiting"
-    repair = (
-        f"{_CABLE}. Node {nodeid} must wait before it may rejoin; "
-        f"once the network works, end the wait with `totemctl cluster readmit {nodeid}`"
-        if waits
-        else _CABLE
-    )
+def is_managed(status: Status) -> bool:
+    """Return whether the cluster replicates its configuration. Only then can nodes be removed or replaced."""
+    return status.configuration is not None and status.configuration.cluster_id is not None
+
+
+def absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> list[Finding]:
+    """Return one finding for each group of nodes that are absent for one reason. Unknown causes come last."""
+    absent = [absence_of(nodeid, status, events) for nodeid in sorted(absent_nodes(status, nodes))]
+    probed = {each.nodes[0]: path for each in absent if sign_of(path := path_to(each.nodes[0], status))}
+    result = [_kept_out_by(each, status, absent) for each in path_faults(status, [*probed.values()], len(nodes))]
+    rest = [each for each in absent if each.nodes[0] not in probed]
+    if rest or not result:
+        result += [_with_details(each, status) for each in _unprobed(status, rest, len(nodes))]
+    return sorted(result, key=lambda each: "unknown" in (each.cause, each.root_cause))
+
+
+def absence_of(nodeid: NodeId, status: Status, events: Sequence[HistoryEvent]) -> Finding:
+    """Return why one node is absent, before the path probes' signs and the other absences are considered."""
+    returns = [place for place, event in enumerate(events) if event.node != nodeid and nodeid in joined_in(event)]
+    # Events before the node's last return do not explain this absence.
+    event, cause = next(departures(nodeid, events[returns[-1] + 1 if returns else 0 :]), (None, None))
+    who, evidence = (nodeid,), () if event is None else (event,)
     for warning in status.warnings:
-        # If this node is the one excluded by a cut link, that explains the absence of all others.
-        if nodeid not in warning.nodes and (
-            warning.kind not in _BROKEN_LINK_KINDS or warning.nodes[0] != status.nodeid
-        ):
-            continue
-        if warning.kind == _OTHER_KEY:
-            return Absence(nodeid, "key", event, remedy=key_remedy(status, nodeid))
-        if warning.kind in _BROKEN_LINK_KINDS:
-            remedy = "" if case is None else f"{repair} (node {nodeid} is quarantined; {next_attempt_text(case)})"
-            return Absence(nodeid, "cut", event, _broken_link_text(warning, status), remedy)
-        if warning.kind in _MISMATCH_KINDS:
-            sentence, _, remedy = warning.text.rpartition("; ")
-            return Absence(nodeid, "file", event, sentence, remedy)
-    if case is not None:
-        return Absence(nodeid, "quarantined", event, quarantine_text(case), repair)
-    how = path.departure if departure is None else departure[1]
-    cause = current_state(path, "unseen" if how is None else _CAUSES.get(how, "silence"))
-    # The event's text says which node cannot hear which.
-    parts = event.text.split("; ") if event and cause == "cut" else ()
-    return Absence(nodeid, cause, event, next((part for part in parts if "cut off" in part), ""))
+        # If a broken link excludes this node, that explains the absence of all others.
+        if warning.kind in _BROKEN_LINK_KINDS and (nodeid in warning.nodes or warning.nodes[0] == status.nodeid):
+            return found("cut.link", who, evidence, **_broken_link(warning, status))
+        if warning.kind == _OTHER_KEY and nodeid in warning.nodes:
+            return found("key", who, evidence)
+        if warning.kind in _MISMATCH_KINDS and nodeid in warning.nodes:
+            problem, advice = problem_and_remedy(warning)
+            return found("file.mismatch", who, evidence, problem=problem, advice=advice)
+    if case := _quarantine(status, who):
+        return found("quarantined.held", who, evidence, **case)
+    return found(current_state(path_to(nodeid, status), cause), who, evidence)
 
 
-def key_remedy(status: Status, nodeid: NodeId) -> str:
-    """Return how node `nodeid`, whose key differs from that of the others, gets the cluster's key."""
-    copy, is_here = ABSENT["key"].remedy, nodeid == status.nodeid
-    # A side without quorum cannot tell which of two keys is the cluster's, and could not invite anyone.
-    if not is_managed(status) or not (is_here or status.quorate):
-        return copy
-    where = ("here", "on another node") if is_here else (f"on node {nodeid}", "here")
-    return f"{copy}, or let it fetch the key by joining again: {rejoin(str(nodeid), *where)}"
-
-
-def _since_last_presence(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Sequence[HistoryEvent]:
-    """Return the history events since the node last joined the ring. Older ones do not explain its current absence."""
-    for position in reversed(range(len(events))):
-        joined = events[position].details.get("joined")
-        if events[position].node != nodeid and isinstance(joined, list) and nodeid in joined:
-            return events[position + 1 :]
-    return events
-
-
-def _broken_link_text(warning: ClusterWarning, status: Status) -> str:
-    """Describe which node a broken link keeps out of the ring, and whether one or both directions are down."""
-    # The first node in `warning` is the excluded one.
-    excluded = warning.nodes[0]
-    kinds = {other.kind for other in status.warnings if other.kind in _BROKEN_LINK_KINDS and other.nodes[0] == excluded}
+def _broken_link(warning: ClusterWarning, status: Status) -> dict[str, Any]:
+    excluded, others = warning.nodes[:1], warning.nodes[1:]
+    kinds = {each.kind for each in status.warnings if each.kind in _BROKEN_LINK_KINDS and each.nodes[:1] == excluded}
+    deaf, unheard = (excluded, others) if warning.kind == "deaf" else (others, excluded)
     direction = "in both directions" if len(kinds) == 2 else "in one direction"
-    return f"node {excluded} is excluded because its link is cut {direction}: {warning.text.partition(';')[0]}"
+    return {"excluded": excluded[0], "deaf": deaf, "unheard": unheard, "direction": direction}
 
 
-def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple[HistoryEvent, str]]:
-    """Yield (history event, reason) for each time that the node left the ring, newest first."""
-    for event in reversed(events):
-        left = event.details.get("left")
-        if event.kind != "membership" or not isinstance(left, dict) or event.node == nodeid:
-            continue
-        yield from ((event, how) for how, nodes in left.items() if isinstance(nodes, list) and nodeid in nodes)
+def _quarantine(status: Status, who: tuple[NodeId, ...]) -> dict[str, Any]:
+    """Return the facts of a single node's quarantine, if it has one."""
+    for case in status.quarantined:
+        if (case.nodeid,) == who:
+            readmit = found("step.readmit", who) if case.state == "waiting" else None
+            facts = {"fault_kind": case.reason, "reason": case.evidence, "next_attempt": next_attempt_text(case)}
+            return {**facts, "readmit": readmit}
+    return {}
 
 
-def return_of(
-    nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]
-) -> tuple[str, tuple[HistoryEvent, ...]] | None:
-    """Explain why a node that has rejoined the ring was away, using the cluster's event history (`events`).
-
-    `joined` is the membership change in which it came back. Return a sentence and the events that support it, including
-    those that the node itself recorded. Return None if the history does not show the node leaving.
-    """
-    # A node that returns before it is missed leaves and joins in the same membership change.
-    until = events[: events.index(joined) + 1]
-    departure = next(departures(nodeid, until), None)
-    if departure is None:
-        return None
-    event, how = departure
-    own = _recorded_while_away(nodeid, event, joined, events)
-    sentence, proof = _explain_return(nodeid, own, _CAUSES.get(how, "silence"))
-    evidence = (*proof, joined) if event == joined else (event, *proof, joined)
-    return sentence, evidence
+def _evidence(absent: Sequence[Finding]) -> tuple[HistoryEvent, ...]:
+    return tuple({(event.node, event.number): event for each in absent for event in each.evidence}.values())
 
 
-def _recorded_while_away(
-    nodeid: NodeId, left: HistoryEvent, joined: HistoryEvent, events: Sequence[HistoryEvent]
-) -> list[HistoryEvent]:
-    """Return the history events that a node recorded itself shortly before and during its absence from the ring.
-
-    `left` and `joined` are the membership changes in which the node left and returned. The period covered begins at the
-    last membership change before the node left.
-    """
-    shared = [
-        each
-        for each in events[: events.index(left)]
-        if isinstance(members := each.details.get("members"), list) and nodeid in members and left.node in members
-    ]
-    first, end = (ring_seq_of(shared[-1]) or 0) if shared else 0, ring_seq_of(joined)
-
-    def belongs(event: HistoryEvent) -> bool:
-        seq = ring_seq_of(event)
-        if seq is None or end is None:
-            return left.time - CLOCK_SKEW_S <= event.time <= joined.time + CLOCK_SKEW_S
-        return first <= seq < end and event not in shared[-1:]
-
-    return [each for each in events if each.node == nodeid and belongs(each)]
+def _ids(absent: Sequence[Finding]) -> tuple[NodeId, ...]:
+    return tuple(each.nodes[0] for each in absent)
 
 
-def _explain_return(nodeid: NodeId, own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
-    """Return (a sentence that explains a rejoined node's absence, the logged events that support it).
-
-    `own` holds the events that node `nodeid` logged during its absence. `cause` is the reason that the other nodes
-    assumed at the time. A stop or crash in `own` takes precedence over `cause`.
-    """
-    # The node may have been started and stopped several times since.
-    ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
-    for event in sorted(ends, key=lambda event: event.kind != _OWN_EVENT_KINDS.get(cause)):
-        if event.kind == "stopped":
-            return f"node {nodeid} is back; it had been stopped: {event.details.get('reason')}", (event,)
-        if event.details.get("machine") == "restarted":
-            return f"node {nodeid} is back; its host had lost power, or was rebooted without a clean shutdown", (event,)
-        return f"node {nodeid} is back; its daemon had crashed, or was killed", (event,)
-    if cause == "cut":
-        return f"node {nodeid} is back; one of its links had been broken in at least one direction", ()
-    if cause == "quarantined":
-        return f"node {nodeid} is back; it had been excluded because the links to it were lossy, slow or flapping", ()
-    for event in reversed(own):
-        if event.kind == "stalled":
-            if resource := overloaded_resource(event):
-                sentence = f"node {nodeid} is back; its host had been overloaded, and processes waited for {resource}"
-                return f"{sentence}: {event.text}", (event,)
-            return f"node {nodeid} is back; it had stalled: {event.text}", (event,)
-        if event.kind == "membership" and event.details.get("left"):
-            return f"node {nodeid} is back; its network had been cut: its daemon kept running alone", (event,)
-    return f"node {nodeid} is back; the reason for its absence is unknown", ()
+def _kept_out_by(fault: Finding, status: Status, absent: Sequence[Finding]) -> Finding:
+    """Return a fault that the probes have found, extended by who is kept out of the ring because of it."""
+    finer, is_local = fault.root_cause or fault.cause, fault.nodes == (status.nodeid,)
+    fault = replace(fault, evidence=_evidence([each for each in absent if is_local or each.nodes[0] in fault.nodes]))
+    if is_local:
+        cause = "excluded" if status.excluded_by else "isolated"
+        return replace(because(fault, f"{cause}.fault", by=status.excluded_by), cause=cause, root_cause=finer)
+    if fault.root_cause or not (case := _quarantine(status, fault.nodes)):
+        return fault
+    # If the failure detector saw the same fault, its figures say more.
+    code = "quarantined.confirmed" if case["fault_kind"] == finer else "quarantined.fault"
+    return replace(because(fault, code, **case), cause="quarantined", root_cause=finer)
 
 
-def overloaded_resource(stall: HistoryEvent) -> str:
-    """Return the overloaded resource (CPU, memory or disk I/O) that caused a daemon's stall, or "" if none did."""
-    # A stall shows no overload if, for example, the daemon was stopped or its host was frozen.
-    pressure = stall.details.get("pressure")
-    overloaded = {
-        name: share
-        for name, share in (pressure.items() if isinstance(pressure, dict) else ())
-        if isinstance(share, int | float) and share >= OVERLOAD_PERCENT
-    }
-    what = max(overloaded, key=lambda name: overloaded[name], default="")
-    return {"cpu": "the CPU", "io": "disk I/O"}.get(what, what)
+def _unprobed(status: Status, absent: Sequence[Finding], node_count: int) -> list[Finding]:
+    """Explain absences for which the probes have found no fault, from how and when the nodes left."""
+    me, causes = (status.nodeid,), {each.cause for each in absent}
+    if status.excluded_by and not any(sign_of(path_to(nodeid, status)) for nodeid in status.excluded_by):
+        # The others only seem absent. A broken link is the more precise reason, so it comes first.
+        others = [each for each in absent if each.nodes[0] not in status.excluded_by]
+        return [
+            *_grouped([each for each in absent if each.cause == "cut"]),
+            found("excluded", me, by=status.excluded_by),
+            *_grouped([each for each in others if each.cause not in ("cut", "quarantined")]),
+        ]
+    is_alone = len(status.members) < 2 and len(absent) == node_count - 1 > 1
+    if is_alone and (causes <= {"silence", "hang"} or "key" in causes <= {"key", "unseen"}):
+        seen = [each for each in absent if each.cause != "unseen"]
+        code = "key.local" if "key" in causes else "isolated.firewall" if causes == {"hang"} else "isolated"
+        return [found(code, me, _evidence(seen), others=_ids(seen))]
+    silent = [each for each in absent if each.cause == "silence"]
+    ages = [age for nodeid in _ids(silent) if (age := path_to(nodeid, status).absent_s) is not None]
+    if len(silent) > 1 and (max(ages) - min(ages) <= TOGETHER_S if ages else len(_evidence(silent)) == 1):
+        members = tuple(member.nodeid for member in status.members)
+        partition = found("silence.partition", _ids(silent), _evidence(silent), members=members)
+        return [partition, *_grouped([each for each in absent if each.cause != "silence"])]
+    return [*_grouped(absent)]
+
+
+def _grouped(absent: Sequence[Finding]) -> Iterator[Finding]:
+    """Merge the nodes that left at the same time and for the same reason."""
+    while absent:
+        first = absent[0]
+        same = [each for each in absent if replace(each, nodes=first.nodes) == first]
+        same = same[:1] if first.code == "quarantined.held" else same
+        yield replace(first, nodes=_ids(same))
+        absent = [each for each in absent if each not in same]
+
+
+def _with_details(absence: Finding, status: Status) -> Finding:
+    """Add the further steps of the remedy, the fault behind a quarantine, and what has been ruled out."""
+    who, facts = absence.nodes[:1], dict(absence.facts)
+    if absence.cause == "key":
+        facts["rejoin"] = _fetch_key(status, who)
+    elif absence.code == "cut.link":
+        case = _quarantine(status, who)
+        facts |= {"wait": found("step.wait", who, **case) if case else None, "readmit": case.get("readmit")}
+    elif absence.cause in ("quarantined", "excluded"):
+        fault, fastest_ms = facts.get("fault_kind"), path_to(who[0], status).round_trip_ms or 0.0
+        # The failure detector's round trips include the time for which a daemon stalls. The fastest probe does not.
+        if fault == "delay" and fastest_ms < FAST_ROUND_TRIP_MS:
+            absence, fault = replace(absence, code="quarantined.slow"), None
+        # The detector cannot tell a flapping link from a stalling daemon, or say why a node is unreachable.
+        absence = replace(absence, root_cause=fault if fault in ("loss", "delay", "mtu", "cut") else "unknown")
+    return with_ruled_out(replace(absence, facts=facts), status, set(absence.nodes) - {status.nodeid})
+
+
+def _fetch_key(status: Status, who: tuple[NodeId, ...]) -> Finding | None:
+    if is_managed(status) and who == (status.nodeid,):
+        return found("step.fetch_own_key", rejoin=found("step.rejoin", node=status.nodeid, options=""))
+    # A side without quorum cannot tell which of two keys is the cluster's, and could not invite anyone.
+    return found("step.fetch_key", who) if is_managed(status) and status.quorate else None

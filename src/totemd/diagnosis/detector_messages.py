@@ -13,6 +13,7 @@ from totemd.services.history.event_texts import listed
 
 QUARANTINE: Final = "quarantine"
 """The kind of daemon warning that reports a node as quarantined: temporarily excluded because of bad links."""
+WAIT_FOR_ALL: Final = "wait_for_all blocks quorum until all nodes have been present at the same time"
 
 
 def quarantine_text(node: QuarantinedNode) -> str:
@@ -60,9 +61,7 @@ def quorum_blocker(status: Status) -> str:
     if status.quorate or not status.votes.total >= status.votes.quorum > 0:
         return ""
     waits = "WaitForAll" in status.flags if status.vitals is None else status.vitals.waiting_for_all
-    return forming_text(status) or (
-        "wait_for_all blocks quorum until all nodes have been present at the same time" if waits else ""
-    )
+    return forming_text(status) or (WAIT_FOR_ALL if waits else "")
 
 
 def warning_texts(status: Status) -> Iterator[str]:

@@ -1,81 +1,215 @@
-"""Detection of short-lived problems that are already over, such as a node that crashed and rejoined.
-
-Alerts must report each of these, whereas `totemctl why` shows only the most recent change.
-"""
+"""What the history says about the past: stalls, nodes that have returned, and the last change."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 from totemd.client.records import HistoryEvent
-from totemd.diagnosis.event_order import in_ring_order
-from totemd.diagnosis.explanation import RECENT_S, Explanation, host_stalls, returned
+from totemd.diagnosis.causes import departure_cause
+from totemd.diagnosis.event_order import in_ring_order, ring_seq_of
+from totemd.diagnosis.finding import Finding, because, found
 from totemd.ids import NodeId
+from totemd.record import replace
+
+RECENT_S: Final = 600.0
+"""How long after a stall or a token loss it is still reported."""
+
+CLOCK_SKEW_S: Final = 60.0
+"""Clock skew tolerated when comparing events from different nodes."""
+
+STALL_S: Final = 1.0
+"""The shortest stall that is reported even if no token was lost."""
+SHORT_STALL_S: Final = 0.5
+"""The shortest stall that can have caused a token loss."""
+LOST_TOKEN_S: Final = 5.0
+"""The longest time between a stall and a token loss that it has caused."""
+
+PAUSE_GRACE_S: Final = 10.0
+"""How long a node may overrun a pause announced with `totemctl pause` before it is reported as a problem."""
+
+OVERLOAD_PERCENT: Final = 40.0
+"""Share of time spent waiting for CPU, memory or disk above which a host counts as overloaded."""
 
 _NOTICED_S: Final = 60.0
 """The longest time that the other nodes are assumed to need to notice that a node is unreachable."""
 
+_CHANGE_KINDS: Final = ("membership", "quorum_gained", "quorum_lost", "configuration", "link_up", "disk_works")
 
-def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Return the recent incidents: nodes that failed and have rejoined, and hosts that stalled."""
-    back = [found for found in returns(events, now - RECENT_S) if not _left_cleanly(found)]
-    reported = [event for found in back for event in found.evidence]
+_OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
+"""For each cause that the others assumed, the kind of the node's own event that confirms it."""
+
+
+def is_recent(event: HistoryEvent, now: float) -> bool:
+    """Return whether an event is still reported."""
+    return now - RECENT_S < event.time <= now + CLOCK_SKEW_S
+
+
+def joined_in(event: HistoryEvent) -> list[NodeId]:
+    """Return the nodes that joined in a membership event."""
+    joined = event.details.get("joined") if event.kind == "membership" else None
+    return [nodeid for nodeid in joined if isinstance(nodeid, int)] if isinstance(joined, list | tuple) else []
+
+
+def left_in(event: HistoryEvent) -> dict[NodeId, str]:
+    """Return the nodes that left in a membership event, each with its cause."""
+    left = event.details.get("left") if event.kind == "membership" else None
+    ways = [each for each in left.items() if isinstance(each[1], list | tuple)] if isinstance(left, dict) else []
+    return {nodeid: departure_cause(how) for how, nodes in ways for nodeid in nodes if isinstance(nodeid, int)}
+
+
+def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple[HistoryEvent, str]]:
+    """Yield (event, cause) for each time that the node left the ring, newest first."""
+    for event in reversed(events):
+        if event.node != nodeid and (cause := left_in(event).get(nodeid)):
+            yield event, cause
+
+
+def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
+    """Return the nodes that had announced a pause (`totemctl pause`) for a period that includes `time`."""
+    return {
+        event.node
+        for event in events
+        if event.kind == "pause" and 0 <= time - event.time <= event.details.get("seconds", 0) + PAUSE_GRACE_S
+    }
+
+
+def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Finding]:
+    """Yield each node's latest recent stall, unless it was announced."""
+    events = in_ring_order(events)
+    latest = {event.node: event for event in events if event.kind == "stalled" and is_recent(event, now)}
+    for event in latest.values():
+        seconds = event.details.get("seconds", 0)
+        counts = seconds >= STALL_S or (seconds >= SHORT_STALL_S and _cost_the_token(event, events))
+        if counts and event.node not in paused(events, event.time):
+            yield _stall(event)
+
+
+def _cost_the_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
+    # In the history, a token loss is a new ring with unchanged members.
+    if ring_seq_of(stall) is not None:
+        events = [each for each in events[events.index(stall) :] if each.kind == "membership"][:1]
+    return any(
+        event.kind == "membership" and not event.nodes and abs(event.time - stall.time) < LOST_TOKEN_S
+        for event in events
+    )
+
+
+def _stall(event: HistoryEvent) -> Finding:
+    pressure = event.details.get("pressure")
+    shares = pressure.items() if isinstance(pressure, dict) else ()
+    high = {name: share for name, share in shares if isinstance(share, int | float) and share >= OVERLOAD_PERCENT}
+    name = max(high, key=high.__getitem__, default="")
+    resource = {"cpu": "the CPU", "io": "disk I/O"}.get(name, name)
+    return found("overload.stall" if name else "frozen", (event.node,), (event,), event=event, resource=resource)
+
+
+def _returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]) -> Finding | None:
+    """Return why a node that came back in the event `joined` was away; None if the history lacks its departure."""
+    # A node that returns before it is missed leaves and joins in the same membership change.
+    for left, cause in departures(nodeid, events[: events.index(joined) + 1]):
+        back = _why_away(_recorded_while_away(nodeid, left, joined, events), cause)
+        return replace(back, nodes=(nodeid,), evidence=(*[left][: left != joined], *back.evidence, joined))
+    return None
+
+
+def _recorded_while_away(
+    nodeid: NodeId, left: HistoryEvent, joined: HistoryEvent, events: Sequence[HistoryEvent]
+) -> list[HistoryEvent]:
+    """Return a node's own events, from the last ring that it shared with the others until its return."""
+    shared = [
+        each
+        for each in events[: events.index(left)]
+        if isinstance(members := each.details.get("members"), list) and nodeid in members and left.node in members
+    ]
+    first, end = (ring_seq_of(shared[-1]) or 0) if shared else 0, ring_seq_of(joined)
+
+    def belongs(event: HistoryEvent) -> bool:
+        seq = ring_seq_of(event)
+        if seq is None or end is None:
+            return left.time - CLOCK_SKEW_S <= event.time <= joined.time + CLOCK_SKEW_S
+        return first <= seq < end and event not in shared[-1:]
+
+    return [each for each in events if each.node == nodeid and belongs(each)]
+
+
+def _why_away(own: Sequence[HistoryEvent], cause: str) -> Finding:
+    """Explain an absence. A stop or crash in the node's `own` events overrides the `cause` that the others assumed."""
+    # The node may have been started and stopped several times since.
+    ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
+    for event in sorted(ends, key=lambda event: event.kind != _OWN_EVENT_KINDS.get(cause)):
+        if event.kind == "stopped":
+            return found("back.stopped", (), (event,), reason=str(event.details.get("reason")))
+        return found("back.power" if event.details.get("machine") == "restarted" else "back.crash", (), (event,))
+    if cause in ("cut", "quarantined"):
+        return found(f"back.{cause}")
+    for event in reversed(own):
+        if event.kind == "stalled":
+            stall = _stall(event)
+            code = "back.stalled" if stall.code == "frozen" else "back.overload"
+            return found(code, (), (event,), stall=stall, **stall.facts)
+        if left_in(event):
+            return found("back.alone", (), (event,))
+    return found("back")
+
+
+def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Finding]:
+    """For each node that rejoined the ring after the time `since`, yield why it had last left."""
+    events = in_ring_order(events)
+    latest: dict[NodeId, HistoryEvent] = {}
+    for event in reversed(events):
+        latest |= {nodeid: event for nodeid in joined_in(event) if event.time > since and nodeid not in latest}
+    yield from filter(None, (_returned(nodeid, event, events) for nodeid, event in latest.items()))
+
+
+def recent_past(events: Sequence[HistoryEvent], now: float, *, all_checked: bool) -> list[Finding]:
+    """Return the last change and the recent stalls of a cluster without known problems, newest first."""
+    events = in_ring_order(events)
+    last = _last_change(events, all_checked)
+    stalls = [stall for stall in host_stalls(events, now) if stall.evidence[0] not in last.evidence]
+    # A stall explains why the ring re-formed with the same members.
+    if last.cause == "membership" and not last.nodes and any(_cost_the_token(s.evidence[0], events) for s in stalls):
+        return [*stalls, last]
+    return sorted([last, *stalls], key=lambda each: [-events.index(event) for event in each.evidence[-1:]])
+
+
+def _last_change(events: Sequence[HistoryEvent], all_checked: bool) -> Finding:
+    changes = [event for event in reversed(events) if event.kind in _CHANGE_KINDS]
+    caveat = "no problem was found, but some checks could not be evaluated"
+    if not changes:
+        return found("nothing", verdict="nothing is wrong, and" if all_checked else f"{caveat};")
+    last = changes[0]
+    # If a node's return has restored quorum, report the return.
+    came = changes[1] if last.kind == "quorum_gained" and len(changes) > 1 else last
+    for back in filter(None, (_returned(nodeid, came, events) for nodeid in joined_in(came))):
+        return because(back, "back.well", verdict="all is well again:" if all_checked else f"{caveat};")
+    change = found("change", last.nodes, (last,), event=last, verdict="all is well" if all_checked else caveat)
+    return replace(change, cause=last.kind)
+
+
+def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Finding, ...]:
+    """Return the recent incidents that alerts report: nodes that failed and have rejoined, and hosts that stalled."""
+    back = [
+        each
+        for each in returns(events, now - RECENT_S)
+        if all(left_in(event).get(each.nodes[0]) != "left" for event in each.evidence)
+    ]
+    reported = [event for each in back for event in each.evidence]
     return (*back, *(stall for stall in host_stalls(events, now) if stall.evidence[0] not in reported))
 
 
-def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Report each node on which a write to a shared file failed recently.
-
-    Such a node tries to save the unwritten content on its local disk, so that an administrator can recover it.
-    """
-    # Only each node's latest failure is reported, and only if the other nodes learned of it within the last ten
-    # minutes.
+def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Finding, ...]:
+    """Return each node's latest failed write to a shared file, if the others learned of it recently."""
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
-    remedy = (
-        "if node {node} saved the unwritten content to a local file (the problem report gives the path), "
-        "compare that file with the shared file, and copy over what you need"
-    )
-    return tuple(
-        Explanation("file_rescued", event.text, remedy.format(node=node), "", (node,), (event,))
-        for node, event in latest.items()
-        if _known_since(event, events) > now - RECENT_S
-    )
+    recent = [event for event in latest.values() if _known_since(event, events) > now - RECENT_S]
+    return tuple(found("file_rescued", (event.node,), (event,), event=event) for event in recent)
 
 
 def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
-    """Estimate the time at which an event logged by one node became known to the other nodes.
-
-    `events` is the cluster's whole event history.
-    """
-    # Normally this is the event's own time. If the recording node was cut off, it is the time at which that node
-    # rejoined.
+    """Return when the other nodes learned of an event: at once or, if its node was cut off, when that rejoined."""
     for change in events:
-        if change.kind != "membership" or change.node == event.node or change.time <= event.time:
+        if change.node == event.node or change.time <= event.time:
             continue
-        joined, left = change.details.get("joined"), change.details.get("left")
-        if isinstance(joined, list) and event.node in joined:
+        if event.node in joined_in(change):
             return change.time
-        leaves = isinstance(left, dict) and any(event.node in nodes for nodes in left.values())
-        if leaves and change.time > event.time + _NOTICED_S:
+        if event.node in left_in(change) and change.time > event.time + _NOTICED_S:
             break
     return event.time
-
-
-def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanation]:
-    """For each node that rejoined the ring after the time `since`, yield an explanation of why it had left."""
-    known: set[NodeId] = set()
-    events = in_ring_order(events)
-    for event in reversed(events):
-        joined = event.details.get("joined")
-        if event.kind != "membership" or event.time <= since or not isinstance(joined, list):
-            continue
-        for nodeid in joined:
-            found = None if nodeid in known else returned(nodeid, event, events)
-            known.add(nodeid)
-            if found is not None:
-                yield found
-
-
-def _left_cleanly(back: Explanation) -> bool:
-    """Return whether a node's absence began with a clean shutdown. `back` is the report that the node has rejoined."""
-    ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
-    return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

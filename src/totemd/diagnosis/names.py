@@ -1,11 +1,12 @@
 """Names of nodes, and counts, as they appear in messages."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from totemd.client.records import Member, Node
 from totemd.errors import printable
+from totemd.services.history.event_texts import listed
 
 _NODES: Final = re.compile(r"\bnodes? ([0-9]+(?:, [0-9]+)*)\b(?: \(([^()]+)\))?")
 """Matches "node 2" or "nodes 2, 3", with an optional name in parentheses."""
@@ -27,8 +28,15 @@ def node_label(nodeid: int, names: Mapping[int, str]) -> str:
     return f"{name} ({nodeid})" if name else str(nodeid)
 
 
+def node_list(nodes: Collection[int], names: Mapping[int, str] | None) -> str:
+    """Format nodes as `n1 (1), n2 (2)` or, without names, as `nodes 1, 2`."""
+    if not names:
+        return listed(nodes)
+    return ", ".join(node_label(nodeid, names) if nodeid in names else f"node {nodeid}" for nodeid in sorted(nodes))
+
+
 def with_names(text: str, names: Mapping[int, str]) -> str:
-    """Add node names to the node ids mentioned in `text`."""
+    """Add names to the node ids in a text that a daemon has worded, such as a stored event."""
 
     def named(found: re.Match[str]) -> str:
         nodeids, name = [int(nodeid) for nodeid in found[1].split(", ")], found[2]

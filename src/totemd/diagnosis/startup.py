@@ -1,7 +1,6 @@
-"""Rules that find the damaged file that keeps the daemon from starting, and the way back.
+"""Finds the damaged file that keeps the daemon from starting.
 
-The daemon's own error, `why`, `health` and `doctor` all use them. Each rule runs the loader that the daemon runs, and
-changes nothing. The first rule that fails applies.
+The daemon's own error, `why`, `health` and `doctor` all use this. It runs the daemon's loaders, and changes nothing.
 """
 
 from collections.abc import Callable
@@ -11,24 +10,34 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
+from totemd.client.errors import CannotConnect
+from totemd.client.protocol import TOTEMD, socket_path
+from totemd.client.records import decode_history_event
 from totemd.config.model import Configuration
+from totemd.config.nodes import address_advice
 from totemd.config.sealing import DEFAULT_KEYFILE
 from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, committed_change, stored_ledger
 from totemd.daemon.managed.node_files import load_identity
 from totemd.daemon.managed.provisional_files import load_provisional
 from totemd.daemon.net.encryption import read_keys
-from totemd.diagnosis.explanation import Explanation
+from totemd.daemon.start_files import check_key, last_committed, read_committed, state_dir_of
+from totemd.diagnosis.finding import Finding, because, found
 from totemd.diagnosis.host_files import access_fault
-from totemd.diagnosis.remedies import rejoin
-from totemd.errors import AddressAway, DamagedFile, MachineError, OperatorError
+from totemd.diagnosis.store_startup import connection_fault
+from totemd.errors import AddressAway, BadPacket, DamagedFile, MachineError, OperatorError
+from totemd.host.addresses import may_bind
 from totemd.host.configuration import DEFAULT_FILE, read_configuration
-from totemd.host.state import DEFAULT_STATE_DIR
+from totemd.host.core_files import disable_core_dumps
+from totemd.host.start_error import read_start_error
+from totemd.host.state import DEFAULT_STATE_DIR, read_file
+from totemd.ipc.native.events import history_map
+from totemd.limits import STATE_FILE_BYTES_MAX
 from totemd.managed.identity import IDENTITY_FILE
-from totemd.record import record
+from totemd.record import replace
 from totemd.services.changes.ledger import STATE_FILE
 from totemd.services.changes.majorities import can_decide_without_others
-
-START: Final = "run `systemctl restart totemd` here"
+from totemd.services.history.node_log import NodeLog
+from totemd.services.history.service import own_file
 
 
 class HostFiles:
@@ -72,21 +81,8 @@ class HostFiles:
         return "".join(f" {option} {quote(str(path))}" for option, path, usual in paths if str(path) != usual)
 
 
-@record
-class StartRule:
-    """A step of the daemon's start that raises OperatorError or MachineError, and the remedy if it does."""
-
-    load: Callable[[HostFiles], object]
-    remedy: Callable[[HostFiles, Exception], str]
-
-
-def _aside(path: Path) -> str:
-    return f"`mv --backup=numbered -T {quote(str(path))} {quote(f'{path}.damaged~')}`"
-
-
-def _forget(path: Path) -> str:
-    # The file may have held the only record of a change, apart from that on a node which is off.
-    return f"make sure that all other nodes are running, then run {_aside(path)}, then {START}"
+def _damaged(code: str, path: Path | str, error: Exception) -> Finding:
+    return found(code, error=str(error), path=str(path), aside=f"{path}.damaged~")
 
 
 def _find_configuration(host: HostFiles) -> None:
@@ -105,68 +101,118 @@ def _load_key(host: HostFiles) -> None:
         read_keys(host.key)
 
 
-def _rejoin(host: HostFiles, configuration: Configuration) -> str:
+def _rejoin(host: HostFiles, configuration: Configuration) -> Finding:
     local = configuration.local
     others = [node.nodeid for node in configuration.nodes if node.nodeid != local.nodeid]
     can_invite = configuration.quorum.witness is not None or can_decide_without_others(configuration, others)
     if can_invite and configuration.seal is not None:
-        return rejoin(local.name or str(local.nodeid), options=host.options)
+        return found("step.rejoin", node=local.name or local.nodeid, options=host.options)
     removal = f"remove {local.nodeid}" if can_invite else "recover"
-    return (
-        f"run `systemctl stop totemd` here, then `totemctl cluster {removal}` on another node, then `totemctl cluster "
-        f"invite` on another node, then `totemctl cluster join --replace{host.options}` here"
-    )
+    return found("step.rejoin_anew", removal=removal, options=host.options)
 
 
-def _new_identity(host: HostFiles, _: Exception) -> str:
+def _lost_identity(host: HostFiles, error: Exception) -> Finding:
     assert host.configuration is not None
     if len(host.configuration.nodes) == 1:
-        return "restore that file from a copy, or restore the cluster: see `totemctl cluster restore --help`"
-    return f"let this host take its place in the cluster again: {_rejoin(host, host.configuration)}"
+        return found("file.only_identity", error=str(error))
+    return found("file.identity", error=str(error), rejoin=_rejoin(host, host.configuration))
 
 
-def _new_key(host: HostFiles, _: Exception) -> str:
-    configuration, key = host.configuration, quote(str(host.key))
+def _lost_key(host: HostFiles, error: Exception) -> Finding:
+    configuration, key = host.configuration, str(host.key)
     assert configuration is not None
-    generate = f"`rm -f {key} && totemctl cluster keygen {key}`"
     if len(configuration.nodes) == 1:
-        return f"no other node shares the key, so run {generate}, then {START}"
-    copy = f"copy {key} from another node and restart the daemon"
+        return found("file.only_key", error=str(error), key=key)
     if configuration.cluster_id is None:
-        return f"{copy}; only if no node has a key yet, create one with {generate}"
-    return f"{copy}, or fetch the key by joining again: {_rejoin(host, configuration)}"
+        return found("file.unmanaged_key", error=str(error), key=key)
+    return found("file.key", error=str(error), key=key, rejoin=_rejoin(host, configuration))
 
 
-RULES: Final = (
-    StartRule(lambda host: committed_change(host.state_dir), lambda host, _: _forget(host.changes)),
-    StartRule(
-        _find_configuration,
-        lambda host, _: (
-            f"run `touch {quote(host.config)}`, which the daemon fills in again, then {START}, "
-            "then `systemctl start totemd-files` if this node has a replica of the shared files"
-        ),
+def _bad_address_file(_: HostFiles, error: Exception) -> Finding:
+    is_damaged = isinstance(error, DamagedFile)
+    return _damaged("file.damaged" if is_damaged else "file.error", getattr(error, "path", ""), error)
+
+
+_STEPS: Final[tuple[tuple[Callable[[HostFiles], object], Callable[[HostFiles, Exception], Finding]], ...]] = (
+    (lambda host: committed_change(host.state_dir), lambda host, error: _damaged("file.changes", host.changes, error)),
+    (_find_configuration, lambda host, error: found("file.missing", error=str(error), path=host.config)),
+    (_load_identity, _lost_identity),
+    (_load_key, _lost_key),
+    (
+        lambda host: stored_ledger(host.state_dir),
+        lambda host, error: _damaged("file.changes", host.changes / STATE_FILE, error),
     ),
-    StartRule(_load_identity, _new_identity),
-    StartRule(_load_key, _new_key),
-    StartRule(lambda host: stored_ledger(host.state_dir), lambda host, _: _forget(host.changes / STATE_FILE)),
-    StartRule(
-        lambda host: load_provisional(host.state_dir),
-        lambda _, error: f"run {_aside(Path(error.path))}, then {START}" if isinstance(error, DamagedFile) else "",
-    ),
+    (lambda host: load_provisional(host.state_dir), _bad_address_file),
 )
+"""The steps of the daemon's start, each with the finding for its OperatorError or MachineError."""
 
 
-def start_fault(host: HostFiles) -> Explanation | None:
+def start_fault(host: HostFiles) -> Finding | None:
     """Return the fault in this host's files that keeps its daemon from starting, if this user can see one."""
     if (fault := access_fault(host.state_dir)) is not None:
-        return Explanation("disk", fault[0], f"{fault[1]}, then {START}")
-    for rule in RULES:
+        return because(fault, "disk.daemon")
+    for load, explain in _STEPS:
         try:
-            rule.load(host)
+            load(host)
         except (OperatorError, MachineError) as error:
-            if isinstance(error.__cause__, PermissionError):
-                return None
-            return Explanation("file", str(error), rule.remedy(host, error))
+            return None if isinstance(error.__cause__, PermissionError) else explain(host, error)
         except PermissionError:
             return None
     return None
+
+
+def missing_address(path: str, state_dir_option: Path | str | None) -> Finding | None:
+    """Return a finding if the host of a managed cluster's node has none of that node's ring addresses."""
+    with suppress(OperatorError, MachineError):
+        state_dir = state_dir_of(path, state_dir_option)
+        if (committed := last_committed(state_dir)) is not None:
+            known = read_committed(path, committed.text, state_dir, address_needed=False)
+            local = known.local
+            if known.allows_address_changes and not any(map(may_bind, local.bind_addresses.values())):
+                for other in (node for node in known.nodes if node != local and may_bind(node.address)):
+                    facts = {"owner": other.nodeid, "present": other.address, "local": local.nodeid}
+                    return found("file.other_address", (), (), "", address=local.address, **facts)
+                return found("file.no_address", address=local.address, advice=address_advice(local))
+    return None
+
+
+def cannot_start(
+    socket: str | None,
+    config: str | None = None,
+    state_dir: Path | str | None = None,
+    keyfile: str | None = None,
+    node: str | None = None,
+) -> Finding | None:
+    """Return the fault that this host's files show, or else the error of the daemon's last start, or None."""
+    socket, fault = socket_path(socket), None
+    # The default files belong to the default daemon.
+    if config := config or (DEFAULT_FILE if socket == TOTEMD.socket else None):
+        disable_core_dumps()
+        fault = start_fault(HostFiles(config, state_dir_of(config, state_dir), keyfile, node))
+    failed = read_start_error(Path(socket).parent)
+    # If both name the same fault, the daemon's remedy is better: it knows the daemon's options.
+    if failed is not None and (fault is None or (failed[1] and fault.sentence in failed[0])):
+        stored = found("file.advised" if failed[1] else "file.error", error=failed[0], advice=failed[1])
+        fault = replace(stored, cause=fault.cause) if fault else stored
+    return fault and because(fault, "file.cannot_start")
+
+
+def why_not_running(error: CannotConnect, config: str, state_dir: Path | str | None) -> Finding:
+    """Return why no daemon answers, from this host's files and the last event that the daemon recorded."""
+    disable_core_dumps()
+    # The address comes first: a host that has another node's address would be taken for that node.
+    if fault := missing_address(config, state_dir) or cannot_start(error.path, config, state_dir):
+        return fault
+    host = HostFiles(config, state_dir_of(config, state_dir))
+    try:
+        configuration = host.configuration or read_configuration(config, None)
+        check_key(configuration)
+    except (OperatorError, MachineError) as invalid:
+        return because(found("file.invalid", error=str(invalid)), "file.cannot_start")
+    nodeid = configuration.local.nodeid
+    log = NodeLog(nodeid)
+    with suppress(MachineError, BadPacket):
+        log.read(read_file(host.state_dir / own_file(nodeid), STATE_FILE_BYTES_MAX))
+    for last in (decode_history_event(history_map(event)) for event in [*log.events()][-1:]):
+        return found("stopped" if last.kind == "stopped" else "crash.local", (last.node,), (last,), event=last)
+    return found("no_daemon", error=connection_fault(error.path, error))

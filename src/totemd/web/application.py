@@ -21,15 +21,15 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from totemd.cli.monitoring.why import sentence
 from totemd.client import prometheus
 from totemd.client.api_tokens import TOKEN_PREFIX
 from totemd.client.errors import Refused, TotemdClientError
+from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.health.metrics import metrics_text
-from totemd.diagnosis.health.model import Observation, Outcome, Result
 from totemd.diagnosis.health.registry import Verdict, is_ready, verdict, without_daemon
 from totemd.diagnosis.names import with_names
 from totemd.errors import printable
+from totemd.presentation.findings import sentence
 from totemd.presentation.render import latency_text, loss_text
 from totemd.presentation.times import ago, moment
 from totemd.web.api.errors import error_response
@@ -115,11 +115,11 @@ class Application:
         ready = is_ready(await self._health_results())
         return PlainTextResponse("ready\n" if ready else "not ready\n", 200 if ready else 503)
 
-    async def _health_results(self) -> tuple[Result, ...]:
+    async def _health_results(self) -> tuple[Finding, ...]:
         try:
             return (await self._source.seen()).results
         except TotemdClientError as error:
-            return without_daemon(Observation(Outcome.FAILED, str(error)))
+            return without_daemon(found("daemon", error=str(error)))
 
     async def _login_with_token(self, request: Request, token: str) -> Response:
         try:

@@ -4,11 +4,11 @@ from collections.abc import Mapping
 
 from totemd.cli.doctor.checks import may_fail
 from totemd.client.records import HistoryEvent, Node, Status
-from totemd.diagnosis.explanation import Explanation
-from totemd.diagnosis.health.model import Outcome, StoreStatus
-from totemd.diagnosis.health.registry import concerns
+from totemd.diagnosis.health.model import StoreStatus
+from totemd.diagnosis.names import names_of
 from totemd.diagnosis.witness import spare_votes
 from totemd.presentation import render
+from totemd.presentation.findings import Explanation, explanations
 from totemd.presentation.status import LOSS_PERCENT, figures
 from totemd.presentation.times import ago
 from totemd.record import record
@@ -17,11 +17,12 @@ from totemd.web.source import ClusterSnapshot
 
 @record
 class Card:
-    """A problem, the health check that found it, and its severity: "critical", "warning" or "unknown"."""
+    """A root cause with its consequences. The severity is their worst: "critical", "warning", "unknown" or "healed"."""
 
     severity: str
     check: str
     problem: Explanation
+    consequences: tuple[Explanation, ...] = ()
 
 
 @record
@@ -38,17 +39,15 @@ class NodeRow:
 
 
 def problem_cards(seen: ClusterSnapshot) -> list[Card]:
-    """Return a dashboard card for each problem that `totemctl why` reports.
-
-    The root cause comes first, followed by the other problems in order of severity.
-    """
-    cards = []
-    for problem in seen.found:
-        result = next((each for each in concerns(seen.results) if each.observation.evidence in problem.sentence), None)
-        if result is not None:
-            failed = result.observation.outcome is Outcome.FAILED
-            cards.append(Card(result.severity.value if failed else "unknown", result.id, problem))
-    return [*cards[:1], *sorted(cards[1:], key=lambda card: card.severity != "critical")]
+    """Return a card for each problem, in the order of `totemctl why`."""
+    cards, told = [], explanations(seen.found, names_of(seen.nodes))
+    for place, problem in enumerate(told):
+        if problem.check and problem.caused_by is None:
+            consequences = tuple(each for each in told if each.caused_by == place)
+            is_critical = any(each.severity == "critical" for each in consequences)
+            severity = "healed" if problem.healed else "critical" if is_critical else problem.severity
+            cards.append(Card(severity, problem.check, problem, consequences))
+    return cards
 
 
 def quorum_margin(status: Status) -> int | None:

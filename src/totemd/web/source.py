@@ -8,15 +8,14 @@ from typing import Final, Generic, TypeVar
 
 import trio
 
-from totemd.cli.monitoring.health_state import store_socket
-from totemd.cli.monitoring.why import with_daemon_unit
+from totemd.admin.monitoring.state import store_socket
 from totemd.client import Client, open_client
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.metrics import Metric
 from totemd.client.records import DaemonRestarted, HistoryEvent, LinkMeasurement, Node, Status
-from totemd.diagnosis.explanation import Explanation
+from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.measure import measure
-from totemd.diagnosis.health.model import Measured, Result, StoreStatus
+from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, diagnose, evaluate, verdict
 from totemd.ha.status import Overview
 from totemd.record import record
@@ -50,10 +49,10 @@ class ClusterSnapshot:
     nodes: tuple[Node, ...]
     events: tuple[HistoryEvent, ...]
     """The history events, oldest first."""
-    found: tuple[Explanation, ...]
+    found: tuple[Finding, ...]
     """The diagnosis that `totemctl why` would print: the current problems or, if there are none, the latest change."""
     verdict: Verdict = Verdict.UNKNOWN
-    results: tuple[Result, ...] = ()
+    results: tuple[Finding, ...] = ()
     """The results of the health checks."""
     measured: Measured | None = None
 
@@ -200,7 +199,7 @@ class Source:
             abandon_on_cancel=True,
         )
         results = evaluate(state)
-        found = tuple(map(with_daemon_unit, diagnose(state, results)))
+        found = diagnose(state, results)
         self.last = ClusterSnapshot(now, status, nodes, events, found, verdict(results), results, state)
         return self.last
 

@@ -15,13 +15,13 @@ import trio
 
 from totemd.cli.ctl import build_parser
 from totemd.cli.doctor.command import ask_daemon, examine
-from totemd.cli.monitoring.health import health_report
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, summary
 from totemd.diagnosis.health.registry import FAILOVER, SERVICES
 from totemd.diagnosis.names import names_of
 from totemd.presentation import render
+from totemd.presentation.findings import health_report
 from totemd.presentation.status import LOSS_PERCENT, change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.web import actions
 from totemd.web.callers import ANONYMOUS, Caller, daemon_as

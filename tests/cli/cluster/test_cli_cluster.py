@@ -111,7 +111,7 @@ def test_status_names_what_is_wrong_though_the_ring_works(run, daemon, capsys):
     assert run("status") == 0
     assert "Warning:        n4 (4) is not in the nodelist of n2 (2)\n" in capsys.readouterr().out
     assert run("status", "--json") == 0
-    assert json.loads(capsys.readouterr().out)["warnings"] == [WARNING]
+    assert json.loads(capsys.readouterr().out)["warnings"] == [{**WARNING, "problem": "", "remedy": ""}]
 
 
 def test_status_reports_configuration_changes(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:

@@ -236,7 +236,7 @@ def test_the_advice_for_a_corrupt_database_covers_a_single_replica(tmp_path):
     (tmp_path / "corrupt").write_bytes(b"x" * 10000)
     with pytest.raises(MachineError, match="corrupt is damaged") as caught:
         Database(tmp_path / "corrupt")
-    assert "Otherwise see `totemctl cluster restore --help`" in store_fault(tmp_path, caught.value)[1]
+    assert "Otherwise see `totemctl cluster restore --help`" in store_fault(tmp_path, caught.value).remedy
 
 
 def test_a_commit_point_file_that_cannot_be_opened_is_ignored(tmp_path):

@@ -4,6 +4,7 @@ import msgpack
 
 from totemd.client.records import decode_events, decode_nodes, decode_status
 from totemd.diagnosis.explanation import explain
+from totemd.diagnosis.finding import found
 from totemd.ipc.native.events import history_map
 from totemd.services.history.event import EventKind
 from worlds.node_world import World
@@ -41,6 +42,11 @@ class Cluster(World):
         """Return the explanation that `totemctl why` gives on this node."""
         events = [history_map(event) for event in self.events(nodeid)]
         return explain(*self.seen(nodeid), decode_events(_sent({"events": events})), self.lives[nodeid].node.now)
+
+
+def with_outcome(outcome, text):
+    """Return a finding with any outcome."""
+    return found({"failed": "symptom", "unknown": "unknown.check"}.get(outcome, outcome), text=text)
 
 
 def _sent(value):

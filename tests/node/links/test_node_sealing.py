@@ -194,7 +194,13 @@ def test_two_clusters_of_one_name_notice_each_other():
         (warning,) = node.node.unlisted_peers.warnings()
         assert f"packets of another ring come from {other.address}; another cluster " in warning.text
         assert "totemctl cluster join --replace on the sender" in warning.text
-        told = {"kind": "neighbour", "nodes": [], "text": warning.text}
+        told = {
+            "kind": "neighbour",
+            "nodes": [],
+            "text": warning.text,
+            "problem": warning.problem,
+            "remedy": warning.remedy,
+        }
         assert node.node.status()["warnings"] == [told]
 
 

@@ -6,19 +6,20 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from totemd.cli.monitoring.health_state import quick_results
-from totemd.cli.monitoring.health_summary import further_failures, service_texts, verdict_facts, verdict_text
+from totemd.admin.monitoring.state import quick_results
 from totemd.client import requests
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import warning_texts
-from totemd.diagnosis.health.model import Result
+from totemd.diagnosis.finding import Finding
+from totemd.diagnosis.health.registry import further_failures
 from totemd.diagnosis.names import counted, names_of, node_label, with_names
 from totemd.errors import printable, refusal_sentence
 from totemd.presentation import render
 from totemd.presentation.events import reason_text
+from totemd.presentation.health_summary import service_texts, verdict_facts, verdict_text
 from totemd.presentation.status import change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.presentation.table import Table
 from totemd.presentation.terminal.command import NOT_QUORATE, QUORATE, connect, print_json
@@ -82,7 +83,7 @@ def compat_text(status: Status, date: str | None = None) -> str:
 
 
 def status_text(
-    status: Status, nodes: Iterable[Node], version: ConfigurationVersion | None = None, results: Sequence[Result] = ()
+    status: Status, nodes: Iterable[Node], version: ConfigurationVersion | None = None, results: Sequence[Finding] = ()
 ) -> str:
     """Format the output of `totemctl cluster status`: configuration, quorum, warnings, members and absent nodes."""
     known = list(nodes)
@@ -101,9 +102,7 @@ def status_text(
     lines += [("Services", text) for text in service_texts(results)]
     if results:
         lines.append(("Health", verdict_text(results)))
-        lines += [
-            ("", with_names(each.observation.evidence, names_of(known))) for each in further_failures(status, results)
-        ]
+        lines += [("", printable(each.text(names_of(known)))) for each in further_failures(results)]
     return "".join(_FIELDS.row(f"{label}:" if label else "", value) + "\n" for label, value in lines)
 
 

@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from totemd.admin.service_units import left_without_corosync
-from totemd.cli.daemon import protection
 from totemd.client.records import Status
 from totemd.config.addresses import IpVersion, choose, is_loopback, numeric
 from totemd.config.model import Configuration, TransportKind
+from totemd.daemon.start_files import protection
+from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.detector_messages import lease_text
 from totemd.diagnosis.doctor.host import (
     IFF_LOOPBACK,
@@ -26,8 +27,8 @@ from totemd.diagnosis.doctor.host import (
     snooping,
 )
 from totemd.diagnosis.doctor.report import Finding, advice, duration, ok, problem, unknown
+from totemd.diagnosis.finding import found as make
 from totemd.diagnosis.names import counted
-from totemd.diagnosis.remedies import IF_LOST, is_managed
 from totemd.errors import TotemdError
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
@@ -480,4 +481,4 @@ def check_daemon(configuration: Configuration, status: Status | None, reason: st
     else:
         text = f"running without quorum: {status.votes.total} of {status.votes.expected} votes are present"
         remedy = "start the missing nodes; if they are running, see the results of the `network` check below"
-        yield problem("daemon", text, f"{remedy}; {IF_LOST}" if is_managed(status) else remedy)
+        yield problem("daemon", text, f"{remedy}; {make('step.recover').remedy}" if is_managed(status) else remedy)

@@ -5,7 +5,8 @@ from argparse import Namespace
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 
-from totemd.cli.daemon import DEFAULT_STATE_DIR, missing_address
+from totemd.admin.monitoring.state import observed
+from totemd.cli.daemon import DEFAULT_STATE_DIR
 from totemd.cli.doctor.checks import (
     IGMP_TIMEOUT_S,
     check_address,
@@ -25,8 +26,6 @@ from totemd.cli.doctor.checks import (
 from totemd.cli.doctor.files import check_files
 from totemd.cli.doctor.health import check_health
 from totemd.cli.doctor.links import check_links, each_link, named
-from totemd.cli.monitoring.health_state import observed
-from totemd.cli.monitoring.start_failure import cannot_start
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, Status
 from totemd.config.addresses import is_loopback
@@ -38,6 +37,7 @@ from totemd.diagnosis.doctor.exchange import Exchange, Peer
 from totemd.diagnosis.doctor.network import PORT_DISTANCE, probe
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, advice, duration, ok, problem, summary, unknown
 from totemd.diagnosis.health.model import Measured
+from totemd.diagnosis.startup import cannot_start, missing_address
 from totemd.errors import MachineError, OperatorError
 from totemd.host.configuration import read_configuration
 from totemd.host.core_files import disable_core_dumps
@@ -97,16 +97,30 @@ def examine(
     other nodes only if `sends` is true.
     """
     status = told.status
-    if status is None and not told.refused and (fault := cannot_start(arguments)) is not None:
+    if (
+        status is None
+        and not told.refused
+        and (
+            fault := cannot_start(
+                arguments.socket, arguments.config, arguments.state_dir, arguments.keyfile, arguments.node
+            )
+        )
+        is not None
+    ):
         yield problem("start", fault.sentence, fault.remedy)
     try:
         configuration = read_configuration(arguments.config, arguments.node, keyfile=arguments.keyfile)
     except (OperatorError, MachineError) as error:
         in_force = _active_configuration(arguments)
         if in_force is None:
-            text, remedy = missing_address(arguments.config, arguments.state_dir) or (
-                str(error),
-                "fix corosync.conf and test it with totemd -t; the checks that need this file were skipped",
+            missing = missing_address(arguments.config, arguments.state_dir)
+            text, remedy = (
+                (missing.sentence, missing.remedy)
+                if missing
+                else (
+                    str(error),
+                    "fix corosync.conf and test it with totemd -t; the checks that need this file were skipped",
+                )
             )
             yield problem("configuration", text, remedy)
             yield from check_clock()

@@ -10,8 +10,10 @@ from totemd.client.errors import ProtocolError, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
 from totemd.diagnosis.doctor.report import Finding, advice, ok, problem, unknown
+from totemd.diagnosis.finding import Finding as Result
+from totemd.diagnosis.finding import Outcome, Severity
 from totemd.diagnosis.health import file_checks
-from totemd.diagnosis.health.model import Outcome, Result, Severity, StoreStatus
+from totemd.diagnosis.health.model import StoreStatus
 from totemd.diagnosis.health.registry import CHECKS
 from totemd.diagnosis.store_startup import store_absence
 from totemd.errors import printable
@@ -32,8 +34,8 @@ def check_files() -> Iterator[Finding]:
         with connect_store() as store:
             status = store.status()
     except TotemdClientError as error:
-        cause, remedy = store_absence(str(socket), error)
-        yield problem("files", f"the shared files store is not responding: {cause}", remedy)
+        absence = store_absence(str(socket), error)
+        yield problem("files", absence.sentence, absence.remedy)
         return
     try:
         yield from examine(status)
@@ -63,10 +65,10 @@ def finding(failed: Result, store: StoreStatus | None) -> Finding:
 
     Critical failures and disk errors of a file replica are rated "problem". Anything else is rated "advice".
     """
-    disk_error = failed.id == "files_disk" and store is not None and any(each.disk_error for each in store.reports)
+    disk_error = failed.check == "files_disk" and store is not None and any(each.disk_error for each in store.reports)
     rate = problem if failed.severity is Severity.CRITICAL or disk_error else advice
-    name = "files" if failed.id.startswith("files_") else failed.id
-    return rate(name, printable(failed.observation.evidence), printable(failed.observation.advice))
+    name = "files" if failed.check.startswith("files_") else failed.check
+    return rate(name, printable(failed.sentence), printable(failed.remedy))
 
 
 def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> Finding:

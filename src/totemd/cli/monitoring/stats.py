@@ -30,7 +30,7 @@ def _for_prometheus(arguments: Namespace) -> int:
     if arguments.json:
         raise WrongUsage("--json cannot be combined with --prometheus or --textfile")
     # Imported here because the Prometheus library is slow to load.
-    from totemd.cli.monitoring.health_state import observed
+    from totemd.admin.monitoring.state import observed
     from totemd.client import prometheus
     from totemd.diagnosis.health.metrics import metrics_text
 

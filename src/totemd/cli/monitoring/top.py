@@ -6,12 +6,12 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Final
 
-from totemd.cli.monitoring.health_state import quick_results
-from totemd.cli.monitoring.health_summary import verdict_facts
+from totemd.admin.monitoring.state import quick_results
 from totemd.cli.monitoring.top_page import Line, Sample, page, rates
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.errors import printable
+from totemd.presentation.health_summary import verdict_facts
 from totemd.presentation.terminal.colours import Colour, Painter
 from totemd.presentation.terminal.command import connect, print_json
 

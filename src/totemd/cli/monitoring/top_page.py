@@ -5,15 +5,15 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from totemd.cli.monitoring.health_summary import problem_texts, service_texts, verdict_text
 from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import lease_text, quorum_blocker
-from totemd.diagnosis.health.model import Result
+from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.registry import Verdict, verdict
 from totemd.diagnosis.names import counted, names_of, with_names
 from totemd.errors import printable, refusal_sentence
 from totemd.presentation import render
 from totemd.presentation.events import reason_text
+from totemd.presentation.health_summary import problem_texts, service_texts, verdict_text
 from totemd.presentation.status import LOSS_PERCENT, figures
 from totemd.presentation.table import Table
 from totemd.presentation.terminal.colours import Colour
@@ -39,7 +39,7 @@ class Sample:
     status: Status
     nodes: tuple[Node, ...]
     stats: Mapping[str, Any]
-    results: tuple[Result, ...] = ()
+    results: tuple[Finding, ...] = ()
     """The results of the health checks."""
 
 
@@ -121,7 +121,7 @@ def _heading(now: Sample) -> Line:
     return line
 
 
-def _health(results: Sequence[Result]) -> Iterator[Line]:
+def _health(results: Sequence[Finding]) -> Iterator[Line]:
     if results:
         colour = {Verdict.OK: Colour.GOOD, Verdict.CRITICAL: Colour.BAD}.get(verdict(results), Colour.CARE)
         yield [(_cut(f"health {verdict_text(results)}", WIDTH - 1), colour)]
@@ -176,7 +176,7 @@ def _traffic(found: Mapping[str, float] | None) -> Iterator[Line]:
         yield [(f"{name.replace('_', ' ')} {found[name]:,.0f}   ".replace(",", " "), Colour.PLAIN) for name in names]
 
 
-def _warnings(status: Status, results: Sequence[Result], names: Mapping[int, str]) -> Sequence[str]:
+def _warnings(status: Status, results: Sequence[Finding], names: Mapping[int, str]) -> Sequence[str]:
     found = [with_names(text, names) for text in (quorum_blocker(status), *problem_texts(status, results)) if text]
     found += render.exclusion_lines(status.kept_out)
     found += [

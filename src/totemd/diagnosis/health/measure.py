@@ -12,7 +12,8 @@ from totemd.client._decoding import decode
 from totemd.client._files import Files, open_files
 from totemd.client.errors import Refused, TotemdClientError, TryAgain
 from totemd.client.records import HistoryEvent, Node, Status
-from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus, SurveyResults
+from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
+from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults
 from totemd.diagnosis.store_startup import store_absence
 from totemd.ha.admin import Admin
 from totemd.ha.core.model import ROOT
@@ -58,15 +59,15 @@ def measure(
         delivery = _probe_ring(daemon_socket, timeout_s) if probe else None
         delivery = delivery or _watch_ring(status, daemon_socket, timeout_s)
     except TotemdClientError as error:
-        delivery = Observation(Outcome.UNKNOWN, f"cannot test message delivery: {error}")
+        delivery = unknown(f"cannot test message delivery: {error}")
     reply, store, commit = _measure_store(store_socket, probe, timeout_s)
-    if reply.outcome is Outcome.FAILED:
+    if reply.failed:
         reply = replace(reply, nodes=(status.nodeid,))
-    if store and store.survey and store.survey.is_stalled and delivery.outcome is not Outcome.FAILED:
+    if store and store.survey and store.survey.is_stalled and not delivery.failed:
         text = (
             f"a multicast from totemd-files has not reached all ring members after {store.survey.undelivered_s:.0f} s"
         )
-        delivery = Observation(Outcome.FAILED, text)
+        delivery = found("symptom", text=text)
     services = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
     return Measured(now, status, nodes, events, delivery, reply, store, commit, *services)
 
@@ -97,13 +98,12 @@ def _polls(timeout_s: float) -> Iterator[None]:
         yield
 
 
-def _timed_out(what: str, timeout_s: float) -> Observation:
-    return Observation(
-        Outcome.FAILED if timeout_s >= CONCLUSIVE_S else Outcome.UNKNOWN, f"{what} within {timeout_s:g} s"
-    )
+def _timed_out(what: str, timeout_s: float) -> Finding:
+    text = f"{what} within {timeout_s:g} s"
+    return found("symptom", text=text) if timeout_s >= CONCLUSIVE_S else unknown(text)
 
 
-def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
+def _probe_ring(socket: str | None, timeout_s: float) -> Finding | None:
     """Test message delivery by joining a temporary process group, which sends one message through the ring.
 
     Return None if this user may not join groups.
@@ -113,25 +113,24 @@ def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
             with suppress(TryAgain):
                 group = client.join(f"health-{os.urandom(8).hex()}", timeout_s=timeout_s)
                 if group.next_event(timeout_s) is not None:
-                    return Observation(Outcome.PASSED, "a test message was delivered")
+                    return passed("a test message was delivered")
         except Refused as refusal:
             if refusal.code != "access":
                 raise
             return None
-    return Observation(Outcome.FAILED, f"a test message was not delivered within {timeout_s:g} s")
+    return found("symptom", text=f"a test message was not delivered within {timeout_s:g} s")
 
 
-def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Observation:
+def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Finding:
     if first.vitals is None:
-        text = "the daemon is too old to report whether the ring is delivering messages"
-        return Observation(Outcome.UNKNOWN, text, "run `totemctl health` as root, or upgrade and restart the daemon")
-    passed = Observation(Outcome.PASSED, "the token circulates and no message is stuck (no test message was sent)")
+        return found("unknown.old_daemon", what="whether the ring is delivering messages")
+    flowing = passed("the token circulates and no message is stuck (no test message was sent)")
     if _has_progressed(first, first):
-        return passed
+        return flowing
     with blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
         samples = chain([first], (client.status() for _ in _polls(timeout_s)))
         if any(_has_progressed(before, now) for before, now in pairwise(samples)):
-            return passed
+            return flowing
     return _timed_out("the ring made no progress in passing the token or delivering messages", timeout_s)
 
 
@@ -146,13 +145,13 @@ def _has_progressed(before: Status, now: Status) -> bool:
 
 def _measure_store(
     socket: str | None, probe: bool, timeout_s: float
-) -> tuple[Observation, StoreStatus | None, Observation | None]:
+) -> tuple[Finding, StoreStatus | None, Finding | None]:
     if socket is None:
         text = (
             "the shared files are not checked: totemd-files.service is not enabled, "
             "or the daemon uses a non-default socket and TOTEMD_FILES_SOCKET is not set"
         )
-        return Observation(Outcome.NOT_APPLICABLE, text), None, None
+        return not_applicable(text), None, None
     began = time.monotonic()
     try:
         with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
@@ -168,13 +167,11 @@ def _measure_store(
     except TotemdClientError as error:
         if isinstance(error, Refused) or isinstance(error.__context__, PermissionError):
             text = f"cannot query totemd-files: {error}"
-            return Observation(Outcome.UNKNOWN, text, "run `totemctl health` as root"), None, None
+            return found("unknown.access", text=text), None, None
         if timeout_s < CONCLUSIVE_S and time.monotonic() >= began + timeout_s:
             return _timed_out("totemd-files did not answer", timeout_s), None, None
-        cause, advice = store_absence(socket, error)
-        text = f"the shared files are unavailable on this node: {cause}"
-        return Observation(Outcome.FAILED, text, advice), None, None
-    return Observation(Outcome.PASSED, "totemd-files answers"), status, commit
+        return store_absence(socket, error), None, None
+    return passed("totemd-files answers"), status, commit
 
 
 def _survey(files: Files, timeout_s: float) -> SurveyResults | None:
@@ -204,23 +201,21 @@ def _settled_status(files: Files, timeout_s: float) -> StoreStatus:
     return decode(StoreStatus, files.status())
 
 
-def _probe_store(files: Files, timeout_s: float) -> Observation | None:
+def _probe_store(files: Files, timeout_s: float) -> Finding | None:
     """Test that the replicated file system commits an empty write. Return None if this user may not make one."""
     try:
         files.barrier(timeout_s=timeout_s)
     except Refused as refusal:
         if refusal.code == "access":
             return None
-        return Observation(Outcome.FAILED, f"a test write was not committed within {timeout_s:g} s ({refusal.code})")
-    return Observation(Outcome.PASSED, "a test write was committed")
+        return found("symptom", text=f"a test write was not committed within {timeout_s:g} s ({refusal.code})")
+    return passed("a test write was committed")
 
 
-def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Observation:
+def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Finding:
     applied = max(first.applied, first.version)
     if first.committed >= applied or any(
         decode(StoreStatus, files.status()).committed >= applied for _ in _polls(timeout_s)
     ):
-        return Observation(
-            Outcome.PASSED, "earlier writes to the shared files are all committed (no test write was sent)"
-        )
+        return passed("earlier writes to the shared files are all committed (no test write was sent)")
     return _timed_out("a pending write was not committed", timeout_s)

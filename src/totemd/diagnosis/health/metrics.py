@@ -7,7 +7,8 @@ from totemd.client import prometheus
 from totemd.client.metrics import Metric
 from totemd.client.prometheus import Sample
 from totemd.client.records import Vitals, WitnessStatus
-from totemd.diagnosis.health.model import Measured, Outcome, Result, StoreReport, StoreStatus
+from totemd.diagnosis.finding import Finding, Outcome
+from totemd.diagnosis.health.model import Measured, StoreReport, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS, evaluate, verdict
 from totemd.ha.status import Overview
 from totemd.record import record
@@ -20,7 +21,7 @@ class Gauge:
     name: str
     labels: tuple[str, ...]
     help: str
-    read: Callable[[Measured, Sequence[Result]], Iterable[Sample]]
+    read: Callable[[Measured, Sequence[Finding]], Iterable[Sample]]
 
 
 def metrics_text(state: Measured, metrics: Iterable[Metric]) -> bytes:
@@ -31,20 +32,20 @@ def metrics_text(state: Measured, metrics: Iterable[Metric]) -> bytes:
 
 
 def _of_checks(name: str, text: str, outcome: Outcome) -> Gauge:
-    def samples(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
-        found = {each.id for each in results if each.observation.outcome is outcome}
+    def samples(state: Measured, results: Sequence[Finding]) -> Iterable[Sample]:
+        found = {each.check for each in results if each.outcome is outcome}
         return [((check.id, check.severity.value), check.id in found) for check in CHECKS]
 
     return Gauge(name, ("check", "severity"), text, samples)
 
 
-def _problems(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
-    failed = [each for each in results if each.observation.outcome is Outcome.FAILED]
-    return {(each.id, each.severity.value, each.subject): 1 for each in failed}.items()
+def _problems(state: Measured, results: Sequence[Finding]) -> Iterable[Sample]:
+    failed = [each for each in results if each.outcome is Outcome.FAILED]
+    return {(each.check, each.severity.value, each.subject): 1 for each in failed}.items()
 
 
 def _of_vitals(name: str, text: str, read: Callable[[Vitals], float | None]) -> Gauge:
-    def samples(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
+    def samples(state: Measured, results: Sequence[Finding]) -> Iterable[Sample]:
         if state.status.vitals is not None and (value := read(state.status.vitals)) is not None:
             yield (), value
 
@@ -52,7 +53,7 @@ def _of_vitals(name: str, text: str, read: Callable[[Vitals], float | None]) -> 
 
 
 def _of_witness(name: str, text: str, read: Callable[[WitnessStatus], float | None]) -> Gauge:
-    def samples(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
+    def samples(state: Measured, results: Sequence[Finding]) -> Iterable[Sample]:
         witness = state.status.witness
         if witness is not None and witness.state != "observer" and (value := read(witness)) is not None:
             yield (), value
@@ -65,7 +66,7 @@ def _of_store(name: str, text: str, read: Callable[[StoreStatus], float]) -> Gau
 
 
 def _of_replicas(name: str, text: str, read: Callable[[StoreStatus, StoreReport], float | None]) -> Gauge:
-    def samples(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
+    def samples(state: Measured, results: Sequence[Finding]) -> Iterable[Sample]:
         if state.store is not None:
             values = {each.nodeid: read(state.store, each) for each in state.store.reports}
             yield from (((str(nodeid),), value) for nodeid, value in values.items() if value is not None)

@@ -1,46 +1,15 @@
-"""The data types of the cluster health checks: the state that they examine, and the results that they return."""
+"""The state that the health checks examine."""
 
-from enum import StrEnum
 from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
-from totemd.diagnosis.explanation import Explanation
+from totemd.diagnosis.finding import Finding
 from totemd.ha.status import Overview
 from totemd.ids import NodeId
 from totemd.record import record
 
 UNRESPONSIVE_S: Final = 2.5
 """Timeout for a status request to totemd-files on all nodes. It applies to delivery, and to each reply."""
-
-
-class Outcome(StrEnum):
-    """The result of a check. UNKNOWN means that the check applies, but its input could not be measured."""
-
-    PASSED = "passed"
-    FAILED = "failed"
-    NOT_APPLICABLE = "not_applicable"
-    UNKNOWN = "unknown"
-
-
-class Severity(StrEnum):
-    """The effect of a failed check: CRITICAL if clients are not served, WARNING if service is degraded or at risk."""
-
-    CRITICAL = "critical"
-    WARNING = "warning"
-
-
-@record
-class Observation:
-    """A finding of a health check: the outcome, the evidence for that outcome, and any advice for the operator."""
-
-    outcome: Outcome
-    evidence: str
-    advice: str = ""
-    nodes: tuple[NodeId, ...] = ()
-    explanation: Explanation | None = None
-    """The diagnosis of the cause, if more than the symptom is known."""
-    service: str = ""
-    """The name of the highly available service that is affected, if any."""
 
 
 @record
@@ -163,31 +132,13 @@ class Measured:
     status: Status
     nodes: tuple[Node, ...]
     events: tuple[HistoryEvent, ...]
-    delivery: Observation
+    delivery: Finding
     """The result of checking that the ring delivers messages."""
-    store_reply: Observation
+    store_reply: Finding
     """The result of checking that the local totemd-files process answers requests."""
     store: StoreStatus | None = None
-    commit: Observation | None = None
+    commit: Finding | None = None
     """The result of checking that writes to the shared files are committed. None unless they are writable."""
     services: Overview | None = None
     """The state of the highly available services. None if they are not in use, or could not be read."""
     services_error: str = ""
-
-
-@record
-class Result:
-    """One result of a health check. A check that finds several separate problems has one result for each."""
-
-    id: str
-    severity: Severity
-    manual: str
-    observation: Observation
-
-    @property
-    def subject(self) -> str:
-        """The subject of this health check result, such as "service:web", "node:2,3" or "cluster"."""
-        if self.observation.service:
-            return f"service:{self.observation.service}"
-        nodes = self.observation.nodes
-        return f"node:{','.join(map(str, sorted(nodes)))}" if nodes else "cluster"

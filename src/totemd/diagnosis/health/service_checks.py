@@ -3,8 +3,9 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import without_store
-from totemd.diagnosis.health.model import Measured, Observation, Outcome
+from totemd.diagnosis.health.model import Measured
 from totemd.ha.admin import summary
 from totemd.ha.status import Overview, ServiceStatus, problems
 from totemd.record import replace
@@ -13,21 +14,19 @@ NAMED_MAX: Final = 5
 """The maximum number of services that a passed health check lists by name. The rest appear as "and N more"."""
 
 
-def of_services(check: Callable[[Overview], list[Observation]]) -> Callable[[Measured], list[Observation]]:
+def of_services(check: Callable[[Overview], list[Finding]]) -> Callable[[Measured], list[Finding]]:
     """Wrap a health check so that it runs only if highly available services are defined and their state is known."""
 
-    def condition(state: Measured) -> list[Observation]:
+    def condition(state: Measured) -> list[Finding]:
         if state.store is None:
             return [without_store(state)]
         if state.services_error:
-            return [Observation(Outcome.UNKNOWN, state.services_error)]
+            return [unknown(state.services_error)]
         if state.services is None or not state.services.services:
-            return [Observation(Outcome.NOT_APPLICABLE, "no highly available service is defined")]
-        found = check(state.services)
-        unknown = [
-            Observation(Outcome.UNKNOWN, summary(each)) for each in state.services.services if each.state == "unknown"
-        ]
-        return [each for each in found if each.outcome is Outcome.FAILED] + unknown[:1] or found
+            return [not_applicable("no highly available service is defined")]
+        results = check(state.services)
+        unclear = [unknown(summary(each)) for each in state.services.services if each.state == "unknown"]
+        return [each for each in results if each.failed] + unclear[:1] or results
 
     return condition
 
@@ -42,51 +41,48 @@ def is_down(service: ServiceStatus) -> bool:
     return service.state not in ("running", "unknown")
 
 
-def _failure(service: ServiceStatus, text: str) -> Observation:
-    advice = f"see totemctl service status {service.name}"
-    return Observation(Outcome.FAILED, f"service {text}", advice, service=service.name)
+def _down(service: ServiceStatus) -> Finding:
+    allowed = service.definition.allow if service.definition else ()
+    involves = (service.nodeid,) if service.nodeid else tuple(allowed or (node.nodeid for node in service.nodes))
+    code = "services.stranded" if involves and service.state in ("waiting", "lost") else "services"
+    return found(code, service=service.name, state=service.state, summary=summary(service), involves=involves)
 
 
-def running(overview: Overview) -> list[Observation]:
+def running(overview: Overview) -> list[Finding]:
     """Check that every service is running, except those that an administrator has stopped."""
     services = overview.services
     named = [f"{each.name} {each.state}{f' on {each.node}' if each.node else ''}" for each in services[:NAMED_MAX]]
     more = f" and {len(services) - NAMED_MAX} more" if len(services) > NAMED_MAX else ""
-    failures = [_failure(each, summary(each)) for each in services if is_down(each)]
-    return failures or [Observation(Outcome.PASSED, ", ".join(named) + more)]
+    failures = [_down(each) for each in services if is_down(each)]
+    return failures or [passed(", ".join(named) + more)]
 
 
-def failover(overview: Overview) -> list[Observation]:
+def failover(overview: Overview) -> list[Finding]:
     """Check that each running highly available service could fail over to another node."""
-    found = [
-        Observation(Outcome.FAILED, f"the shared file {path} is invalid: {error}", "see totemctl service status")
-        for path, error in overview.invalid.items()
-    ]
+    risks = [found("service_failover.invalid", path=path, error=error) for path, error in overview.invalid.items()]
     if overview.maintenance:
-        text = "maintenance is on, so no highly available service is restarted or moved"
-        return [*found, Observation(Outcome.FAILED, text, "to end maintenance, run totemctl service maintenance off")]
-    for service in overview.services:
-        if service.definition and service.definition.maintenance:
-            text = f"service {service.name} is in maintenance, so it is not restarted or moved"
-            advice = f"to end maintenance, run totemctl service maintenance off {service.name}"
-            found.append(Observation(Outcome.FAILED, text, advice, service=service.name))
-        elif risks := "; ".join(_risks(service, overview)):
-            found.append(_failure(service, risks))
-    return found or [Observation(Outcome.PASSED, "nothing prevents the failover of a running service")]
+        return [*risks, found("service_failover.maintenance")]
+    risks += [
+        replace(each, service=service.name) for service in overview.services for each in _risks(service, overview)
+    ]
+    return risks or [passed("nothing prevents the failover of a running service")]
 
 
-def _risks(service: ServiceStatus, overview: Overview) -> Iterator[str]:
-    if service.definition is None or service.state != "running":
+def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
+    if service.definition is not None and service.definition.maintenance:
+        yield found("service_failover.unmanaged")
+    if service.definition is None or service.definition.maintenance or service.state != "running":
         return
     allow = service.definition.allow
     allowed = [node for node in service.nodes if not allow or node.nodeid in allow]
     usable = [node for node in allowed if node.nodeid not in overview.drained]
     if service.no_takeover and len(allowed) > 1:
-        yield f"{service.name} has no automatic takeover because {service.no_takeover}"
-    if obstacles := problems(usable):
-        yield f"{service.name} cannot run on {obstacles}"
+        yield found("service_failover.no_takeover", reason=service.no_takeover)
+    for problem in dict.fromkeys(node.problem for node in usable if node.problem):
+        same = [node for node in usable if node.problem == problem]
+        yield found("service_failover.obstacle", obstacles=problems(same), involves=tuple(node.nodeid for node in same))
     for node in usable:
         if node.failures and not node.problem:
-            yield f"{service.name} failed recently on {node.name}: {node.last_failure}"
+            yield found("service_failover.failed", node=node.name, failure=node.last_failure)
     if warnings := problems(replace(node, problem=node.warning) for node in usable):
-        yield f"{service.name} has a warning on {warnings}"
+        yield found("service_failover.warning", warnings=warnings)

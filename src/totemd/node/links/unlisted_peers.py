@@ -105,8 +105,8 @@ class UnlistedPeers:
                 if reason == wanted and drops.last >= since and drops.count > 2 and not self._is_explained(source)
             ]
             if sources:
-                text = f"{what} come from {', '.join(sorted(sources)[:8])}; {self._advice(wanted)}"
-                found.append(RingWarning("neighbour", self._listed(sources), text))
+                text = f"{what} come from {', '.join(sorted(sources)[:8])}"
+                found.append(RingWarning("neighbour", self._listed(sources), text, self._advice(wanted)))
         return found
 
     def _is_explained(self, source: str) -> bool:

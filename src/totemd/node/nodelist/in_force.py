@@ -371,7 +371,7 @@ class Nodelists:
 
     def warnings(self) -> list[RingWarning]:
         """Return status warnings about nodes that may use a different nodelist, transport or quorum options."""
-        found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
+        found = [each.warning() for each in self._differences()]
         if self._excluded_by:
             found.append(kept_out_warning(self._context.nodeid, self._excluded_by))
         own = TRANSPORT_WORDS[self._own.transport]

@@ -6,14 +6,24 @@ from totemd.ids import NodeId
 from totemd.record import record
 from totemd.wire.nodelists import Nodelist
 
+_CONFIRM = "give that node the same configuration as this one, and make sure that its daemon runs"
+
 
 @record
 class RingWarning:
-    """A problem that does not stop the ring: its kind, the nodes concerned, and a text that includes the remedy."""
+    """A problem that does not stop the ring: its kind, the nodes concerned, a description and the remedy."""
 
     kind: str
     nodes: tuple[NodeId, ...]
-    text: str
+    problem: str
+    remedy: str = ""
+    joint: str = "; "
+    """What stands before the remedy in `text`. Older clients split the text there."""
+
+    @property
+    def text(self) -> str:
+        """The problem and the remedy in one line."""
+        return f"{self.problem}{self.joint}{self.remedy}" if self.remedy else self.problem
 
 
 @record
@@ -25,6 +35,9 @@ class Difference:
     in_force: bool
 
     def __str__(self) -> str:
+        return self.warning().text
+
+    def warning(self) -> RingWarning:
         """Return the warning that node `nodeid` is missing from some nodelists, with the consequence and the remedy."""
         consequence = (
             f"node {self.nodeid} stays in the ring until it is removed from every nodelist"
@@ -32,10 +45,8 @@ class Difference:
             else f"node {self.nodeid} cannot join the ring until it is in every nodelist"
         )
         without = ", ".join(map(str, self.without))
-        return (
-            f"node {self.nodeid} is not in the nodelist of node {without}; {consequence}; "
-            "make the nodelists match and reload"
-        )
+        text = f"node {self.nodeid} is not in the nodelist of node {without}; {consequence}"
+        return RingWarning("nodelist", (self.nodeid,), text, "make the nodelists match and reload")
 
 
 def differences(
@@ -68,19 +79,15 @@ def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
     """
     nodes = ", ".join(map(str, listed))
     text = (
-        f"this node ({nodeid}) cannot join the ring of node {nodes}, because it is missing from some members' "
-        "nodelists; add this node to the nodelist on all nodes, and reload"
+        f"this node ({nodeid}) cannot join the ring of node {nodes}, because it is missing from some members' nodelists"
     )
-    return RingWarning("nodelist", (nodeid,), text)
+    return RingWarning("nodelist", (nodeid,), text, "add this node to the nodelist on all nodes, and reload")
 
 
 def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
     """Return the warning about a node that uses a different transport from this ring."""
-    text = (
-        f"node {nodeid} uses {theirs}, but this ring uses {own}: the two cannot form a ring; stop all nodes, "
-        "configure the same transport, then start them"
-    )
-    return RingWarning("transport", (nodeid,), text)
+    text = f"node {nodeid} uses {theirs}, but this ring uses {own}: the two cannot form a ring"
+    return RingWarning("transport", (nodeid,), text, "stop all nodes, configure the same transport, then start them")
 
 
 def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
@@ -92,7 +99,7 @@ def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
         f"{option} is off until node {_id_list(waits_for)} confirms that it has the same nodelist "
         "and quorum options as this node"
     )
-    return RingWarning("options", waits_for, text)
+    return RingWarning("options", waits_for, text, _CONFIRM)
 
 
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
@@ -105,7 +112,7 @@ def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
         "the quorum device was removed or given fewer votes, but its old votes count towards expected votes "
         f"until node {_id_list(waits_for)} has the same change in its configuration"
     )
-    return RingWarning("options", waits_for, text)
+    return RingWarning("options", waits_for, text, _CONFIRM)
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
@@ -121,7 +128,7 @@ def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
         "the same nodelist and quorum options as this node; "
         "otherwise auto_tie_breaker could give quorum to a second partition that still uses the previous nodelist"
     )
-    return RingWarning("options", waits_for, text)
+    return RingWarning("options", waits_for, text, _CONFIRM)
 
 
 def _id_list(nodeids: tuple[NodeId, ...]) -> str:

@@ -45,8 +45,5 @@ class CpuMonitor:
         """Yield a status warning if the host has been short of CPU time for a sustained period."""
         # The text has no measurements, so that it stays the same while the shortage lasts.
         if self._starved_samples >= WARN_AFTER_SAMPLES:
-            text = (
-                f"the host of node {me} is short of CPU time, which delays messages: reduce other load, or give the "
-                "host more CPUs"
-            )
-            yield RingWarning(PROCESSOR, (me,), text)
+            text = f"the host of node {me} is short of CPU time, which delays messages"
+            yield RingWarning(PROCESSOR, (me,), text, "reduce other load, or give the host more CPUs", ": ")

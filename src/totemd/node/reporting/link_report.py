@@ -43,13 +43,13 @@ def link_warnings(
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):
         who = "this node" if nodeid == me else f"node {nodeid}"
-        stays = f"{who} is excluded from the ring until packets get through in both directions: {LOOK_AT}"
+        stays = f"{who} is excluded from the ring until packets get through in both directions"
         if unheard := sorted(sender for sender, receiver in crossing if receiver == nodeid):
             text = f"node {nodeid} does not hear node {_listed(unheard)}"
-            yield RingWarning(DEAF, (nodeid, *unheard), f"{text}; {stays}")
+            yield RingWarning(DEAF, (nodeid, *unheard), f"{text}; {stays}", LOOK_AT, ": ")
         if deaf := sorted(receiver for sender, receiver in crossing if sender == nodeid):
             text = f"node {_listed(deaf)} {'does' if len(deaf) == 1 else 'do'} not hear node {nodeid}"
-            yield RingWarning(UNHEARD, (nodeid, *deaf), f"{text}; {stays}")
+            yield RingWarning(UNHEARD, (nodeid, *deaf), f"{text}; {stays}", LOOK_AT, ": ")
 
 
 def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
@@ -58,7 +58,7 @@ def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
         unheard = sorted(sender for sender, receiver in cuts if receiver == nodeid)
         text = f"node {nodeid} does not hear node {_listed(unheard)}"
         later = "the ring works, but one of the nodes on the broken link may be excluded at the next membership change"
-        yield RingWarning(LATENT, (nodeid, *unheard), f"{text}: {later}; {LOOK_AT}")
+        yield RingWarning(LATENT, (nodeid, *unheard), f"{text}: {later}", LOOK_AT)
 
 
 def _listed(nodes: Collection[NodeId]) -> str:

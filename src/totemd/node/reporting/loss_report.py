@@ -47,7 +47,7 @@ def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:
 def _warning(nodeid: NodeId, others: list[NodeId], sent: float, got: float) -> RingWarning:
     if len(others) == 1:
         text = f"{max(sent, got):.0%} of the packets between node {nodeid} and node {others[0]} are lost"
-        return RingWarning(LOSS, (nodeid, *others), f"{text}: {LOOK_AT}")
+        return RingWarning(LOSS, (nodeid, *others), text, LOOK_AT, ": ")
     parts = [f"{sent:.0%} of its outgoing traffic"] if sent else []
     parts += [f"{got:.0%} of its incoming traffic"] if got else []
-    return RingWarning(LOSS, (nodeid, *others), f"node {nodeid} loses packets, {' and '.join(parts)}: {LOOK_AT}")
+    return RingWarning(LOSS, (nodeid, *others), f"node {nodeid} loses packets, {' and '.join(parts)}", LOOK_AT, ": ")

@@ -22,11 +22,14 @@ def multicast_warning(configuration: Configuration, unheard: Sequence[NodeId], d
     protocol = "MLD" if configuration.transport.ipv6 else "IGMP"
     text = (
         f"multicast {' and '.join(ways)} is lost, so the ring uses unicast there, which is slower. The usual cause is "
-        f"a switch with {protocol} snooping but no querier; enable its {protocol} querier (for a Linux bridge, "
+        f"a switch with {protocol} snooping but no querier"
+    )
+    remedy = (
+        f"enable its {protocol} querier (for a Linux bridge, "
         "`ip link set BRIDGE type bridge mcast_querier 1` on its host), or allow multicast in the firewalls. "
         "The ring returns to multicast by itself"
     )
-    return RingWarning(MULTICAST, tuple(sorted([*deaf, me] if unheard else deaf)), text)
+    return RingWarning(MULTICAST, tuple(sorted([*deaf, me] if unheard else deaf)), text, remedy)
 
 
 def unicast_warning(configuration: Configuration, other: NodeId, *, inbound_works: bool) -> RingWarning:
@@ -39,8 +42,5 @@ def unicast_warning(configuration: Configuration, other: NodeId, *, inbound_work
     else:
         way = f"between node {me} and node {other} is lost in at least one direction"
         look = f"{look}, and `ip route get {local.address}` on node {other}"
-    text = (
-        f"unicast {way}. The ring avoids this path, but may exclude one of the two nodes at a membership change; "
-        f"check the route with {look}, and the firewalls of both nodes"
-    )
-    return RingWarning(UNICAST, (me, other), text)
+    text = f"unicast {way}. The ring avoids this path, but may exclude one of the two nodes at a membership change"
+    return RingWarning(UNICAST, (me, other), text, f"check the route with {look}, and the firewalls of both nodes")

@@ -131,7 +131,14 @@ def status(node: StatusSources) -> dict[str, object]:
         "configuration": _configuration(node.configuration),
         "refused_by": refusals(node, members),
         "warnings": [
-            {"kind": warning.kind, "nodes": list(warning.nodes), "text": warning.text} for warning in warnings(node)
+            {
+                "kind": warning.kind,
+                "nodes": list(warning.nodes),
+                "text": warning.text,
+                "problem": warning.problem,
+                "remedy": warning.remedy,
+            }
+            for warning in warnings(node)
         ],
         "kept_out": node.kept_out.status(),
         "failure_timeout": detector_report.failure_timeout(node.ring.core),

@@ -25,6 +25,6 @@ def failure_timeout_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingW
     others = " or ".join(f"{silence:g} s" for silence in wanted[:-1])
     text = (
         f"the failure timeout is {wanted[-1]:g} s on node {', '.join(map(str, nodes))} "
-        f"but {others} on other nodes, and the ring uses the longest; set the same totem.silence on all nodes"
+        f"but {others} on other nodes, and the ring uses the longest"
     )
-    yield RingWarning(SILENCE, nodes, text)
+    yield RingWarning(SILENCE, nodes, text, "set the same totem.silence on all nodes")

@@ -68,22 +68,22 @@ class Clones:
         me = self._context.nodeid
         text = (
             f"another daemon already runs as node {me}, {self.evidence}, so this host is a copy and stays out of the "
-            f"cluster until its daemon is restarted; on this host, {RETIRE_HOST}"
+            f"cluster until its daemon is restarted"
         )
-        return RingWarning("clone", (me,), text)
+        return RingWarning("clone", (me,), text, f"on this host, {RETIRE_HOST}")
 
     def doubt(self) -> RingWarning:
         """Describe why this daemon waits."""
         me = self._context.nodeid
         text = (
             f"another daemon of node {me} was recently in contact with the witness, so this one waits, for up to "
-            f"{MOVED_S:g} s after that contact; if this host is a copy, {RETIRE_HOST}"
+            f"{MOVED_S:g} s after that contact"
         )
-        return RingWarning("clone", (me,), text)
+        return RingWarning("clone", (me,), text, f"if this host is a copy, {RETIRE_HOST}")
 
     def warnings(self) -> Iterator[RingWarning]:
         """Yield a warning while a copy of this node is heard."""
         source, first, last = self._twin
         if last - first >= LASTING_S and self._context.now - last < GONE_S:
-            text = f"a copy of this node runs at {source}; on the copy, {RETIRE_HOST}"
-            yield RingWarning("duplicate id", (self._context.nodeid,), text)
+            text = f"a copy of this node runs at {source}"
+            yield RingWarning("duplicate id", (self._context.nodeid,), text, f"on the copy, {RETIRE_HOST}")

@@ -101,11 +101,8 @@ class Removal:
         assert self.notice is not None
         me, origin = self._context.nodeid, self.notice.origin.nodeid
         source = "" if origin == me else f", as node {origin} has reported"
-        text = (
-            f"this node was removed from the cluster or replaced{source}, and has given up quorum for good; "
-            f"on this host, {RETIRE_HOST}"
-        )
-        return RingWarning("removed", (me,), text)
+        text = f"this node was removed from the cluster or replaced{source}, and has given up quorum for good"
+        return RingWarning("removed", (me,), text, f"on this host, {RETIRE_HOST}")
 
 
 class RemovedPeers:
@@ -128,7 +125,7 @@ class RemovedPeers:
             if last - first >= RUNNING_S and self._context.now - last < GONE_S:
                 who = f"node {nodeid} ({name})" if name else f"node {nodeid}"
                 if self._context.configuration.node(nodeid) is None:
-                    text = f"{who} was removed from the cluster, but its daemon still runs; on that host"
+                    text, host = f"{who} was removed from the cluster, but its daemon still runs", "that"
                 else:
-                    text = f"{who} was replaced, but the daemon of its old host still runs; on the old host"
-                yield RingWarning("removed node", (nodeid,), f"{text}, {RETIRE_HOST}")
+                    text, host = f"{who} was replaced, but the daemon of its old host still runs", "the old"
+                yield RingWarning("removed node", (nodeid,), text, f"on {host} host, {RETIRE_HOST}")

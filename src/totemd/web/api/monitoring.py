@@ -9,10 +9,9 @@ import trio
 from msgspec import Meta
 
 from totemd.cli.monitoring import report
-from totemd.cli.monitoring.health import HealthReport, health_report
 from totemd.client.errors import Refused
 from totemd.client.records import HistoryEvent, LinkMeasurement, Node, Status
-from totemd.diagnosis.explanation import Explanation
+from totemd.presentation.findings import Explanation, HealthReport, explanations, health_report
 from totemd.record import record
 from totemd.services.history.event import TIME_MAX
 from totemd.web.api.operation import Call, Download, EventStream, NodeNumber, Operation
@@ -57,7 +56,7 @@ async def get_health(call: Call) -> HealthReport:
 
 async def get_diagnosis(call: Call) -> tuple[Explanation, ...]:
     """Get the causes of the current problems, as `totemctl why` reports them."""
-    return (await call.source.seen()).found
+    return explanations((await call.source.seen()).found)
 
 
 async def list_links(call: Call) -> tuple[LinkMeasurement, ...]:
@@ -130,7 +129,10 @@ async def download_report(call: Call) -> Download:
             parts = report.daemon_data(client)
             with suppress(Refused):
                 parts["corosync.conf"] = client.config_show().text or ""
-        parts |= {"why.json": report.as_json(seen.found), "health.json": report.as_json(health_report(seen.results))}
+        parts |= {
+            "why.json": report.as_json(explanations(seen.found)),
+            "health.json": report.as_json(health_report(seen.results)),
+        }
         return report.pack(name, parts | {"about.txt": report.about()})
 
     call.headers["Content-Disposition"] = f'attachment; filename="{name}.tar.gz"'

@@ -5,10 +5,10 @@ The change applies only on this host at first. It enters the cluster's configura
 
 from argparse import Namespace
 
-from totemd.cli.daemon import read_committed, state_dir_of
 from totemd.config.model import Configuration
 from totemd.daemon.managed.configuration_files import committed_change
 from totemd.daemon.managed.provisional_files import delete_provisional, load_provisional, store_provisional
+from totemd.daemon.start_files import read_committed, state_dir_of
 from totemd.errors import printable
 from totemd.host.addresses import machine_addresses, may_bind
 from totemd.ids import NodeId

@@ -1,7 +1,6 @@
 """Collects the input for the health checks from the local totemd and totemd-files (the replicated file service)."""
 
 import os
-from argparse import Namespace
 from typing import Final
 
 from totemd.admin.service_units import FILES_UNIT, REPLACING_FILE, is_masked
@@ -10,8 +9,9 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import TOTEMD, socket_path
 from totemd.client.records import HistoryEvent, Status
+from totemd.diagnosis.finding import Finding, unknown
 from totemd.diagnosis.health.measure import TIMEOUT_S, measure
-from totemd.diagnosis.health.model import Measured, Observation, Outcome, Result
+from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.health.registry import evaluate, without_daemon
 
 EVENTS: Final = 1000
@@ -34,29 +34,27 @@ def store_socket(daemon_socket: str | None) -> str | None:
     return TOTEMD_FILES.socket if enabled or os.path.lexists(TOTEMD_FILES.socket) else None
 
 
-def measured(client: BlockingClient, arguments: Namespace, events_max: int, timeout_s: float = TIMEOUT_S) -> Measured:
+def measured(client: BlockingClient, socket: str | None, timeout_s: float = TIMEOUT_S) -> Measured:
     """Collect the input for the health checks, sending a test message and a test write if the user is allowed to."""
-    return _measure(client, client.status(), arguments.socket, events_max, timeout_s, probe=True)
+    return _measure(client, client.status(), socket, timeout_s, probe=True)
 
 
 def observed(client: BlockingClient, status: Status, socket: str | None, timeout_s: float = TIMEOUT_S) -> Measured:
     """Collect the input for the health checks without sending a test message or write. Read-only access suffices."""
-    return _measure(client, status, socket, EVENTS, timeout_s, probe=False)
+    return _measure(client, status, socket, timeout_s, probe=False)
 
 
-def quick_results(client: BlockingClient, status: Status, socket: str | None) -> tuple[Result, ...]:
+def quick_results(client: BlockingClient, status: Status, socket: str | None) -> tuple[Finding, ...]:
     """Run the health checks with short timeouts. If querying the daemon fails, report every result as unknown."""
     try:
         return evaluate(observed(client, status, socket, QUICK_S))
     except TotemdClientError as error:
-        return without_daemon(Observation(Outcome.UNKNOWN, str(error)))
+        return without_daemon(unknown(str(error)))
 
 
-def _measure(
-    client: BlockingClient, status: Status, socket: str | None, events_max: int, timeout_s: float, *, probe: bool
-) -> Measured:
+def _measure(client: BlockingClient, status: Status, socket: str | None, timeout_s: float, *, probe: bool) -> Measured:
     try:
-        events: tuple[HistoryEvent, ...] = client.history(limit=events_max)
+        events: tuple[HistoryEvent, ...] = client.history(limit=EVENTS)
     except Refused:
         # An older daemon does not support the history request.
         events = ()

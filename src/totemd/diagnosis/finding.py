@@ -1,0 +1,184 @@
+"""The one result of every diagnosis. A finding holds data; its texts are made last, from its rule."""
+
+from collections.abc import Iterator, Mapping
+from enum import StrEnum
+from shlex import quote
+from string import Formatter
+from typing import Any, TypeAlias
+
+from totemd.client.records import HistoryEvent
+from totemd.diagnosis.names import node_list, with_names
+from totemd.diagnosis.rules import RULES
+from totemd.diagnosis.rules.rule import Outcome as Outcome
+from totemd.diagnosis.rules.rule import Rule
+from totemd.ids import NodeId
+from totemd.record import record, replace
+
+Names: TypeAlias = Mapping[int, str] | None
+"""The names of the nodes by id, or None for texts that give only ids."""
+
+
+class Severity(StrEnum):
+    """The effect of a failed check: CRITICAL if clients are not served, WARNING if service is degraded or at risk."""
+
+    CRITICAL = "critical"
+    WARNING = "warning"
+
+
+@record
+class Remedy:
+    """What to do: in words, as the main command, as the name of a management operation, and as a page of the manual.
+
+    `nodes` and `service` are what the operation applies to.
+    """
+
+    text: str
+    command: str
+    operation: str
+    manual: str
+    nodes: tuple[NodeId, ...]
+    service: str
+
+
+@record
+class Finding:
+    """A problem, a past incident, or the result of a check that found nothing. `found` makes one."""
+
+    code: str
+    """The key of its rule."""
+    nodes: tuple[NodeId, ...]
+    """The affected nodes; empty if the whole cluster is affected."""
+    facts: Mapping[str, Any]
+    cause: str
+    """The keyword for scripts, such as "crash"."""
+    root_cause: str = ""
+    """A more specific keyword, if there is one: "partition" for "silence"."""
+    service: str = ""
+    evidence: tuple[HistoryEvent, ...] = ()
+    ruled_out: tuple[str, ...] = ()
+    """If the cause is unknown, the faults that the path probes have ruled out."""
+    check: str = ""
+    severity: Severity = Severity.WARNING
+    caused_by: "Finding | None" = None
+
+    @property
+    def rule(self) -> Rule:
+        """Its row in the rule table."""
+        return RULES[self.code]
+
+    @property
+    def outcome(self) -> Outcome:
+        """The result of the check."""
+        return self.rule.outcome
+
+    @property
+    def failed(self) -> bool:
+        """Whether the check has failed."""
+        return self.rule.outcome is Outcome.FAILED
+
+    @property
+    def subject(self) -> str:
+        """What it is about: "service:web", "node:2,3" or "cluster"."""
+        if self.service:
+            return f"service:{self.service}"
+        return f"node:{','.join(map(str, sorted(self.nodes)))}" if self.nodes else "cluster"
+
+    @property
+    def sentence(self) -> str:
+        """The description, with nodes given by id."""
+        return self.text(None)
+
+    @property
+    def remedy(self) -> str:
+        """The next step, with nodes given by id. It is empty if there is nothing to do."""
+        return self.advice(None).text
+
+    @property
+    def undecided(self) -> str:
+        """What cannot be told yet, with nodes given by id."""
+        return self.doubt(None)
+
+    def parts(self) -> Iterator["Finding"]:
+        """Yield this finding, and those that its texts include."""
+        yield self
+        for fact in self.facts.values():
+            if isinstance(fact, Finding):
+                yield from fact.parts()
+
+    def text(self, names: Names) -> str:
+        """Return the description."""
+        return self._fill(self.rule.text, names)
+
+    def doubt(self, names: Names) -> str:
+        """Return what cannot be told yet."""
+        return next((part._fill(part.rule.undecided, names) for part in self.parts() if part.rule.undecided), "")
+
+    def advice(self, names: Names) -> Remedy:
+        """Return the remedy. What its rule lacks comes from the findings that it includes."""
+        parts = [*self.parts()]
+        commands = [part._fill(part.rule.command, None) for part in parts]
+        acted = next((part for part in parts if part.rule.operation), self)
+        manual = next((part.rule.manual for part in parts if part.rule.manual), "")
+        return Remedy(
+            text=self._fill(self.rule.remedy, names, command=commands[0]),
+            command=next(filter(None, commands), ""),
+            operation=acted.rule.operation,
+            manual=manual or (f"health.md#{self.check}" if self.check else "troubleshooting.md"),
+            nodes=acted.nodes,
+            service=self.service,
+        )
+
+    def _fill(self, template: str, names: Names, command: str = "") -> str:
+        return _Wording(names).format(template, nodes=self.nodes, service=self.service, command=command, **self.facts)
+
+
+class _Wording(Formatter):
+    """Fills in the placeholders that `Rule` describes."""
+
+    def __init__(self, names: Names) -> None:
+        self._names = names
+
+    def format_field(self, value: Any, format_spec: str) -> str:
+        match value, format_spec:
+            case None, _:
+                return ""
+            case Finding(), "":
+                return value.text(self._names)
+            case Finding(), _:
+                return "; " * (format_spec == "also") + value.advice(self._names).text
+            case (tuple(), "") | (_, "node"):
+                return node_list(value if isinstance(value, tuple) else (value,), self._names)
+            case tuple(), _:
+                return format_spec.split("|")[len(value) != 1]
+            case (HistoryEvent(text=text), _) | (text, "reported"):
+                return str(text) if self._names is None else with_names(text, self._names)
+            case _, "quoted":
+                return quote(str(value))
+        return format(value, format_spec)
+
+
+def found(
+    code: str, nodes: tuple[NodeId, ...] = (), evidence: tuple[HistoryEvent, ...] = (), service: str = "", **facts: Any
+) -> Finding:
+    """Return a finding of the rule `code`."""
+    return Finding(code, nodes, facts, code.partition(".")[0], RULES[code].root_cause, service, evidence)
+
+
+def because(cause: Finding, code: str, **facts: Any) -> Finding:
+    """Return a finding whose sentence includes its cause. It keeps the keywords, nodes and evidence of that cause."""
+    return replace(cause, code=code, facts={"cause": cause, **facts}, caused_by=cause)
+
+
+def passed(text: str) -> Finding:
+    """Return the result of a check that passed."""
+    return found("passed", text=text)
+
+
+def not_applicable(text: str) -> Finding:
+    """Return the result of a check that does not apply."""
+    return found("not_applicable", text=text)
+
+
+def unknown(text: str) -> Finding:
+    """Return the result of a check that could not be made."""
+    return found("unknown.check", text=text)

@@ -1,0 +1,186 @@
+"""The rules of the health checks for delivery, the witness, clocks, the shared files and the services."""
+
+from typing import Final
+
+from totemd.diagnosis.rules.ring import DOCTOR, MEASURED, TEST_NETWORK
+from totemd.diagnosis.rules.rule import Outcome, Rule
+
+_UNKNOWN: Final = Outcome.UNKNOWN
+_VOTERS: Final = ("members", "quorum_device", "witness")
+_CLOCKS: Final = "check the time synchronization on the affected nodes (timedatectl, chronyc tracking)"
+_READ_ONLY: Final = "the shared files are read-only: {reason:reported}"
+_WAY_OUT: Final = "`{command}` shows how to continue with the replicas that are left"
+_STORE_LOG: Final = "check the log with `journalctl -u totemd-files`, then run: {command}"
+_UNAVAILABLE: Final = "the shared files are unavailable on this node: "
+_REPLICA: Final = "the replica of the shared files on {nodes} is "
+_WHY_THERE: Final = "run `{command}` there", "totemctl why"
+_DETAILS: Final = "run `{command}` for the details", "totemctl service status {service}"
+
+RULES: Final = {
+    "passed": Rule("{text}", outcome=Outcome.PASSED),
+    "not_applicable": Rule("{text}", outcome=Outcome.NOT_APPLICABLE),
+    "unknown.check": Rule("{text}", outcome=_UNKNOWN),
+    "unknown.old_daemon": Rule(
+        "the daemon is too old to report {what}", "upgrade and restart the daemon", outcome=_UNKNOWN
+    ),
+    "unknown.old_store": Rule(
+        "totemd-files on some nodes is too old to report the state of its replica",
+        "upgrade and restart totemd-files on all nodes",
+        outcome=_UNKNOWN,
+    ),
+    "unknown.access": Rule("{text}", "run the command as root", outcome=_UNKNOWN),
+    "symptom": Rule("{text}", "run `{command}` to find the cause", "totemctl why"),
+    "daemon": Rule("{error}", "run `{command}` as root", "totemctl why"),
+    "daemon.gone": Rule("the daemon of {node:node} is not running or does not answer", *_WHY_THERE),
+    "ring_progress": Rule(
+        "the ring is stalled: {symptom}; {forming:reported}",
+        TEST_NETWORK,
+        DOCTOR,
+        root_cause="unknown",
+        follows=MEASURED,
+    ),
+    "quorum_margin": Rule(
+        "one more node failure can cause loss of quorum: {summary}",
+        "restore the missing votes before you stop any node",
+        follows=_VOTERS,
+    ),
+    "quorum_margin.witness": Rule(
+        "the cluster depends on {holder:node}, which continued alone with the witness's vote: "
+        "recent changes to the shared files may exist only on {holder:node}",
+        "keep the surviving node running, start totemd and totemd-files on the other node, and let it catch up",
+        follows=_VOTERS,
+    ),
+    "quorum_device": Rule(
+        "the quorum device casts no vote for {nodes}: {reason}",
+        "on that node, check `systemctl status corosync-qdevice` and `{command}`",
+        "corosync-qdevice-tool -s",
+    ),
+    "witness.unreachable": Rule(
+        "the witness at {witness.address} is unreachable ({witness.error})",
+        "on the witness, check `{command}` and that TCP port {witness.port} is open",
+        "systemctl status totemd-witness",
+    ),
+    "witness.unknown": Rule(
+        "the witness at {witness.address} has no record of this node",
+        "with both nodes running, run `{command}` and add the witness again",
+        "totemctl cluster witness remove",
+        manual="witness.md#remove-or-replace-the-witness",
+    ),
+    "witness.refused": Rule(
+        "{witness.message:reported}",
+        "check whether this node was removed, or whether a copy of this host is running: `{command}` on the other node",
+        "totemctl cluster status",
+    ),
+    "witness.enrolling": Rule(
+        "the witness at {witness.address} is still being added to the cluster",
+        "keep both nodes running until the witness is ready",
+    ),
+    "witness.retiring": Rule(
+        "the witness at {witness.address} is being removed",
+        "keep both nodes running until the cluster has finished removing the witness",
+    ),
+    "witness.stale": Rule(
+        "the witness refuses to vote for this node, whose shared files may be stale: {reason:reported}",
+        "only if the other node is powered off and lost for good, `{command}` shows how to continue without it and its "
+        "latest writes. To keep that node listed for a replacement, use a witness takeover instead",
+        "totemctl cluster recover",
+        manual="witness.md#a-stale-node",
+    ),
+    "witness.files": Rule(
+        "shared files cannot be written or locks acquired if either node fails, "
+        "because totemd-files has not registered with the witness on both nodes",
+        "make sure that both nodes run an up-to-date totemd-files; see {command}",
+        "totemctl files status",
+    ),
+    "clock_skew": Rule("clock skew: {clocks:reported}", _CLOCKS),
+    "clock_skew.no_majority": Rule(
+        "clock skew: the clocks of {nodes} differ by up to {seconds:.0f} s; "
+        "cannot tell which clock is wrong, because no majority agrees on the time",
+        _CLOCKS,
+    ),
+    "versions": Rule("the members run different versions: {versions:reported}", "complete the rolling upgrade"),
+    "slow_clients": Rule(
+        "clients read too slowly: {clients}",
+        "check whether the client is stopped or overloaded (ps -l PID), and resume or restart it",
+    ),
+    # The shared files
+    "files_store": Rule(_UNAVAILABLE + "{error}", _STORE_LOG, "systemctl restart totemd-files"),
+    "files_store.start": Rule(_UNAVAILABLE + "totemd-files cannot start: {error}", "{advice}"),
+    "files_writable": Rule(
+        _READ_ONLY, "run `{command}` for the details", "totemctl files status", follows=("quorum", "ring_progress")
+    ),
+    "files_writable.offline": Rule(
+        _READ_ONLY + " (offline: {nodes})",
+        "run `systemctl start totemd-files` on {stopped}; only if that data is lost for good, " + _WAY_OUT,
+        "totemctl {way_out}",
+        follows=("quorum", "ring_progress", "members"),
+    ),
+    "files_writable.lost": Rule(
+        _READ_ONLY, "accept that the missing data is on no node of the cluster: " + _WAY_OUT, "totemctl {way_out}"
+    ),
+    "files_writable.stuck": Rule(
+        "writes to the shared files are stalled: totemd-files is hung or cannot write on {nodes}",
+        "check `{command}` there",
+        "journalctl -u totemd-files",
+        follows=("quorum", "ring_progress", "files_disk"),
+    ),
+    "files_writable.stalled": Rule(
+        "writes to the shared files are stalled: {symptom}",
+        "run `{command}` to see which replicas lag behind, and check their disks and network",
+        "totemctl files status",
+        follows=("quorum", "ring_progress", "files_disk"),
+    ),
+    "files_replicas.hung": Rule(
+        _REPLICA + "unresponsive (totemd-files is frozen or hung)",
+        *_WHY_THERE,
+        follows=("members", "ring_progress", "files_writable"),
+    ),
+    "files_replicas.offline": Rule(_REPLICA + "offline", *_WHY_THERE, follows=("members", "files_writable")),
+    "files_replicas.damaged": Rule(_REPLICA + "damaged", *_WHY_THERE),
+    "files_replicas.behind": Rule(_REPLICA + "catching up", *_WHY_THERE, follows=("files_disk", "ring_progress")),
+    "files_disk.error": Rule(
+        "{nodes} cannot write its replica to disk: {error}",
+        "check that node for a full disk (df -h) or disk errors (dmesg){immutable:also}",
+    ),
+    "step.immutable_replica": Rule(
+        "",
+        "if lsattr shows an immutable file, run `{command}` on {nodes}, then `systemctl restart totemd-files` there",
+        "chattr -R -i {directory:quoted}",
+    ),
+    "files_disk.full": Rule(
+        "{nodes} has a nearly full disk: {free_mib} MiB are left for its replica",
+        "free some disk space on that node; `{command}` shows the usage",
+        "df -h",
+    ),
+    "files_disk.slow": Rule(
+        "{nodes} has a slow disk: the replica's latest disk write took {seconds:.3f} s",
+        "check the disk's latency and errors on that node: iostat -x 1; dmesg",
+    ),
+    "files_space": Rule(
+        "the shared files have nearly reached their quota: {usage}",
+        "delete unneeded files or raise the limit: {command}",
+        "totemctl files limits",
+    ),
+    # Services
+    "services": Rule("service {summary}", *_DETAILS),
+    "services.stranded": Rule("service {summary}", *_DETAILS, follows=("quorum", "members")),
+    "service_failover.invalid": Rule(
+        "the shared file {path} is invalid: {error}",
+        "correct or delete that file; `{command}` shows the effect",
+        "totemctl service status",
+    ),
+    "service_failover.maintenance": Rule(
+        "maintenance is on, so no highly available service is restarted or moved",
+        "to end maintenance, run {command}",
+        "totemctl service maintenance off",
+    ),
+    "service_failover.unmanaged": Rule(
+        "service {service} is in maintenance, so it is not restarted or moved",
+        "to end maintenance, run {command}",
+        "totemctl service maintenance off {service}",
+    ),
+    "service_failover.no_takeover": Rule("service {service} has no automatic takeover because {reason}", *_DETAILS),
+    "service_failover.obstacle": Rule("service {service} cannot run on {obstacles}", *_DETAILS, follows=("members",)),
+    "service_failover.warning": Rule("service {service} has a warning on {warnings}", *_DETAILS),
+    "service_failover.failed": Rule("service {service} failed recently on {node}: {failure}", *_DETAILS, healed=True),
+}

@@ -1,0 +1,174 @@
+"""Findings as text and as JSON documents, for `why`, `health`, the alerts and the web UI."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from totemd.admin.service_units import advice_for_unit
+from totemd.client.records import HistoryEvent
+from totemd.diagnosis.explanation import is_consequence
+from totemd.diagnosis.finding import Finding, Names, Outcome, Remedy
+from totemd.diagnosis.health.registry import concerns, verdict
+from totemd.diagnosis.names import with_names
+from totemd.errors import printable
+from totemd.ids import NodeId
+from totemd.presentation.events import line
+from totemd.presentation.render import jsonable
+from totemd.record import record, replace
+
+
+@record
+class Explanation:
+    """A problem or a recent change. `cause` is a keyword for scripts, and `root_cause` a more specific one or "".
+
+    `code` names the rule, and `facts` are its inputs. `action` is the remedy as data. In a list, a consequence comes
+    after its root cause, and `caused_by` is the position of that cause. `healed` marks the past.
+    """
+
+    cause: str
+    sentence: str
+    remedy: str
+    undecided: str = ""
+    nodes: tuple[NodeId, ...] = ()
+    evidence: tuple[HistoryEvent, ...] = ()
+    root_cause: str = ""
+    ruled_out: tuple[str, ...] = ()
+    code: str = ""
+    check: str = ""
+    severity: str = ""
+    service: str = ""
+    facts: dict[str, Any] | None = None
+    action: Remedy | None = None
+    caused_by: int | None = None
+    healed: bool = False
+
+
+@record
+class CheckReport:
+    """One result of a health check. `result` is passed, failed, not_applicable or unknown.
+
+    `caused_by` is the check whose failure explains this one, or null.
+    """
+
+    id: str
+    result: str
+    severity: str
+    subject: str
+    nodes: tuple[NodeId, ...]
+    evidence: str
+    advice: str
+    cause: str | None
+    manual: str
+    code: str = ""
+    caused_by: str | None = None
+
+
+@record
+class HealthReport:
+    """The results of all health checks. `verdict` is ok, warning, critical or unknown."""
+
+    verdict: str
+    summary: str
+    checks: tuple[CheckReport, ...]
+
+
+def explanations(found: Sequence[Finding], names: Names = None) -> tuple[Explanation, ...]:
+    """Put ordered findings into words. With `names`, the sentences are finished, as people read them."""
+    told: list[Explanation] = []
+    root = None
+    for place, each in enumerate(found):
+        is_folded = root is not None and is_consequence(each)
+        root = root if is_folded else place
+        text, action = each.text(names), each.advice(names)
+        if each.outcome is Outcome.UNKNOWN:
+            text = f"check {each.check} could not be evaluated: {text}"
+        # The daemon may run as totemd.service or as corosync.service.
+        action = replace(action, text=printable(advice_for_unit(action.text)), command=advice_for_unit(action.command))
+        told.append(
+            Explanation(
+                cause=each.cause,
+                sentence=text if names is None else _finished(text, names),
+                remedy=action.text,
+                undecided=printable(each.doubt(names)),
+                nodes=each.nodes,
+                evidence=each.evidence,
+                root_cause=each.root_cause,
+                ruled_out=each.ruled_out,
+                code=each.code,
+                check=each.check,
+                severity=each.severity.value if each.failed else "unknown" * (each.outcome is Outcome.UNKNOWN),
+                service=each.service,
+                facts=_facts(each),
+                action=action,
+                caused_by=root if is_folded else None,
+                healed=each.rule.healed,
+            )
+        )
+    return tuple(told)
+
+
+def _facts(finding: Finding) -> dict[str, Any]:
+    return {
+        name: {"code": fact.code, "facts": _facts(fact)} if isinstance(fact, Finding) else jsonable(fact)
+        for name, fact in finding.facts.items()
+    }
+
+
+def _finished(text: str, names: Mapping[int, str]) -> str:
+    # A node's name keeps its case.
+    keeps_case = text.startswith(("node ", *(f"{name} (" for name in names.values())))
+    return printable(f"{text}." if keeps_case else f"{text[:1].upper()}{text[1:]}.")
+
+
+def sentence(text: str, names: Mapping[int, str]) -> str:
+    """Return the text of an event as a sentence, with the names of its nodes."""
+    return _finished(with_names(text, names), names)
+
+
+def explanation_lines(found: Sequence[Finding], names: Mapping[int, str]) -> Iterator[str]:
+    """Yield the lines of `totemctl why`: the main problem in full, then the other problems, and then the past."""
+    first, *others = explanations(found, names)
+    yield first.sentence
+    if first.evidence:
+        yield "\nEvidence:"
+        yield from (f"  {line(event, names)}" for event in first.evidence)
+    if first.ruled_out:
+        yield f"\nRuled out: {', '.join(first.ruled_out)}."
+    if first.undecided:
+        yield f"\nStill uncertain: {first.undecided}."
+    if first.remedy:
+        yield f"\nTo do: {first.remedy}."
+    heading = ""
+    for each in others:
+        if each.caused_by:
+            yield f"    As a result: {each.sentence}"
+            continue
+        section = "As a result:" if each.caused_by == 0 else "Earlier:" if each.healed else "Other findings:"
+        if section != heading:
+            yield f"\n{(heading := section)}"
+        yield f"  {each.sentence}"
+        if each.remedy and each.caused_by is None and not each.healed:
+            yield f"    -> {each.remedy}"
+
+
+def health_report(results: Sequence[Finding]) -> HealthReport:
+    """Summarize the results of the health checks for `--json` and the HTTP API."""
+    found = concerns(results)
+    summary = found[0].sentence if found else "all applicable checks passed"
+    return HealthReport(verdict(results).name.lower(), summary, tuple(map(_check_report, results)))
+
+
+def _check_report(result: Finding) -> CheckReport:
+    cause, source = result.root_cause or result.cause, result.caused_by
+    return CheckReport(
+        id=result.check,
+        result=result.outcome.value,
+        severity=result.severity.value,
+        subject=result.subject,
+        nodes=result.nodes,
+        evidence=result.sentence,
+        advice=advice_for_unit(result.remedy),
+        cause=cause if result.failed and cause != result.check else None,
+        manual=f"health.md#{result.check}",
+        code=result.code,
+        caused_by=source.check or None if source else None,
+    )
