@@ -10,7 +10,9 @@ from importlib import import_module
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
 from types import ModuleType
 
-FORMER_PACKAGES = frozenset({"cli.alerts", "cli.web", "cluster", "filestore", "qb", "shell", "totem.lending"})
+FORMER_PACKAGES = frozenset(
+    {"cli.alerts", "cli.doctor", "cli.web", "cluster", "filestore", "qb", "shell", "totem.lending"}
+)
 """Packages of earlier releases that have been removed. They stay importable, so that old module paths keep working."""
 
 MOVED_MODULES = {
@@ -31,7 +33,7 @@ MOVED_MODULES = {
     "cli.cluster_config": "cli.cluster.config",
     "cli.cluster_config_parsers": "cli.cluster.config_parsers",
     "cli.cluster_create": "cli.cluster.create",
-    "cli.cluster_doctor": "cli.doctor.command",
+    "cli.cluster_doctor": "cli.monitoring.doctor",
     "cli.cluster_files": "cli.cluster.files",
     "cli.cluster_join": "cli.cluster.join",
     "cli.cluster_join_parsers": "cli.cluster.join_parsers",
@@ -48,17 +50,22 @@ MOVED_MODULES = {
     "cli.decode": "cli.developer.decode",
     "cli.demo": "cli.developer.demo",
     "cli.demo_cluster": "cli.developer.demo_cluster",
+    "cli.doctor.checks": "diagnosis.doctor.checks",
+    "cli.doctor.command": "cli.monitoring.doctor",
     "cli.doctor.echo": "diagnosis.doctor.echo",
     "cli.doctor.exchange": "diagnosis.doctor.exchange",
+    "cli.doctor.files": "diagnosis.doctor.cluster",
+    "cli.doctor.health": "diagnosis.doctor.cluster",
+    "cli.doctor.links": "diagnosis.doctor.links",
     "cli.doctor.machine": "diagnosis.doctor.host",
     "cli.doctor.network": "diagnosis.doctor.network",
     "cli.doctor.report": "diagnosis.doctor.report",
-    "cli.doctor_checks": "cli.doctor.checks",
+    "cli.doctor_checks": "diagnosis.doctor.checks",
     "cli.doctor_exchange": "diagnosis.doctor.exchange",
     "cli.doctor_machine": "diagnosis.doctor.host",
     "cli.doctor_network": "diagnosis.doctor.network",
     "cli.doctor_report": "diagnosis.doctor.report",
-    "cli.failure_timeout": "presentation.failure_timeout",
+    "cli.failure_timeout": "diagnosis.failure_timeout",
     "cli.files.arriving": "admin.files.tree_upload",
     "cli.files.checks": "admin.files.checks",
     "cli.files.sources": "admin.files.sources",
@@ -426,8 +433,6 @@ RENAMED = {
         "Teller": "Narrator",
         "Witness": "MembershipWatcher",
     },
-    "cli.doctor.checks": {"trap": "snooping_warning"},
-    "cli.doctor.command": {"Told": "DaemonReply"},
     "cli.files.descendants": {"adopt": "become_subreaper", "tell": "signal_all"},
     "cli.files.paths": {"place": "shared_path"},
     "cli.files.times": {"moment": "format_time", "moment_from": "parse_time"},
@@ -803,6 +808,8 @@ MOVED_NAMES = {
     "cli.files.command": {"admin.files.paths": "kind_of"},
     "cli.files.paths": {"admin.files.paths": "below parent"},
     "cli.files.progress": {"admin.progress": "INTERVAL_S"},
+    "cli.monitoring.doctor": {"diagnosis.doctor.peers": "check_network probe_port"},
+    "cli.monitoring.report": {"admin.monitoring.report": "daemon_data"},
     "cli.monitoring.health": {"presentation.findings": "CheckReport HealthReport health_report"},
     "cli.monitoring.history": {"presentation.events": "reason_text", "presentation.times": "moment"},
     "cli.services.changing": {"cli.services.defining": "add"},

@@ -12,13 +12,13 @@ import pytest
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
 from totemd.cli import ctl
-from totemd.cli.doctor.checks import check_daemon, check_timeouts
 from totemd.cli.monitoring.top_page import Sample, page
 from totemd.client import ProtocolError
 from totemd.client.records import FailureTimeout, decode_status
+from totemd.diagnosis.doctor.checks import check_daemon, check_timeouts
+from totemd.diagnosis.failure_timeout import timeout_lines
 from totemd.node.reporting import metrics
 from totemd.node.reporting.status import summary
-from totemd.presentation.failure_timeout import timeout_lines
 from totemd.sim.verbs import NETWORK_ACTIONS
 from worlds.node_world import World, lose
 from worlds.noting import Cluster
@@ -130,7 +130,7 @@ def test_an_older_daemon_reports_none_of_it(run):
     assert (status.failure_timeout, status.lease, status.quarantined, status.excluded_by) == (None, None, (), ())
     assert "failure timeout" not in run("status")[2]
     (finding,) = check_timeouts(CONFIGURATION, status)
-    assert "older totemd" in finding.text
+    assert "older totemd" in finding.sentence
 
 
 @pytest.mark.parametrize("key", ["failure_timeout", "lease", "quarantined", "excluded_by"])
@@ -146,9 +146,9 @@ def test_the_member_that_prevents_a_lease_is_named(run, daemon):
     assert f"n2 (2) {text}" in run("status")[2]
     assert f"n2 (2) {text}" in run("cluster status")[1]
     (finding,) = check_timeouts(CONFIGURATION, decode_status({**STATUS, "failure_timeout": timeout}))
-    assert finding.verdict == "advice"
-    assert "about 8.0 s" in finding.text
-    assert f"node 2 {text}" in finding.text
+    assert finding.code == "time-outs.no_lease"
+    assert "about 8.0 s" in finding.sentence
+    assert f"node 2 {text}" in finding.sentence
 
 
 def test_a_ring_with_silence_0_has_no_lease():
@@ -213,7 +213,7 @@ def test_a_withheld_vote_is_the_reason_for_no_quorum(run, restarted, line, nodei
 
 def test_summary_top_and_doctor_name_a_withheld_vote(restarted):
     (finding,) = check_daemon(CONFIGURATION, replace(restarted.seen(2)[0], configuration=None), "")
-    for text in (summary(node_of(restarted, 2)), top_text(restarted, 2), finding.text):
+    for text in (summary(node_of(restarted, 2)), top_text(restarted, 2), finding.sentence):
         assert "this node withholds its vote for another" in text
         assert "needed" not in text
     assert [each.cause for each in restarted.explained(1)] == ["lease", "crash"]

@@ -6,7 +6,6 @@ import json
 import os
 import subprocess
 import sys
-from argparse import Namespace
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -20,18 +19,21 @@ from hypothesis import strategies as st
 
 from fake_daemon import NODES as LISTED
 from fake_daemon import STATUS, FakeDaemon
+from totemd.admin.monitoring.doctor import examine
+from totemd.admin.session import Session
 from totemd.cli import ctl
-from totemd.cli.doctor import checks as doctor_checks
-from totemd.cli.doctor import command as cluster_doctor
-from totemd.cli.doctor.links import each_link, named
 from totemd.client.records import LastChange, Member, NodeLink, Status, decode_status
 from totemd.config import load
 from totemd.config.model import Configuration
+from totemd.diagnosis.doctor import checks as doctor_checks
 from totemd.diagnosis.doctor import host as doctor_machine
 from totemd.diagnosis.doctor import network as doctor_network
+from totemd.diagnosis.doctor import peers as cluster_doctor
 from totemd.diagnosis.doctor.exchange import MAGIC, SMALL_BYTES, Exchange, Peer
 from totemd.diagnosis.doctor.host import IFF_MULTICAST, IFF_RUNNING, bridge_of, snooping
-from totemd.diagnosis.doctor.report import Finding, duration
+from totemd.diagnosis.doctor.links import each_link, named
+from totemd.diagnosis.doctor.report import ReportLine, duration, line_of, ok
+from totemd.diagnosis.finding import found as finding_of
 from totemd.host.addresses import IFF_UP, Interface
 from totemd.ids import RingId
 from totemd_lab.unprivileged import acting_as
@@ -50,6 +52,10 @@ def configuration(local: int = 1, *, nodes: int = 3, totem: str = "", resolve: s
         "quorum {\n provider: corosync_votequorum\n}\n"
     )
     return load(text, file="c", resolve=lambda name, version: [name], local_addresses=[f"{resolve}.{local}"])
+
+
+def lines(findings) -> list[ReportLine]:
+    return [*map(line_of, findings)]
 
 
 class Wire:
@@ -82,8 +88,8 @@ class Wire:
         (peer,) = self.doctors[nodeid].peers.values()
         return peer
 
-    def findings(self, nodeid: int = 1, *, multicast: bool = True) -> dict[str, Finding]:
-        found = cluster_doctor._check_peer(self.peer(nodeid), "ling (2)", multicast=multicast, port=5415)
+    def findings(self, nodeid: int = 1, *, multicast: bool = True) -> dict[str, ReportLine]:
+        found = lines(cluster_doctor.check_peer(self.peer(nodeid), "ling (2)", multicast=multicast, port=5415))
         return {finding.check: finding for finding in found}
 
 
@@ -202,7 +208,7 @@ def test_hostile_probes(data: bytes, place: int, value: int) -> None:
     good[place % len(good)] = value
     for hostile in (data, MAGIC + data, MAGIC + len(data).to_bytes(2, "big") + data, bytes(good)):
         doctor.receive(hostile, NODES[2], wire.now)
-    list(cluster_doctor._check_peer(wire.peer(), "ling (2)", multicast=True, port=5415))
+    (lines(cluster_doctor.check_peer(wire.peer(), "ling (2)", multicast=True, port=5415)))
 
 
 def test_probes_of_many_nodes_stay_small() -> None:
@@ -224,7 +230,7 @@ def test_probes_of_many_nodes_stay_small() -> None:
 # --- host checks
 
 
-def verdicts(findings: list[Finding]) -> dict[str, str]:
+def verdicts(findings: list[ReportLine]) -> dict[str, str]:
     """Map each check to its verdict. PROBLEM overrides the check's other findings."""
     ordered = sorted(findings, key=lambda finding: finding.verdict == "PROBLEM")
     return {finding.check: finding.verdict for finding in ordered}
@@ -243,14 +249,14 @@ def verdicts(findings: list[Finding]) -> dict[str, str]:
 )
 def test_interfaces(interface: Interface | None, check: str, verdict: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_checks, "interface_of", lambda address: interface)
-    assert verdicts(list(doctor_checks.check_address(configuration())))[check] == verdict
+    assert verdicts(lines(doctor_checks.check_address(configuration())))[check] == verdict
 
 
 @pytest.mark.parametrize(("mtu", "verdict"), [(1500, "PROBLEM"), (8982, "PROBLEM"), (8983, "ok")])
 def test_interface_mtu_below_netmtu(mtu: int, verdict: str, monkeypatch: pytest.MonkeyPatch) -> None:
     interface = Interface("eth0", IFF_UP | IFF_RUNNING | IFF_MULTICAST, mtu)
     monkeypatch.setattr(doctor_checks, "interface_of", lambda address: interface)
-    found = list(doctor_checks.check_address(configuration(totem=" netmtu: 9000\n")))
+    found = lines(doctor_checks.check_address(configuration(totem=" netmtu: 9000\n")))
     assert verdicts(found)["mtu"] == verdict
     if verdict != "ok":
         assert f"totem.netmtu: {mtu + 17} on all nodes" in found[-1].remedy
@@ -272,7 +278,7 @@ def test_bridges_that_snoop(tmp_path: Path) -> None:
 def test_snooping_without_a_querier_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_checks, "bridge_of", lambda interface: "br0")
     monkeypatch.setattr(doctor_checks, "snooping", lambda bridge: (True, False))
-    (finding,) = doctor_checks._check_bridge("eth0")
+    (finding,) = lines(doctor_checks._check_bridge("eth0"))
     assert finding.verdict == "advice"
     assert "works at first" in finding.text
     assert "/sys/class/net/br0/bridge/multicast_querier" in finding.remedy
@@ -296,11 +302,11 @@ def test_names_that_are_unresolvable_or_resolve_to_loopback(monkeypatch: pytest.
         resolve=lambda name, version: [f"192.0.2.{name[-1]}"],
         local_addresses=["192.0.2.3"],
     )
-    first, second = doctor_checks.check_names(named)
+    first, second = lines(doctor_checks.check_names(named))
     assert "unknown.1 cannot be resolved" in first.text
     assert "/etc/hosts" in first.remedy
     assert "resolves to the loopback address" in second.text
-    assert verdicts(list(doctor_checks.check_names(found))) == {"names": "ok"}
+    assert verdicts(lines(doctor_checks.check_names(found))) == {"names": "ok"}
 
 
 @pytest.mark.parametrize(
@@ -313,14 +319,14 @@ def test_names_that_are_unresolvable_or_resolve_to_loopback(monkeypatch: pytest.
     ],
 )
 def test_the_failover_time_of_a_file(nodes: int, totem: str, verdict: str, text: str) -> None:
-    (finding,) = doctor_checks.check_timeouts(configuration(nodes=nodes, totem=totem))
+    (finding,) = lines(doctor_checks.check_timeouts(configuration(nodes=nodes, totem=totem)))
     assert finding.verdict == verdict
     assert text in finding.text
 
 
 @pytest.mark.parametrize(("nodes", "text"), [(3, "any 1 node may fail"), (5, "any 2 nodes"), (2, "only two")])
 def test_failure_tolerance_is_reported(nodes: int, text: str) -> None:
-    (finding,) = doctor_checks.check_quorum(configuration(nodes=nodes))
+    (finding,) = lines(doctor_checks.check_quorum(configuration(nodes=nodes)))
     assert text in finding.text
 
 
@@ -328,7 +334,7 @@ def test_failure_tolerance_is_reported(nodes: int, text: str) -> None:
 def test_a_quorum_device_counts_for_quorum_but_not_for_files(nodes: int) -> None:
     found = configuration(nodes=nodes)
     quorum = replace(found.quorum, device_model="net", device_votes=1, expected_votes=nodes + 1)
-    tolerance, limit = doctor_checks.check_quorum(replace(found, quorum=quorum))
+    tolerance, limit = lines(doctor_checks.check_quorum(replace(found, quorum=quorum)))
     assert f"any {nodes // 2} node" in tolerance.text
     assert "does not cover the shared files and locks" in limit.text
     assert ("invite --witness" in limit.remedy) == (nodes == 2)
@@ -336,14 +342,14 @@ def test_a_quorum_device_counts_for_quorum_but_not_for_files(nodes: int) -> None
 
 def test_of_two_nodes_with_two_node_either_may_fail() -> None:
     found = configuration(nodes=2)
-    (finding,) = doctor_checks.check_quorum(replace(found, quorum=replace(found.quorum, two_node=True)))
+    (finding,) = lines(doctor_checks.check_quorum(replace(found, quorum=replace(found.quorum, two_node=True))))
     assert "if either node fails, the other continues" in finding.text
     assert "configure fencing" in finding.text
 
 
 def test_whether_the_disk_can_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (good,) = doctor_checks.check_disk(tmp_path)
-    (missing,) = doctor_checks.check_disk(tmp_path / "none")
+    (good,) = lines(doctor_checks.check_disk(tmp_path))
+    (missing,) = lines(doctor_checks.check_disk(tmp_path / "none"))
     assert (good.verdict, missing.verdict) == ("ok", "unknown")
     assert not list(tmp_path.iterdir())
 
@@ -351,25 +357,25 @@ def test_whether_the_disk_can_be_written(tmp_path: Path, monkeypatch: pytest.Mon
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(os, "fsync", full)
-    (found,) = doctor_checks.check_disk(tmp_path)
-    assert (found.verdict, found.remedy) == ("PROBLEM", f"free up space: df -h {tmp_path}; df -i {tmp_path}")
+    (found,) = lines(doctor_checks.check_disk(tmp_path))
+    assert (found.verdict, found.remedy) == ("PROBLEM", f"free some space (`df -h {tmp_path}`, `df -i {tmp_path}`)")
     assert "No space left on device; this node cannot store configuration changes" in found.text
 
 
 def test_key_files(tmp_path: Path) -> None:
     sealed = configuration(totem=f" crypto_cipher: aes256\n keyfile: {tmp_path}/key\n")
-    (missing,) = doctor_checks.check_key(sealed)
+    (missing,) = lines(doctor_checks.check_key(sealed))
     (tmp_path / "key").write_bytes(bytes(range(128)))
     (tmp_path / "key").chmod(0o640)
-    (readable,) = doctor_checks.check_key(sealed)
+    (readable,) = lines(doctor_checks.check_key(sealed))
     (tmp_path / "key").chmod(0o600)
-    (good,) = doctor_checks.check_key(sealed)
+    (good,) = lines(doctor_checks.check_key(sealed))
     (tmp_path / "key").write_bytes(b"x")
-    (short,) = doctor_checks.check_key(sealed)
-    (unsealed,) = doctor_checks.check_key(configuration())
+    (short,) = lines(doctor_checks.check_key(sealed))
+    (unsealed,) = lines(doctor_checks.check_key(configuration()))
     found = [missing, readable, good, short, unsealed]
     assert [finding.verdict for finding in found] == ["PROBLEM", "PROBLEM", "ok", "PROBLEM", "advice"]
-    assert readable.remedy == f"chmod 600 {tmp_path}/key"
+    assert readable.remedy == f"run `chmod 600 {tmp_path}/key`"
 
 
 def test_key_file_checks_with_knet(tmp_path: Path) -> None:
@@ -379,8 +385,8 @@ def test_key_file_checks_with_knet(tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(bytes(range(256)) * 4)
     (tmp_path / "key").chmod(0o600)
     for key in (f"keyfile: {tmp_path}/key", f"keyfile: {tmp_path}/none", f"key: {'k' * 256}"):
-        told += doctor_checks.check_key(configuration(totem=f" {encrypted} {key}\n"))
-    told += doctor_checks.check_key(configuration(totem=" transport: knet\n"))
+        told += lines(doctor_checks.check_key(configuration(totem=f" {encrypted} {key}\n")))
+    told += lines(doctor_checks.check_key(configuration(totem=" transport: knet\n")))
     assert [finding.verdict for finding in told] == ["ok", "PROBLEM", "ok", "advice"]
     assert (
         told[0].text
@@ -391,28 +397,29 @@ def test_key_file_checks_with_knet(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("free", "verdict"), [(True, "ok"), (False, "PROBLEM")])
 def test_ports_in_use_by_another_process(free: bool, verdict: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: free)
-    assert verdicts(list(doctor_checks.check_ports(configuration(), None)))["ports"] == verdict
+    assert verdicts(lines(doctor_checks.check_ports(configuration(), None)))["ports"] == verdict
 
 
 def test_ports_of_a_daemon_that_denies_this_user_access(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "closed").mkdir(0o000)
-    with nullcontext() if os.geteuid() else acting_as(NOBODY):
-        told = cluster_doctor.ask_daemon(Namespace(socket=str(tmp_path / "closed" / "socket")))
-    assert (told.status, told.refused) == (None, True), told.reason
     monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: False)
-    assert verdicts(list(doctor_checks.check_ports(configuration(), None, refused=True)))["ports"] == "unknown"
+    monkeypatch.setattr(doctor_checks, "input_filters", lambda: None)
+    monkeypatch.setattr("totemd.admin.monitoring.doctor.read_configuration", lambda *_, **__: configuration())
+    session = Session(str(tmp_path / "closed" / "socket"), token=None)
+    with nullcontext() if os.geteuid() else acting_as(NOBODY):
+        assert verdicts(lines(examine(session)))["ports"] == "unknown"
 
 
 def test_ports_of_a_daemon_that_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     """A formed ring proves that packets pass. Unused ports mean that the daemon runs with other settings."""
     monkeypatch.setattr(doctor_checks, "input_filters", lambda: None)
     monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: False)
-    found = verdicts(list(doctor_checks.check_ports(configuration(nodes=1), ring_of(1.0))))
+    found = verdicts(lines(doctor_checks.check_ports(configuration(nodes=1), ring_of(1.0))))
     assert found == {"ports": "ok", "firewall": "unknown"}
     two = replace(ring_of(1.0), members=ring_of(1.0).members * 2)
-    assert verdicts(list(doctor_checks.check_ports(configuration(nodes=2), two)))["firewall"] == "ok"
+    assert verdicts(lines(doctor_checks.check_ports(configuration(nodes=2), two)))["firewall"] == "ok"
     monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: True)
-    assert verdicts(list(doctor_checks.check_ports(configuration(), ring_of(1.0))))["ports"] == "PROBLEM"
+    assert verdicts(lines(doctor_checks.check_ports(configuration(), ring_of(1.0))))["ports"] == "PROBLEM"
 
 
 def rules_in_a_namespace(*commands: str) -> list[str] | None:
@@ -455,7 +462,7 @@ def test_rules_that_cannot_be_read(output: str, tmp_path: Path, monkeypatch: pyt
 def test_the_firewall(filters: list[str] | None, verdict: str, said: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_checks, "input_filters", lambda: filters)
     monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: True)
-    found = [one for one in doctor_checks.check_ports(configuration(nodes=3), None) if one.check == "firewall"]
+    found = [one for one in lines(doctor_checks.check_ports(configuration(nodes=3), None)) if one.check == "firewall"]
     assert [one.verdict for one in found] == [verdict]
     assert said in str(found[0])
     assert "5405" in str(found[0])
@@ -464,7 +471,7 @@ def test_the_firewall(filters: list[str] | None, verdict: str, said: str, monkey
 def test_unsynchronized_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     for kept, verdict in ((True, "ok"), (False, "advice"), (None, "unknown")):
         monkeypatch.setattr(doctor_checks, "clock_is_synchronized", lambda kept=kept: kept)
-        assert verdicts(list(doctor_checks.check_clock())) == {"clock": verdict}
+        assert verdicts(lines(doctor_checks.check_clock())) == {"clock": verdict}
     assert doctor_machine.clock_is_synchronized() in (True, False, None)
 
 
@@ -496,10 +503,31 @@ def ring_of(age_s: float) -> Status:
 def test_snooping_check_depends_on_the_probe_duration(
     status: Status | None, heard: bool, lasted_s: float, verdict: str
 ) -> None:
-    members = {2} if status is not None else set()
     peer = Peer(2, NODES[2])
-    peer.last_multicast_s = lasted_s
-    assert cluster_doctor._check_snooping(status, members, [peer] if heard else [], lasted_s).verdict == verdict
+    peer.flows["from"].update({(True, False): 1}, lasted_s)
+    assert line_of(cluster_doctor.check_snooping(status, [peer] if heard else [])).verdict == verdict
+
+
+def test_multicast_must_last_from_every_peer() -> None:
+    peers = [Peer(nodeid, "") for nodeid in (2, 3)]
+    for peer, last_s in zip(peers, (300.0, 10.0), strict=True):
+        peer.flows["from"].update({(True, False): 1}, last_s)
+    assert line_of(cluster_doctor.check_snooping(None, peers)).verdict == "unknown"
+
+
+@settings(max_examples=20)
+@given(st.sampled_from([1, 2]), st.integers(0, 50), st.integers(8, 50), st.sampled_from([1, 3, 4]))
+def test_an_outage_or_heavy_loss_of_multicast_is_seen_at_both_ends(sender, begins_s, lasts_s, every) -> None:
+    ends = {1: Exchange(1, {2: NODES[2]}, FULL_BYTES), 2: Exchange(2, {1: NODES[1]}, FULL_BYTES)}
+    for second in range(60):
+        is_lost = second % every if every > 1 else begins_s <= second < begins_s + lasts_s
+        for nodeid, end in ends.items():
+            for to_all in (False,) if nodeid == sender and is_lost else (True, False):
+                ends[3 - nodeid].receive(end.probe(second + 1.0, to_all=to_all, full=True), NODES[nodeid], 1.0, second)
+    for nodeid, end in ends.items():
+        found = cluster_doctor.check_peer(end.peers[3 - nodeid], "it", multicast=True, port=5415)
+        (fault,) = (each for each in found if each.cause == "multicast")
+        assert (fault.failed, fault.facts.get("way")) == (True, "to" if nodeid == sender else "from")
 
 
 @pytest.mark.parametrize(
@@ -509,7 +537,7 @@ def test_snooping_check_depends_on_the_probe_duration(
         pytest.param(None, 298, 300, "works both ways", "ok", id="last packets lost"),
         pytest.param(None, 280, 280, "works both ways", "ok", id="peer ends after the timeout"),
         pytest.param(None, 10, 10, "works both ways", "unknown", id="peer ends before the timeout"),
-        pytest.param(None, 0, 300, "is lost", "unknown", id="unicast only"),
+        pytest.param(None, 0, 300, "is lost", None, id="unicast only"),
         pytest.param(None, 120, 300, "from n2 (2) stopped 2 min into", None, id="stops before the timeout"),
         pytest.param(None, 270, 300, "stopped 4 min 30 s into", None, id="stops after the timeout"),
         pytest.param(ring_of(900.0), 260, 300, "stopped", None, id="stops in a stable ring"),
@@ -539,12 +567,11 @@ def test_multicast_must_outlast_the_snooping_timeout(
         sockets.token_receiver.recvmsg.side_effect = [*arrived, BlockingIOError]
         return [sockets.token_receiver], [], []
 
-    for module in (cluster_doctor, doctor_network):
-        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now, time=lambda: now))
+    monkeypatch.setattr(doctor_network, "time", SimpleNamespace(monotonic=lambda: now, time=lambda: now))
     monkeypatch.setattr(doctor_network, "RingSockets", lambda _: sockets)
     monkeypatch.setattr(doctor_network, "select", SimpleNamespace(select=next_second))
     monkeypatch.setattr(cluster_doctor, "echo", lambda *_: {})
-    found = {one.check: one for one in cluster_doctor.check_network(configuration(nodes=2), status, None, 300.0)}
+    found = {one.check: one for one in lines(cluster_doctor.check_network(configuration(nodes=2), status, None, 300.0))}
     assert multicast in found["multicast"].text
     assert found["multicast"].verdict == ("ok" if multicast == "works both ways" else "PROBLEM")
     assert (found["igmp"].verdict if "igmp" in found else None) == igmp
@@ -708,6 +735,7 @@ def test_each_link_is_checked_independently() -> None:
         (0, "udpu", 5405),
         (1, "udpu", 5406),
     ]
-    found = [Finding("PROBLEM", "address", "gone", "correct ring0_addr"), Finding("ok", "clock", "the same")]
-    assert list(named(both, 1, found)) == [Finding("PROBLEM", "address", "link 1: gone", "correct ring1_addr")]
+    found = [finding_of("address.missing", address="10.78.1.1", link=0), ok("clock", "the same")]
+    (line,) = lines(named(both, 1, found))
+    assert (line.text[:20], line.remedy[-10:]) == ("link 1: no interface", "ring1_addr")
     assert list(named(configuration(), 0, found)) == found

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from totemd.alerts.problems import inhibited, is_local, problems
-from totemd.cli.doctor.health import check_health
 from totemd.client.records import Votes, WitnessStatus
+from totemd.diagnosis.doctor.cluster import check_health
 from totemd.diagnosis.finding import Outcome, passed
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreStatus
@@ -55,7 +55,7 @@ def test_each_fault_raises_one_alert_and_only_a_ready_witness_is_a_reserve(witne
     assert any(each.outcome is Outcome.FAILED for each in results) == bool(alerts)
     is_ready = witness.state == "ready"
     assert bool(quorum_margin(state.status)) == is_ready
-    assert any("after losing 1 of them" in finding.text for finding in check_health(state)) == is_ready
+    assert any("after losing 1 of them" in finding.sentence for finding in check_health(state)) == is_ready
     assert f"\ntotemd_witness_ready {is_ready:.1f}\n" in metrics_text(state, ()).decode()
 
 

@@ -27,7 +27,6 @@ from library_targets import library_handshake, library_requests, library_ring
 from live_node import Host, address, check_bounds, configuration, lone_node, meeting, node_in_phase, settle
 from seal_targets import key_file, sealed_datagrams
 from totemd.cli.developer.pcap import parse_datagrams
-from totemd.cli.doctor import command as cluster_doctor
 from totemd.client import records, requests
 from totemd.client.errors import TotemdClientError
 from totemd.client.protocol import ClientProtocol, Pushed, Reply
@@ -35,6 +34,8 @@ from totemd.client.records import Welcome
 from totemd.config import load
 from totemd.config.reload import compare
 from totemd.diagnosis.doctor.exchange import SMALL_BYTES, Exchange
+from totemd.diagnosis.doctor.peers import check_peer
+from totemd.diagnosis.doctor.report import line_of
 from totemd.errors import BadFrame, BadPacket, ConfigError, OperatorError
 from totemd.files.core.survey import decode_report, encode_report
 from totemd.groups.reassembly import Reassembly
@@ -437,7 +438,7 @@ def doctor_probes(data: bytes) -> None:
     doctor = Exchange(1, {2: "192.0.2.2"}, 1455)
     doctor.receive(data, "192.0.2.2", 1000.0)
     (peer,) = doctor.peers.values()
-    list(cluster_doctor._check_peer(peer, "two", multicast=True, port=5415))
+    list(map(line_of, check_peer(peer, "two", multicast=True, port=5415)))
     assert len(doctor.probe(1000.0, to_all=True, full=False)) == SMALL_BYTES
 
 

@@ -9,6 +9,7 @@ from totemd.admin.operation import Declaration, Operation
 AREAS: Final[dict[str, tuple[str, ...]]] = {
     "management": ("nodes.tickets", "nodes.nodelist", "nodes.daemons", "nodes.tokens", "hosts", "web_access"),
     #
+    "monitoring": ("monitoring.doctor", "monitoring.report"),
     "configuration": (
         "configuration.versions",
         "configuration.settings",

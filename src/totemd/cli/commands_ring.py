@@ -9,11 +9,11 @@ from pathlib import Path
 from totemd.admin.monitoring.state import quick_results
 from totemd.client.records import Status
 from totemd.diagnosis.detector_messages import quorum_blocker
+from totemd.diagnosis.failure_timeout import timeout_lines
 from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.names import counted, names_of, node_label, with_names
 from totemd.errors import printable
 from totemd.presentation import render
-from totemd.presentation.failure_timeout import timeout_lines
 from totemd.presentation.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
 from totemd.presentation.terminal.command import (
     NOT_QUORATE,

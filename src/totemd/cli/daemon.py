@@ -167,7 +167,7 @@ def _explained(error: Exception, options: argparse.Namespace) -> str:
 
 def _test(options: argparse.Namespace) -> int:
     # Imported here because only `totemd -t` needs them.
-    from totemd.presentation.failure_timeout import configured, timeout_lines
+    from totemd.diagnosis.failure_timeout import configured, timeout_lines
     from totemd.presentation.terminal.command import print_json
 
     configuration = read_configuration(options.config, options.node, keyfile=options.keyfile)

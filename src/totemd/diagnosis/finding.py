@@ -1,7 +1,6 @@
 """The one result of every diagnosis. A finding holds data; its texts are made last, from its rule."""
 
 from collections.abc import Iterator, Mapping
-from enum import StrEnum
 from shlex import quote
 from string import Formatter
 from typing import Any, TypeAlias
@@ -11,18 +10,12 @@ from totemd.diagnosis.names import node_list, with_names
 from totemd.diagnosis.rules import RULES
 from totemd.diagnosis.rules.rule import Outcome as Outcome
 from totemd.diagnosis.rules.rule import Rule
+from totemd.diagnosis.rules.rule import Severity as Severity
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
 Names: TypeAlias = Mapping[int, str] | None
 """The names of the nodes by id, or None for texts that give only ids."""
-
-
-class Severity(StrEnum):
-    """The effect of a failed check: CRITICAL if clients are not served, WARNING if service is degraded or at risk."""
-
-    CRITICAL = "critical"
-    WARNING = "warning"
 
 
 @record
@@ -161,7 +154,10 @@ def found(
     code: str, nodes: tuple[NodeId, ...] = (), evidence: tuple[HistoryEvent, ...] = (), service: str = "", **facts: Any
 ) -> Finding:
     """Return a finding of the rule `code`."""
-    return Finding(code, nodes, facts, code.partition(".")[0], RULES[code].root_cause, service, evidence)
+    rule = RULES[code]
+    return Finding(
+        code, nodes, facts, code.partition(".")[0], rule.root_cause, service, evidence, severity=rule.severity
+    )
 
 
 def because(cause: Finding, code: str, **facts: Any) -> Finding:

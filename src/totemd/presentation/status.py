@@ -6,11 +6,11 @@ from typing import Final
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import quorum_blocker
+from totemd.diagnosis.failure_timeout import timeout_lines
 from totemd.diagnosis.names import counted, names_of, node_label, with_names
 from totemd.diagnosis.witness import standby_note
 from totemd.errors import printable
 from totemd.presentation import render
-from totemd.presentation.failure_timeout import timeout_lines
 from totemd.presentation.terminal.command import forced_text
 
 LOSS_PERCENT: Final = 1.0

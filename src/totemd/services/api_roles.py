@@ -67,6 +67,7 @@ RIGHTS: Final = {
     "files_old": Right("admin"),
     "files_old_get": Right("admin"),
     # Operations that consist of several requests, and announce themselves with `token_announce`.
+    "network_test": Right("operator"),
     "unit_log": Right("admin"),
 }
 

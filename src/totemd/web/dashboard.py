@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from totemd.cli.doctor.checks import may_fail
 from totemd.client.records import HistoryEvent, Node, Status
+from totemd.diagnosis.doctor.checks import may_fail
 from totemd.diagnosis.health.model import StoreStatus
 from totemd.diagnosis.names import names_of
 from totemd.diagnosis.witness import spare_votes

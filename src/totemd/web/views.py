@@ -4,23 +4,22 @@ All information on these pages is also available from `totemctl`.
 """
 
 import time
-from argparse import Namespace
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from copy import copy
 from functools import partial
 from typing import Final
 
 import trio
 
+from totemd.admin.monitoring.doctor import examine
+from totemd.admin.session import Session
 from totemd.cli.ctl import build_parser
-from totemd.cli.doctor.command import ask_daemon, examine
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent
-from totemd.diagnosis.doctor.report import PROBLEM, Finding, summary
+from totemd.diagnosis.doctor.report import PROBLEM, ReportLine, line_of, summary
 from totemd.diagnosis.health.registry import FAILOVER, SERVICES
 from totemd.diagnosis.names import names_of
-from totemd.presentation import render
+from totemd.host.configuration import DEFAULT_FILE
 from totemd.presentation.findings import health_report
 from totemd.presentation.status import LOSS_PERCENT, change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.web import actions
@@ -52,15 +51,13 @@ class Views:
     def __init__(self, source: Source, daemon_socket: str | None) -> None:
         self._source = source
         self._parser = build_parser()
-        words = ["cluster", "doctor", *(("--socket", daemon_socket) if daemon_socket else ())]
-        self._doctor_arguments = self._parser.parse_args(words)
         self._diagnosis = QueryCache(self._examine, DIAGNOSIS_KEPT_S)
         self.by_path: Final[Mapping[str, Callable[[Query, Caller], Awaitable[ViewResult]]]] = {
             "/": self.cluster,
             "/node": self.node,
             "/services": self.services,
             "/history": self.history,
-            "/configuration": partial(configuration, source, self._doctor_arguments.config),
+            "/configuration": partial(configuration, source, DEFAULT_FILE),
             "/files": files,
             "/locks": locks,
             "/network": self.network,
@@ -164,13 +161,8 @@ class Views:
             "summary": summary(findings),
         }
 
-    async def _examine(self) -> tuple[float, list[Finding]]:
-        arguments = copy(self._doctor_arguments)
-        with suppress(TotemdClientError):
-            status = (await self._source.seen()).status
-            arguments.node = str(status.nodeid)
-            arguments.config = status.configuration.file if status.configuration else arguments.config
-        return time.time(), await trio.to_thread.run_sync(_diagnose, arguments)
+    async def _examine(self) -> tuple[float, list[ReportLine]]:
+        return time.time(), await trio.to_thread.run_sync(_diagnose, self._source.socket)
 
     async def commands(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
         """Build the web page with the cluster-wide management actions.
@@ -212,7 +204,6 @@ def _is_wanted(event: HistoryEvent, kind: str, nodeid: str) -> bool:
     return (not kind or event.kind == kind) and (not nodeid or nodeid in map(str, (event.node, *event.nodes)))
 
 
-def _diagnose(arguments: Namespace) -> list[Finding]:
-    replies = ask_daemon(arguments)
-    networks = render.by_network((node, link) for node in replies.nodes for link in node.links)
-    return list(examine(arguments, replies, networks, sends=False))
+def _diagnose(socket: str | None) -> list[ReportLine]:
+    with Session(socket, token=None) as session:
+        return [*map(line_of, examine(session))]

@@ -9,11 +9,13 @@ from hypothesis import strategies as st
 
 from fake_daemon import SILENCE, FakeDaemon
 from totemd.admin import replica_setup
+from totemd.admin.monitoring import doctor
 from totemd.admin.service_units import FILES_UNIT, OWN_UNIT, REPLACING_UNIT
 from totemd.cli.ctl import main
-from totemd.cli.doctor import files as doctor
+from totemd.client._decoding import decode
 from totemd.client.files import SOCKET_VARIABLE
-from totemd.diagnosis.doctor.report import OK, PROBLEM
+from totemd.diagnosis.doctor.report import OK, PROBLEM, line_of
+from totemd.diagnosis.health.model import StoreStatus
 from totemd.presentation.terminal.command_line import DEFAULT_FILE
 
 
@@ -162,7 +164,7 @@ def status(**changed):
 
 
 def findings(**changed):
-    return list(doctor.examine(status(**changed)))
+    return [*map(line_of, doctor.check_store(decode(StoreStatus, status(**changed))))]
 
 
 @given(st.lists(st.booleans(), min_size=1, max_size=9))
@@ -195,11 +197,11 @@ def test_the_doctor_names_what_is_wrong(changed, verdict, said):
 def test_the_doctor_asks_the_store_if_there_is_one(store, monkeypatch):
     monkeypatch.setattr(replica_setup, "REPLY_TIMEOUT_S", 0.1)
     store.on("files_status", status())
-    assert [finding.verdict for finding in doctor.check_files()] == [OK]
+    assert [line_of(finding).verdict for finding in doctor.check_files()] == [OK]
     for answer in ({}, {**status(), "copies": 3}):
         store.on("files_status", answer)
-        assert [finding.verdict for finding in doctor.check_files()] == ["unknown"]
+        assert [line_of(finding).verdict for finding in doctor.check_files()] == ["unknown"]
     store.on("files_status", SILENCE)
-    assert [finding.verdict for finding in doctor.check_files()] == [PROBLEM]
+    assert [line_of(finding).verdict for finding in doctor.check_files()] == [PROBLEM]
     store.stop()
     assert list(doctor.check_files()) == []

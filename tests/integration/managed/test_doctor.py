@@ -112,7 +112,9 @@ def test_small_path_mtu_and_a_down_interface_are_detected(make_lab: LabMaker) ->
     assert any("full-size packets to" in finding["text"] for finding in found[1]["mtu"]), found[1]
     assert any("full-size packets from" in finding["text"] for finding in found[2]["mtu"]), found[2]
     assert any("eth0 has MTU 1400;" in finding["text"] for finding in found[2]["mtu"])
-    assert any(finding["remedy"] == "ip link set eth0 up" for finding in found[3]["interface"])
+    assert any(
+        finding["action"] and finding["action"]["command"] == "ip link set eth0 up" for finding in found[3]["interface"]
+    )
     assert verdicts(found[1], "network") == {"unknown"}
 
 

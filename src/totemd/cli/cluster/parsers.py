@@ -168,7 +168,7 @@ example:
     add_config_option(mcast)
     doctor = commands.add(
         "doctor",
-        "cli.doctor.command:doctor",
+        "cli.monitoring.doctor:doctor",
         "check this node and its network, and suggest fixes",
         "Check this node and its network for common problems. Each check passes, suggests a fix, or says why it "
         "could not run.\n\n"

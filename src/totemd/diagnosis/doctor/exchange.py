@@ -42,6 +42,31 @@ class Offset:
     round_trip_s: float
 
 
+class Flow:
+    """The probes that have arrived in one direction, and the longest time in which only unicasts did.
+
+    Times are in seconds since the test began.
+    """
+
+    def __init__(self) -> None:
+        self.multicasts = self.unicasts = 0
+        self.last_multicast_s = self.gap_began_s = self.gap_s = 0.0
+        self._since_s: float | None = None
+
+    def update(self, counts: Mapping[tuple[bool, bool], int], now_s: float) -> None:
+        """Take the latest counts by kind."""
+        multicasts = sum(count for (to_all, _), count in counts.items() if to_all)
+        unicasts = sum(counts.values()) - multicasts
+        if multicasts != self.multicasts:
+            self.last_multicast_s, self._since_s = now_s, None
+        elif unicasts != self.unicasts:
+            # A time in which nothing arrived, as between two runs of the peer, says nothing about multicast.
+            self._since_s = now_s if self._since_s is None else self._since_s
+            if now_s - self._since_s > self.gap_s:
+                self.gap_began_s, self.gap_s = self.last_multicast_s, now_s - self._since_s
+        self.multicasts, self.unicasts = multicasts, unicasts
+
+
 class Peer:
     """The results of the network test between this node and one other node that runs `totemctl cluster doctor`.
 
@@ -57,10 +82,7 @@ class Peer:
         """How many of this node's test packets the peer reports having received, by kind; None before its first
         report.
         """
-        self.last_multicast_s: float | None = None
-        """Seconds into the test at which the latest multicast from this peer arrived; None if none has."""
-        self.last_unicast_s: float | None = None
-        """Seconds into the test at which the latest unicast from this peer arrived; None if none has."""
+        self.flows = {"from": Flow(), "to": Flow()}
         self.offset: Offset | None = None
         self.last: tuple[float, float] = 0.0, 0.0
         """The timestamps of the peer's latest test packet: when it was sent (peer's clock) and received (local
@@ -133,14 +155,12 @@ class Exchange:
         kind = (probe["all"], probe["full"])
         peer.heard[kind] = peer.heard.get(kind, 0) + 1
         peer.last = probe["at"], now
-        if probe["all"]:
-            peer.last_multicast_s = elapsed_s
-        else:
-            peer.last_unicast_s = elapsed_s
+        peer.flows["from"].update(peer.heard, elapsed_s)
         report = probe["heard"].get(self.own)
         if report is not None:
             counts = {kind: count for kind, count in zip(_KINDS, report[:4], strict=True) if count}
             peer.told = counts
+            peer.flows["to"].update(counts, elapsed_s)
             self._measure(peer, report[4], report[5], probe["at"], now)
 
     def _measure(self, peer: Peer, sent: float, received: float, answered: float, now: float) -> None:

@@ -30,14 +30,14 @@ PORT_DISTANCE: Final = 10
 """The offset from the ring's UDP port to the port that `totemctl cluster doctor` uses for its network test."""
 
 
-def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: float) -> tuple[str, ...]:
-    """Exchange test packets with `totemctl cluster doctor` on other nodes, and return any send errors.
+def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: float) -> tuple[tuple[str, int], ...]:
+    """Exchange test packets with the doctor on other nodes, and return the send errors: (address, errno).
 
     The test runs for `seconds` and records its results in `exchange`. If `seconds` is 60 or less, the test ends early
     once all results are in; longer tests run for the full time. Raises MachineError if the port is in use.
     """
     sockets = RingSockets(replace(settings, port=port))
-    refused: dict[str, None] = {}
+    refused: dict[tuple[str, int], None] = {}
     try:
         receivers = [sockets.token_receiver]
         if sockets.multicast_receiver is not None:
@@ -66,7 +66,7 @@ def _send(
     exchange: Exchange,
     port: int,
     full: bool,
-    refused: dict[str, None],
+    refused: dict[tuple[str, int], None],
 ) -> None:
     targets = [(peer.address, port, False) for peer in exchange.peers.values()]
     if settings.kind is TransportKind.UDP:
@@ -79,8 +79,7 @@ def _send(
         except OSError as error:
             # ECONNREFUSED only means that nobody was listening for an earlier probe, which is expected.
             if error.errno not in (errno.ECONNREFUSED, errno.EAGAIN) and len(refused) < 20:
-                size = f"{len(data)} bytes " if error.errno == errno.EMSGSIZE else ""
-                refused[f"{size}to {address}: {error.strerror}"] = None
+                refused[address, error.errno or 0] = None
 
 
 def _receive(receiver: socket.socket, exchange: Exchange, elapsed_s: float) -> None:

@@ -4,7 +4,10 @@ from collections.abc import Iterable
 from itertools import pairwise
 from typing import Final
 
-from totemd.record import record
+from totemd.diagnosis import finding
+from totemd.diagnosis.finding import Finding, Outcome, Remedy, Severity
+from totemd.errors import printable
+from totemd.record import record, replace
 
 OK: Final = "ok"
 ADVICE: Final = "advice"
@@ -17,13 +20,15 @@ _UNITS: Final = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
 
 @record
-class Finding:
+class ReportLine:
     """The result of one check by `totemctl cluster doctor`: a verdict, a description and a suggested fix."""
 
     verdict: str
     check: str
     text: str
     remedy: str = ""
+    code: str = ""
+    action: Remedy | None = None
 
     def __str__(self) -> str:
         remedy = f"\n{'':<25}-> {self.remedy}" if self.remedy else ""
@@ -31,23 +36,28 @@ class Finding:
 
 
 def ok(check: str, text: str) -> Finding:
-    """Return a finding for a check that passed."""
-    return Finding(OK, check, text)
+    """Return the finding of a check that passed."""
+    return replace(finding.passed(text), cause=check)
 
 
-def advice(check: str, text: str, remedy: str) -> Finding:
-    """Return a finding for something that works but could be better or safer."""
-    return Finding(ADVICE, check, text, remedy)
+def unknown(check: str, text: str, *, needs_root: bool = False) -> Finding:
+    """Return the finding of a check that could not be made."""
+    return replace(finding.found("unknown.access" if needs_root else "unknown.check", text=text), cause=check)
 
 
-def problem(check: str, text: str, remedy: str) -> Finding:
-    """Return a finding for something that does not work, with the fix."""
-    return Finding(PROBLEM, check, text, remedy)
+def as_problem(check: str, fault: Finding) -> Finding:
+    """Return a finding of another diagnosis as a problem that the doctor's `check` has found."""
+    return replace(fault, cause=check, severity=Severity.CRITICAL)
 
 
-def unknown(check: str, text: str, remedy: str = "") -> Finding:
-    """Return a finding for a check that could not be made, with the reason."""
-    return Finding(UNKNOWN, check, text, remedy)
+def line_of(found: Finding) -> ReportLine:
+    """Put a finding into words."""
+    verdict = {Outcome.PASSED: OK, Outcome.UNKNOWN: UNKNOWN}.get(found.outcome, ADVICE)
+    verdict = PROBLEM if found.failed and found.severity is Severity.CRITICAL else verdict
+    link = f"link {found.facts['link']}: " if found.facts.get("of_several") else ""
+    action = found.advice(None)
+    text, remedy = printable(link + found.sentence), printable(action.text)
+    return ReportLine(verdict, found.cause, text, remedy, found.code, action if remedy else None)
 
 
 def duration(seconds: float) -> str:
@@ -60,8 +70,8 @@ def duration(seconds: float) -> str:
     return f"{round(seconds, 1):g} s" if seconds >= 1 else f"{round(seconds * 1000, 1):g} ms"
 
 
-def summary(findings: Iterable[Finding]) -> str:
+def summary(findings: Iterable[ReportLine]) -> str:
     """Return the last line of the `totemctl cluster doctor` report, which counts the check results by verdict."""
-    verdicts = [finding.verdict for finding in findings]
+    verdicts = [line.verdict for line in findings]
     counts = (f"{verdicts.count(verdict)} {verdict}" for verdict in (OK, ADVICE, PROBLEM, UNKNOWN))
     return ", ".join(counts)

@@ -6,8 +6,8 @@ The rules "step.*" are parts of other remedies.
 
 from typing import Final
 
-from totemd.diagnosis.rules import health, ring, start
+from totemd.diagnosis.rules import doctor, health, ring, start
 
-_PARTS: Final = (ring.RULES, health.RULES, start.RULES)
+_PARTS: Final = (ring.RULES, health.RULES, start.RULES, doctor.RULES)
 RULES: Final = {code: rule for part in _PARTS for code, rule in part.items()}
 assert len(RULES) == sum(map(len, _PARTS)), "a code has two rules"

@@ -14,6 +14,13 @@ class Outcome(StrEnum):
     UNKNOWN = "unknown"
 
 
+class Severity(StrEnum):
+    """The effect of a failed check: CRITICAL if clients are not served, WARNING if service is degraded or at risk."""
+
+    CRITICAL = "critical"
+    WARNING = "warning"
+
+
 @record
 class Rule:
     """What a finding means, and what to do about it. The texts are format strings for the finding's facts.
@@ -39,6 +46,8 @@ class Rule:
     undecided: str = ""
     """What cannot be told yet, such as which end of a link is at fault."""
     outcome: Outcome = Outcome.FAILED
+    severity: Severity = Severity.WARNING
+    """Only the doctor's rules set it. A health check gives its own severity to its findings."""
     root_cause: str = ""
     """The more specific keyword for scripts, if there is one beside the first part of the code."""
     follows: tuple[str, ...] = ()

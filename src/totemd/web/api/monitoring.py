@@ -1,21 +1,19 @@
 """API operations that report the state of the cluster: status, nodes, health, history and the support report."""
 
-import time
 from collections import deque
-from contextlib import suppress
 from typing import Annotated, Final
 
 import trio
 from msgspec import Meta
 
-from totemd.cli.monitoring import report
-from totemd.client.errors import Refused
+from totemd.admin.monitoring import report
 from totemd.client.records import HistoryEvent, LinkMeasurement, Node, Status
 from totemd.presentation.findings import Explanation, HealthReport, explanations, health_report
+from totemd.presentation.report import about, pack, report_name
 from totemd.record import record
 from totemd.services.history.event import TIME_MAX
+from totemd.web.api.derived import perform
 from totemd.web.api.operation import Call, Download, EventStream, NodeNumber, Operation
-from totemd.web.callers import blocking_daemon_as
 from totemd.web.charts import Sample
 from totemd.web.incidents import Incident, group_by_incident
 from totemd.web.source import EVENTS_MAX
@@ -122,21 +120,11 @@ async def download_report(call: Call) -> Download:
     It contains no keys. Unlike `totemctl report`, it omits the host's log, which the web service may not read.
     """
     seen = await call.source.seen()
-    name = f"totemd-report-{seen.status.nodeid}-{time.strftime('%Y%m%d-%H%M%S')}"
-
-    def collect() -> bytes:
-        with blocking_daemon_as(call.caller, call.source.socket) as client:
-            parts = report.daemon_data(client)
-            with suppress(Refused):
-                parts["corosync.conf"] = client.config_show().text or ""
-        parts |= {
-            "why.json": report.as_json(explanations(seen.found)),
-            "health.json": report.as_json(health_report(seen.results)),
-        }
-        return report.pack(name, parts | {"about.txt": report.about()})
-
+    collected, _ = await perform(call, report.download_report)
+    parts = {"why.json": explanations(seen.found), "health.json": health_report(seen.results), "about.txt": about()}
+    name = report_name(collected.nodeid)
     call.headers["Content-Disposition"] = f'attachment; filename="{name}.tar.gz"'
-    return Download(await trio.to_thread.run_sync(collect, abandon_on_cancel=True))
+    return Download(await trio.to_thread.run_sync(pack, name, collected.parts | parts))
 
 
 OPERATIONS: Final = (
@@ -150,5 +138,5 @@ OPERATIONS: Final = (
     Operation("GET", "/history", "viewer", list_events),
     Operation("GET", "/history/incidents", "viewer", list_incidents),
     Operation("GET", "/history/stream", "viewer", stream_events),
-    Operation("GET", "/report", "viewer", download_report),
+    Operation("GET", "/report", report.download_report.declared.role, download_report),
 )

@@ -1,14 +1,14 @@
 """The doctor's support for rings with several links: running its checks once per link, and reporting link quality."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from totemd.client.records import Status
+from totemd.client.records import Node, Status
 from totemd.config.model import Configuration, NodeEntry, TransportKind
-from totemd.diagnosis.doctor.report import Finding, ok
+from totemd.diagnosis.doctor.report import ok
+from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.names import node_label
 from totemd.knet.link import MTU_MIN
-from totemd.presentation import render
 
 
 def each_link(
@@ -65,24 +65,22 @@ def _status_on_link(status: Status, number: int) -> Status:
 
 
 def named(configuration: Configuration, number: int, findings: Iterable[Finding]) -> Iterator[Finding]:
-    """Yield the doctor's findings for one link, prefixed with the link number if the ring has several links."""
+    """Yield the doctor's findings for one link, with the link number if the ring has several links."""
     for finding in findings:
         if len(configuration.local.links) < 2:
             yield finding
         # Findings about clocks would be the same on every link, so keep only those of link 0.
-        elif not number or finding.check != "clock":
-            remedy = finding.remedy.replace("ring0_addr", f"ring{number}_addr")
-            yield replace(finding, text=f"link {number}: {finding.text}", remedy=remedy)
+        elif not number or finding.cause != "clock":
+            yield replace(finding, facts={**finding.facts, "link": number, "of_several": True})
 
 
-def check_links(networks: Mapping[int, Iterable[render.NodeAndLink]]) -> Iterator[Finding]:
+def check_links(nodes: Iterable[Node]) -> Iterator[Finding]:
     """Report the latency and packet loss of each link that is up."""
     # Loss is never flagged as a problem, because the daemon has no loss threshold either: a link is up as long as it
     # answers some pings. Links that are down are reported by the daemon's own warnings.
-    for number, there in networks.items():
-        for node, link in there:
-            if node.local or not link.up or link.latency_ms is None:
-                continue
+    ways = [(node, link) for node in nodes for link in node.links]
+    for node, link in sorted(ways, key=lambda way: way[1].number):
+        if not node.local and link.up and link.latency_ms is not None:
             name = node_label(node.nodeid, {node.nodeid: node.name or node.address})
-            lost = "" if link.loss_percent is None else f", {render.loss_text(link.loss_percent)} lost"
-            yield ok("link", f"link {number} to {name} is up: {render.latency_text(link.latency_ms)}{lost}")
+            lost = "" if link.loss_percent is None else f", {link.loss_percent:.0f} % lost"
+            yield ok("link", f"link {link.number} to {name} is up: {link.latency_ms:.1f} ms{lost}")

@@ -3,13 +3,11 @@
 import errno
 import os
 import stat
-import tempfile
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Final
 
-from totemd.admin.service_units import left_without_corosync
 from totemd.client.records import Status
 from totemd.config.addresses import IpVersion, choose, is_loopback, numeric
 from totemd.config.model import Configuration, TransportKind
@@ -26,40 +24,26 @@ from totemd.diagnosis.doctor.host import (
     port_is_free,
     snooping,
 )
-from totemd.diagnosis.doctor.report import Finding, advice, duration, ok, problem, unknown
-from totemd.diagnosis.finding import found as make
+from totemd.diagnosis.doctor.report import as_problem, ok, unknown
+from totemd.diagnosis.failure_timeout import configured, timeout_lines
+from totemd.diagnosis.finding import Finding, because, found
+from totemd.diagnosis.host_files import write_fault
 from totemd.diagnosis.names import counted
 from totemd.errors import TotemdError
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
-from totemd.presentation.failure_timeout import configured, timeout_lines
 
-# This is the "group membership interval" of RFC 3376.
-IGMP_TIMEOUT_S: Final = 260
-"""How long a switch with IGMP snooping keeps forwarding multicast after the last IGMP query."""
 FAILOVER_LONG_S: Final = 30.0
 # Roughly the space needed by a large corosync.conf and its earlier versions.
 DISK_NEEDED_BYTES: Final = 1024 * 1024
 """The size of the test file that `totemctl cluster doctor` writes to check for free disk space."""
 DISK_LOW_MIB: Final = 64
 
-SEE_RULES: Final = (
-    "run `totemctl cluster doctor` as root with nft(8) installed, or check the rules: nft list ruleset, iptables -S"
-)
 
-
-def snooping_warning(*, ipv6: bool) -> str:
-    """Return a warning text about the most common multicast failure: a switch with IGMP snooping but no querier.
-
-    IPv6 uses MLD instead of IGMP, with the same timers (RFC 3810).
-    """
-    return (
-        f"a switch with {'MLD' if ipv6 else 'IGMP'} snooping stops forwarding multicast about "
-        f"{duration(IGMP_TIMEOUT_S)} after the last membership query, "
-        "so if no device on the network sends queries, the cluster works at first and splits "
-        "after a few minutes"
-    )
+def snooping_protocol(ipv6: bool) -> str:
+    """Return the protocol that switches snoop. MLD has the same timers as IGMP (RFC 3810)."""
+    return "MLD" if ipv6 else "IGMP"
 
 
 def check_configuration(configuration: Configuration) -> Iterator[Finding]:
@@ -68,48 +52,24 @@ def check_configuration(configuration: Configuration) -> Iterator[Finding]:
     who = f"{len(configuration.nodes)} nodes, this is {local.name or local.address} ({local.nodeid})"
     yield ok("configuration", f"{configuration.file}, version {configuration.config_version}: {who}")
     for warning in configuration.warnings:
-        yield advice("configuration", str(warning), "see corosync.conf(5)")
-
-
-def check_service() -> Iterator[Finding]:
-    """Check that the units that require corosync.service can start."""
-    if units := left_without_corosync():
-        text = f"{', '.join(units)} cannot start without corosync.service, but the daemon runs as totemd.service"
-        yield problem(
-            "service", text, "stop totemd and the units that use it on this node, then run totemctl replace-corosync"
-        )
+        yield found("configuration.warning", warning=str(warning))
 
 
 def check_names(configuration: Configuration) -> Iterator[Finding]:
     """Check that this host can resolve each host name in the nodelist to a usable address."""
     by_name = [node for node in configuration.nodes if numeric(node.addresses[0]) is None]
     family: IpVersion = "ipv6" if configuration.transport.ipv6 else "ipv4"
-    failed = False
-    for node in by_name:
-        name = node.addresses[0]
+    faults = []
+    for name in (node.addresses[0] for node in by_name):
         try:
-            found = resolve(name, family)
+            address = choose(resolve(name, family), family)
         except OSError as error:
-            failed = True
-            yield problem(
-                "names",
-                f"{name} cannot be resolved: {error}",
-                "add the node's host name to /etc/hosts, or use its IP address in the nodelist",
-            )
+            faults.append(found("names.unresolved", name=name, error=str(error)))
             continue
-        address = choose(found, family)
         if address is not None and is_loopback(address) and len(configuration.nodes) > 1:
-            failed = True
-            text = f"{name} resolves to the loopback address {address}"
-            yield problem(
-                "names",
-                text,
-                f"remove {name} from the loopback line of /etc/hosts, or use its IP address in the nodelist",
-            )
-    if not by_name:
-        yield ok("names", "all nodes are listed by address; no names need to be resolved")
-    elif not failed:
-        yield ok("names", f"{len(by_name)} names are resolved")
+            faults.append(found("names.loopback", name=name, address=address))
+    none = "all nodes are listed by address; no names need to be resolved"
+    yield from faults or [ok("names", f"{len(by_name)} names are resolved" if by_name else none)]
 
 
 def check_address(configuration: Configuration) -> Iterator[Finding]:
@@ -123,12 +83,10 @@ def check_address(configuration: Configuration) -> Iterator[Finding]:
         yield unknown("address", f"cannot determine which interface has {address}: {error.strerror}")
         return
     if interface is None:
-        remedy = "assign this node's ring address to an interface (ip address add), or correct ring0_addr"
-        yield problem("address", f"no interface on this host has this node's ring address {address}", remedy)
+        yield found("address.missing", address=address, link=0)
         return
     if interface.flags & IFF_LOOPBACK and len(configuration.nodes) > 1:
-        text = f"{address} is on the loopback interface {interface.name}, so nodes on other hosts cannot be reached"
-        yield advice("address", text, "a loopback address is fine for testing; a real cluster needs a network address")
+        yield found("address.loopback", address=address, name=interface.name)
     else:
         yield ok("address", f"{address} is on {interface.name}")
     yield from _check_interface(configuration, interface)
@@ -137,13 +95,9 @@ def check_address(configuration: Configuration) -> Iterator[Finding]:
 def _check_interface(configuration: Configuration, interface: Interface) -> Iterator[Finding]:
     name = interface.name
     if not interface.flags & IFF_UP:
-        yield problem("interface", f"{name} is down", f"ip link set {name} up")
+        yield found("interface.down", name=name)
     elif not interface.flags & IFF_RUNNING:
-        yield problem(
-            "interface",
-            f"interface {name} is up but has no carrier",
-            "check the interface's cable, switch port or bonding setup",
-        )
+        yield found("interface.no_carrier", name=name)
     else:
         yield ok("interface", f"{name} is up")
     transport = configuration.transport
@@ -151,8 +105,7 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
         if interface.flags & IFF_MULTICAST:
             yield ok("interface", f"{name} supports multicast")
         else:
-            remedy = f"run `ip link set {name} multicast on`, or set transport: udpu in corosync.conf"
-            yield problem("interface", f"interface {name} does not support multicast", remedy)
+            yield found("interface.no_multicast", name=name)
         yield from _check_bridge(name, ipv6=transport.ipv6)
     yield _check_mtu(configuration, interface)
 
@@ -162,34 +115,23 @@ def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
     # A packet that does not fit is sent in IP fragments. The network test checks separately that those arrive.
     netmtu, mtu = configuration.totem.netmtu_bytes, interface.mtu_bytes
     needed = full_datagram_bytes(configuration) + IP_UDP_HEADERS[configuration.transport.ipv6]
-    text = f"{interface.name} has MTU {mtu}; the ring's largest packet needs {needed} bytes"
     if mtu >= needed:
-        return ok("mtu", text)
-    remedy = f"set totem.netmtu: {mtu - (needed - netmtu)} on all nodes, or raise their interfaces' MTU to {needed}"
-    text = (
-        f"{text}. This node must fragment such packets, which is slower, "
-        "and cannot receive them from nodes with a larger MTU"
-    )
+        return ok("mtu", f"{interface.name} has MTU {mtu}; the ring's largest packet needs {needed} bytes")
     # A raised netmtu implies a jumbo-frame network, so an interface with a smaller MTU is misconfigured.
-    return problem("mtu", text, remedy) if mtu < netmtu > NET_MTU_DEFAULT else advice("mtu", text, remedy)
+    code = "mtu.jumbo" if mtu < netmtu > NET_MTU_DEFAULT else "mtu.interface"
+    return found(code, name=interface.name, mtu=mtu, needed=needed, fitting=mtu - (needed - netmtu))
 
 
 def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
     bridge = bridge_of(interface)
     if bridge is None:
         return
-    found = snooping(bridge)
-    if found is None:
+    settings = snooping(bridge)
+    if settings is None:
         yield unknown("igmp", f"cannot determine whether bridge {bridge} uses multicast snooping")
-    elif found == (True, False):
-        where = f"/sys/class/net/{bridge}/bridge"
-        remedy = (
-            f"run `echo 1 > {where}/multicast_querier` (one querier in the network is enough), or use transport: udpu"
-        )
-        yield advice(
-            "igmp", f"the bridge {bridge} snoops multicast but is not a querier: {snooping_warning(ipv6=ipv6)}", remedy
-        )
-    elif found[1]:
+    elif settings == (True, False):
+        yield found("igmp.bridge", bridge=bridge, protocol=snooping_protocol(ipv6))
+    elif settings[1]:
         yield ok("igmp", f"the bridge {bridge} is a querier for multicast groups")
     else:
         yield ok("igmp", f"the bridge {bridge} has multicast snooping turned off, so it needs no querier")
@@ -209,24 +151,11 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
     timeout = running or configured(configuration)
     text = "; ".join(timeout_lines(timeout))
     if status is not None and running is None:
-        yield advice(
-            "time-outs",
-            f"{text}; these timeouts do not apply yet, because the daemon still runs an older totemd version",
-            "restart the daemon",
-        )
+        yield found("time-outs.old", text=text)
     elif timeout.ring_seconds is None:
-        yield advice(
-            "time-outs",
-            text,
-            "for fast failure detection, check on each node that it runs this version of totemd, and that heartbeats "
-            "are not turned off (totem.silence: 0)",
-        )
+        yield found("time-outs.no_lease", text=text)
     elif timeout.failover_seconds > FAILOVER_LONG_S:
-        remedy = (
-            "for faster failover, set totem.silence (the failure timeout, in ms) on all nodes, "
-            "and adjust watchdog timeouts to match"
-        )
-        yield advice("time-outs", text, remedy)
+        yield found("time-outs.long", text=text)
     else:
         yield ok("time-outs", text)
 
@@ -235,59 +164,31 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
     """Report how many nodes may fail without loss of quorum."""
     quorum = configuration.quorum
     if quorum.provider is None:
-        yield advice("quorum", "votes are not counted", "quorum { provider: corosync_votequorum }")
+        yield found("quorum.off")
         return
     votes = [node.quorum_votes for node in configuration.nodes if node.quorum_votes]
     if quorum.witness is not None:
-        if len(votes) == 2:
-            yield ok(
-                "quorum",
-                "two nodes and a witness: any one of the three may fail without loss of quorum, "
-                "provided that all three were healthy until then",
-            )
-        else:
-            yield advice(
-                "quorum",
-                "a witness is meant for two voting nodes, but this cluster has only one voting node",
-                "add a second voting node: totemctl cluster invite",
-            )
+        text = (
+            "two nodes and a witness: any one of the three may fail without loss of quorum, "
+            "provided that all three were healthy until then"
+        )
+        yield ok("quorum", text) if len(votes) == 2 else found("quorum.one_voter")
         return
     any_of_them = may_fail(votes, sum(votes) + quorum.device_votes - quorum.expected_votes // 2 - 1)
-    commands = "totemctl cluster invite --witness"
-    if configuration.cluster_id is None:
-        commands = "run totemctl cluster adopt, then totemctl cluster invite --witness"
+    adopt = "run totemctl cluster adopt, then " if configuration.cluster_id is None else ""
     if len(votes) == 2 and not quorum.two_node and quorum.device_model is None:
-        remedy = (
-            f"add a third node or a witness, totemd's own tie-breaker ({commands}). Either two_node with fencing or a "
-            "quorum device (qnetd) would also preserve quorum, but would not keep the shared files writable or locks "
-            "held"
-        )
-        yield advice("quorum", "the cluster has only two voting nodes: if one fails, the other loses quorum", remedy)
+        yield found("quorum.two_voters", adopt=adopt)
         return
     text = f"{counted(quorum.expected_votes, 'vote')} expected; any {counted(any_of_them, 'node')} may fail"
     if quorum.two_node:
         text = (
             "two_node: if either node fails, the other continues. If the network between them fails, both continue, "
             f"so configure fencing. The shared files and locks still need both nodes, "
-            f"unless you add a witness ({commands})"
+            f"unless you add a witness ({adopt}totemctl cluster invite --witness)"
         )
     yield ok("quorum", text)
     if quorum.device_model is not None:
-        text = (
-            "the quorum device's vote (qnetd) does not cover the shared files and locks: if half of the nodes are "
-            "down, the files are read-only and lock holders are stopped, even with quorum"
-        )
-        if len(votes) == 2:
-            remedy = (
-                "to keep the shared files and locks working when a node fails, replace the quorum device with a "
-                f"witness, totemd's own tie-breaker ({commands})"
-            )
-        else:
-            remedy = (
-                "if you use the shared files or cluster locks, keep a majority of the nodes running, not counting "
-                "the quorum device"
-            )
-        yield advice("quorum", text, remedy)
+        yield found("quorum.device_of_two" if len(votes) == 2 else "quorum.device", adopt=adopt)
 
 
 def may_fail(votes: Iterable[int], spare: int) -> int:
@@ -312,21 +213,9 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
             yield unknown("ports", f"cannot determine whether UDP {port} on {transport.local_address} is free")
         elif free == (status is None):
             yield ok("ports", f"UDP {port} is free" if free else f"UDP {port} is used by totemd, as expected")
-        elif refused:
-            text = f"UDP {port} on {transport.local_address} is in use by a process that this user cannot see"
-            yield unknown("ports", text, "run as root")
-        elif free:
-            text = f"the daemon is running, but nothing is bound to UDP {port} on {transport.local_address}"
-            yield problem(
-                "ports", text, "check whether the running daemon uses another configuration: totemctl cluster status"
-            )
         else:
-            text = f"UDP {port} on {transport.local_address} is in use, but no totemd responds on this host"
-            yield problem(
-                "ports",
-                text,
-                f"stop the process that uses the port, possibly corosync; to find it, run: ss -ulpn 'sport = {port}'",
-            )
+            code = "ports.hidden" if refused else "ports.unbound" if free else "ports.taken"
+            yield found(code, port=port, address=transport.local_address)
     yield _check_firewall(configuration, status, " and ".join(map(str, ports)))
 
 
@@ -341,20 +230,15 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     if not wanted:
         return ok("firewall", text)
     needed = f"{wanted} must be open to {'nodes that join' if whole else 'the other nodes'}"
-    filters = input_filters()
+    filters, known = input_filters(), text and f"{text}; "
     if filters is None:
-        return unknown("firewall", "; ".join(filter(None, (text, f"{needed}, which was not tested"))), SEE_RULES)
+        return found("firewall.untested", known=known, needed=needed)
     if not filters:
-        return ok("firewall", "; ".join(filter(None, (text, f"no local firewall rule drops traffic to {wanted}"))))
+        return ok("firewall", f"{known}no local firewall rule drops traffic to {wanted}")
     rules = [f"udp dport {{ {ports.replace(' and ', ', ')} }}"] if not whole else []
     rules += [f"tcp dport {configuration.join_port}"] if join else []
-    remedy = "; ".join(f"nft insert rule {filters[0]} {rule} accept" for rule in rules)
-    found = f"the firewall chain {filters[0]} drops some incoming traffic and might block the cluster's ports: {needed}"
-    return advice(
-        "firewall",
-        "; ".join(filter(None, (text, found))),
-        f"unless a firewall rule already allows the cluster's ports, run: {remedy}",
-    )
+    commands = "; ".join(f"nft insert rule {filters[0]} {rule} accept" for rule in rules)
+    return found("firewall.drops", known=known, needed=needed, chain=filters[0], rules=commands)
 
 
 def check_key(configuration: Configuration) -> Iterator[Finding]:
@@ -362,12 +246,7 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
     protection_mode = protection(configuration)
     settings = configuration.seal or configuration.transport.knet
     if settings is None or protection_mode == "open":
-        text = "packets are unencrypted: anyone on the network can read them, and join or stop the cluster"
-        yield advice(
-            "key",
-            text,
-            "set totem { crypto_cipher: aes256 } and copy one key file to all nodes (totemctl cluster keygen)",
-        )
+        yield found("key.open")
         return
     if settings.keyfile is None:
         yield ok(
@@ -378,17 +257,15 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
     try:
         status = path.stat()
     except PermissionError as error:
-        yield unknown("key", f"{path} cannot be accessed: {error.strerror}", "run as root")
+        yield unknown("key", f"{path} cannot be accessed: {error.strerror}", needs_root=True)
         return
     except OSError as error:
-        yield problem(
-            "key", f"{path}: {error.strerror}", "copy the key file from another node, or join the cluster again"
-        )
+        yield found("key.unusable", error=f"{path}: {error.strerror}")
         return
     if stat.S_IMODE(status.st_mode) & 0o077:
-        yield problem("key", f"the key file {path} is accessible to users other than its owner", f"chmod 600 {path}")
+        yield found("key.exposed", path=str(path))
     elif not os.access(path, os.R_OK):
-        yield unknown("key", f"the key file {path} cannot be read by this user", "run as root")
+        yield unknown("key", f"the key file {path} cannot be read by this user", needs_root=True)
     else:
         yield _check_key_content(path, configuration, protection_mode)
 
@@ -407,54 +284,34 @@ def _check_key_content(path: Path, configuration: Configuration, protection_mode
             key_details = f", key {keys.sending.ident.hex()}"
             key_details += f", and {len(keys.accepted)} more are accepted" if keys.accepted else ""
     except TotemdError as error:
-        return problem("key", str(error), "copy the key file from another node, or join the cluster again")
+        return found("key.unusable", error=str(error))
     return ok("key", f"packets are {protection_mode}{key_details}; the key file {path} is readable only by its owner")
 
 
 def check_disk(directory: Path) -> Iterator[Finding]:
     """Check that the state directory has disk space for saving the ring id and new configuration versions."""
-    remedy = f"free up space: df -h {directory}; df -i {directory}"
-    try:
-        with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
-            written = file.write(bytes(DISK_NEEDED_BYTES))
-            os.fsync(file.fileno())
-            found = os.fstatvfs(file.fileno())
-    except FileNotFoundError:
+    fault = write_fault(directory, DISK_NEEDED_BYTES)
+    if fault is None:
+        usage = os.statvfs(directory)
+        low = found("disk.low", directory=str(directory), free_mib=usage.f_bavail * usage.f_frsize // 2**20)
+        yield low if low.facts["free_mib"] < DISK_LOW_MIB else ok("disk", low.sentence)
+    elif fault.facts["errno"] == errno.ENOENT:
         yield unknown("disk", f"{directory} does not exist: no daemon has used it as its state directory")
-        return
-    except PermissionError as error:
-        yield unknown(
-            "disk", f"the state directory {directory} cannot be written by this user: {error.strerror}", "run as root"
-        )
-        return
-    except OSError as error:
-        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-            remedy = "look for disk or file system errors in the kernel log: dmesg"
-        text = f"{directory} cannot be written: {error.strerror}; this node cannot store configuration changes"
-        yield problem("disk", text, remedy)
-        return
-    free_mib = found.f_bavail * found.f_frsize // 2**20
-    if written < DISK_NEEDED_BYTES:
-        yield problem("disk", f"{directory} is full: this node cannot store configuration changes", remedy)
-    elif free_mib < DISK_LOW_MIB:
-        yield advice("disk", f"{directory} is writable and has {free_mib} MiB left", remedy)
+    elif fault.facts["errno"] in (errno.EACCES, errno.EPERM):
+        yield unknown("disk", f"the state directory {fault.sentence}", needs_root=True)
     else:
-        yield ok("disk", f"{directory} is writable and has {free_mib} MiB left")
+        yield as_problem("disk", because(fault, "disk.unwritable"))
 
 
 def check_clock() -> Iterator[Finding]:
     """Check that this host's clock is synchronized."""
     kept = clock_is_synchronized()
-    remedy = (
-        "run chrony, ntpd or systemd-timesyncd: logs, tickets and certificates need the correct time, though the "
-        "ring does not"
-    )
     if kept is None:
         yield unknown("clock", "cannot determine whether the clock is synchronized")
     elif kept:
         yield ok("clock", "the clock is synchronized")
     else:
-        yield advice("clock", "the clock is not synchronized", remedy)
+        yield found("clock.unsynchronized")
 
 
 def check_daemon(configuration: Configuration, status: Status | None, reason: str) -> Iterator[Finding]:
@@ -467,18 +324,11 @@ def check_daemon(configuration: Configuration, status: Status | None, reason: st
         return
     in_force = status.configuration
     if in_force is not None and in_force.version != configuration.config_version:
-        text = f"the daemon uses config_version {in_force.version}, but the file has {configuration.config_version}"
-        yield problem(
-            "daemon",
-            text,
-            "compare corosync.conf with the running configuration (totemctl cluster config diff), then activate the "
-            "file with totemctl cluster config apply or totemctl reload",
-        )
+        yield found("daemon.other_version", running=in_force.version, stored=configuration.config_version)
     elif status.quorate:
         yield ok("daemon", f"running with quorum: {status.votes.total} of {status.votes.expected} votes are present")
     elif lease := lease_text(status):
-        yield problem("daemon", f"running without quorum: {lease}", "wait, then check again")
+        yield found("daemon.lease", blocker=lease)
     else:
-        text = f"running without quorum: {status.votes.total} of {status.votes.expected} votes are present"
-        remedy = "start the missing nodes; if they are running, see the results of the `network` check below"
-        yield problem("daemon", text, f"{remedy}; {make('step.recover').remedy}" if is_managed(status) else remedy)
+        way_out = found("step.recover") if is_managed(status) else None
+        yield found("daemon.no_quorum", votes=status.votes, way_out=way_out)

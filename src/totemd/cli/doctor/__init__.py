@@ -1,1 +1,0 @@
-"""The command `totemctl cluster doctor` and its checks. The network probes are in `totemd.diagnosis.doctor`."""
