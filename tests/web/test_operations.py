@@ -117,7 +117,7 @@ def test_every_command_that_changes_something_is_in_the_catalogue():
 
 
 NOT_YET = {name for name in commands(ctl.build_parser()) if re.match(
-    "files|lock|service|witness|cluster (witness|link|config|rot|ren|keyg|drain|undrain|backup|restore|recover)|web (en|dis)", name)}  # fmt: skip # noqa: E501
+    "files|lock|service|witness|cluster (witness|link|config|rot|ren|keyg|drain|undrain|backup|restore|recover)", name)}  # fmt: skip # noqa: E501
 
 
 @each_of(ROWS)
