@@ -358,7 +358,7 @@ def limits_page() -> str:
             "`totemctl cluster doctor` while it runs; further links use the same offset from their ports",
             "`doctor --port`",
         ),
-        (f"TCP {PAGE_PORT}", "the [web UI](web.md); local connections only by default", "`web serve --port`"),
+        (f"TCP {PAGE_PORT}", "the [web UI](web.md); local connections only by default", "`web enable --port`"),
     )
     lines = ["# Ports and limits", "", "## Ports", ""]
     lines += ["All ports except the last are used between the nodes, on their ring addresses.", ""]

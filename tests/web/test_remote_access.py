@@ -3,7 +3,7 @@
 import json
 import socket
 import subprocess
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
@@ -91,6 +91,15 @@ def site(cluster, tmp_path, capsys, monkeypatch):
         yield SimpleNamespace(**vars(cluster), totemctl=totemctl, serve=serve, ask=ask, files=files, enabled=enabled)
 
 
+@contextmanager
+def unreachable(store):
+    parked = store.socket.rename(store.socket.with_name("parked"))
+    try:
+        yield
+    finally:
+        parked.rename(store.socket)
+
+
 def trusted(site, index, host=None, **options):
     wait_until(lambda: site.ask(index, "/", host=host, **options)[0] == 200, 30, f"curl trusts {host or index}")
 
@@ -149,6 +158,38 @@ def test_a_default_service_opens_and_closes_its_port(site):
     assert not site.totemctl("web", "disable")["changed"]
 
 
+def test_a_port_in_use_leaves_local_access_until_it_is_free(site):
+    site.totemctl("web", "disable", "--timeout=0")
+    web = site.serve(0, f"--port={site.port}")
+    with socket.create_server(("127.0.0.77", site.port)):
+        site.totemctl("web", "enable", f"--port={site.port}", "--timeout=0")
+        wait_until(lambda: "already in use" in (web.directory / "web.log").read_text(), 30, "the port is reported")
+        assert curl(f"http://127.0.0.1:{site.port}")[0] == 200
+    wait_until(lambda: site.ask(1, "/", "--insecure")[0] == 200, 30, "the port is open")
+
+
+def test_a_node_with_its_own_options_keeps_its_self_signed_certificate(site):
+    site.totemctl("web", "disable", "--timeout=0")
+    web = site.serve(0, "--listen=0.0.0.0", f"--port={site.port}", "--name=old.example.org")
+    own = web.directory / "certificate.pem"
+    assert [site.ask(0, "/", host=host, ca=own)[0] for host in (None, "old.example.org")] == [200, 200]
+    assert curl(f"http://127.0.0.1:{site.port}")[0] == 307
+    site.totemctl("web", "enable", f"--port={site.port}", "--timeout=0")
+    trusted(site, 0)
+    assert site.ask(0, "/", host="old.example.org", ca=own)[0] == 200
+    assert "--listen" in site.totemctl("web", "disable")["warnings"][0]
+
+
+def test_a_restore_to_an_earlier_time_keeps_the_new_authority(site):
+    # --at takes whole seconds.
+    then = datetime.now().replace(microsecond=0) + timedelta(seconds=1)
+    wait_until(lambda: datetime.now() > then, 30, "the next second has begun")
+    site.totemctl("web", "enable", "--new-authority", "--timeout=0")
+    wanted = [site.files.get(path).data for path in (KEY, AUTHORITY, SETTINGS)]
+    assert ctl.main(["files", "restore", "/", "--at", str(then)]) == 0
+    assert [site.files.get(path).data for path in (KEY, AUTHORITY, SETTINGS)] == wanted
+
+
 def test_a_session_is_valid_on_all_nodes_until_logout_or_revocation(site):
     first = site.serve(0)
     site.serve(1)
@@ -175,6 +216,11 @@ def test_a_session_is_valid_on_all_nodes_until_logout_or_revocation(site):
     (gone,) = (entry for entry in before if entry.path not in left)
     site.files.put(gone.path, gone.data)
     assert statuses(ended) == {401}, "a restored file revives no session"
+    late = log_in(token)
+    with unreachable(site.stores[0]):
+        assert site.ask(0, "/logout", "-XPOST", "--oauth2-bearer", late)[0] == 202
+        assert [site.ask(0, "/view/", "--oauth2-bearer", each)[0] for each in (late, kept)] == [401, 200]
+    wait_until(lambda: statuses(late) == {401}, 30, "the logout reaches the other node")
     site.totemctl("token", "revoke", "alice")
     assert statuses(kept) == {401}
 
@@ -195,6 +241,10 @@ def test_no_token_gets_the_key_or_changes_remote_access(site):
         with open_files() as files:
             files.call(authenticate(token))
             assert not any(b"PRIVATE KEY" in (entry.data or b"") for entry in files.read_tree("/").entries)
+            if token == site.tokens["admin"]:
+                copied = {entry.path for entry in files.copy()}
+                assert SETTINGS in copied
+                assert not copied & {KEY, "/private/copy"}
             for refused in (
                 lambda: files.get(key.ident),
                 lambda: files.read_tree(KEY),
@@ -220,15 +270,11 @@ def test_an_ageing_certificate_is_renewed_and_outlasts_the_store(site):
     public = public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     old = Authority.decode(site.files.get(KEY).data).issue(public, saved["hosts"], datetime.now(UTC) - timedelta(11))
     (web.directory / STATE_FILE).write_text(json.dumps({**saved, "certificates": [old.decode()]}))
-    store, parked = site.stores[0].socket, site.stores[0].socket.with_name("parked")
-    store.rename(parked)
-    try:
+    with unreachable(site.stores[0]):
         site.serve(0)
         assert served("127.0.0.1", site.port) == old
         session = json.loads(site.ask(0, "/login", "-d", site.tokens["viewer"])[1])["session"]
         assert site.ask(0, "/api/v1/status", "--oauth2-bearer", session)[0] == 200
-    finally:
-        parked.rename(store)
     wait_until(lambda: served("127.0.0.1", site.port) != old, 30, "the certificate is renewed")
     openssl("x509", "-checkend", 29 * 86400, text=served("127.0.0.1", site.port))
     trusted(site, 0)

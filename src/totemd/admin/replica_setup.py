@@ -21,6 +21,7 @@ from totemd.client import Files, open_files
 from totemd.client.errors import TotemdClientError
 from totemd.files.core.entry import PRIVATE
 from totemd.host.configuration import DEFAULT_FILE
+from totemd.host.web.settings import KEY as WEB_KEY
 
 STATE: Final = "/var/lib/totemd-files"
 
@@ -121,10 +122,16 @@ def secrets(session: Session) -> tuple[str, ...]:
     """Return the paths of the secret shared files (those under /private), or () if totemd-files cannot list them."""
     try:
         entries = session.connect_store(REPLY_TIMEOUT_S).list(f"/{PRIVATE}", whole=True)
-        return tuple(entry.path for entry in entries if entry.kind == "file")
+        paths = tuple(entry.path for entry in entries if entry.kind == "file")
     except (TotemdClientError, TypeError, ValueError):
         # The node has already been removed, so no error here may fail the command.
         return ()
+    if WEB_KEY in paths:
+        session.warn(
+            "The node's disk has the key of the web UI's certificate authority. Unless you wipe the disk, "
+            "run `totemctl web enable --new-authority` on a remaining node."
+        )
+    return paths
 
 
 def warn_about_replacement(session: Session) -> None:

@@ -95,6 +95,9 @@ def test_one_command_opens_all_nodes_and_a_login_survives_a_failover(tmp_path):
             assert leaf.decode() in shell("hake", "openssl s_client -connect 192.0.2.1:5480")
             assert curl("https://hake.example.org:5480/", "--cacert /root/root.crt --connect-to ::192.0.2.1:") == "200"
 
+        assert "web enable --new-authority" in shell("tope", "totemctl cluster leave")
+        assert curl("https://192.0.2.3:5480/", "-k") == "200"
+        shell("tope", "systemctl mask --now totemd-web.path totemd-web")
         shell("hake", "systemctl enable totemd-web")
         type_in(disable)
         wait("the services stop where they are not enabled", lambda: list(filter(is_running, NAMES)) == ["hake"])

@@ -25,6 +25,7 @@ from totemd.files.core.entry import ROOT
 from totemd.files.core.operations import NUMBER_MAX
 from totemd.files.core.retention import AWAY, UNRECORDED
 from totemd.ha.core.model import is_runtime_state
+from totemd.host.web.settings import is_web_access
 from totemd.record import record
 
 CONTENTS_MAX: Final = 500
@@ -226,9 +227,10 @@ class PastTree:
 def _is_skipped(path: str) -> bool:
     """Return whether `totemctl files restore` must skip `path`.
 
-    It skips unfinished uploads, and the files that hold the run-time state of highly available services.
+    It skips unfinished uploads, and the files that hold the run-time state of highly available services. It also skips
+    remote access to the web UI, so that a replaced authority does not come back.
     """
-    return is_staged(path) or is_runtime_state(path)
+    return is_staged(path) or is_runtime_state(path) or is_web_access(path)
 
 
 def current_content(files: Files, entry: FileEntry) -> bytes:

@@ -61,6 +61,11 @@ class Settings:
             raise InvalidDocument(f"too many names and domains: the limit is {NAMES_MAX}")
 
 
+def is_web_access(path: str) -> bool:
+    """Return whether `path` is one of the files of remote access."""
+    return path == KEY or f"{path}/".startswith(f"{ROOT}/")
+
+
 def as_host(text: str) -> str | None:
     """Return a name or an address as certificates spell it, or None if it is neither."""
     try:
