@@ -181,12 +181,15 @@ def test_a_node_with_its_own_options_keeps_its_self_signed_certificate(site):
 
 
 def test_a_restore_to_an_earlier_time_keeps_the_new_authority(site):
+    site.files.put("/note", b"before")
     # --at takes whole seconds.
     then = datetime.now().replace(microsecond=0) + timedelta(seconds=1)
     wait_until(lambda: datetime.now() > then, 30, "the next second has begun")
     site.totemctl("web", "enable", "--new-authority", "--timeout=0")
+    site.files.put("/note", b"after")
     wanted = [site.files.get(path).data for path in (KEY, AUTHORITY, SETTINGS)]
     assert ctl.main(["files", "restore", "/", "--at", str(then)]) == 0
+    assert site.files.get("/note").data == b"before"
     assert [site.files.get(path).data for path in (KEY, AUTHORITY, SETTINGS)] == wanted
 
 
