@@ -153,6 +153,8 @@ class OldVersion:
     group: str
     mtime_ns: int
     until_ns: int
+    author: str = field(default="", compare=False)
+    """Who made this version, such as "alice on hake" or "token ci on ling"; empty if this node does not know."""
 
 
 @record
@@ -586,6 +588,16 @@ def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
     Each node keeps its own history, for two weeks.
     """
     return Request("files_old", {"path": path}, lambda value: _records(OldVersion, value, "versions"))
+
+
+def author(path: str, version: int) -> Request[str]:
+    """Return who made the file at `path`, if `version` is its current version and this node knows; otherwise ""."""
+
+    def read(value: object) -> str:
+        reply = records.as_map(value)
+        return str(reply.get("author", "")) if reply.get("version") == version else ""
+
+    return Request("files_old", {"path": path}, read)
 
 
 def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:

@@ -66,6 +66,12 @@ RIGHTS: Final = {
     "lock_release": Right("operator"),
     "files_old": Right("admin"),
     "files_old_get": Right("admin"),
+    "files_old_at": Right("admin"),
+    "files_history": Right("admin"),
+    "files_history_get": Right("admin"),
+    "files_log": Right("admin"),
+    "files_limits": Right("admin"),
+    "files_forget": Right("admin"),
     # Operations that consist of several requests, and announce themselves with `token_announce`.
     "network_test": Right("operator"),
     "unit_log": Right("admin"),

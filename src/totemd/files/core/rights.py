@@ -31,6 +31,9 @@ RECURSIVE_ENTRIES_MAX: Final = 50_000
 The limit exists because all replicas are blocked while they apply the transaction.
 """
 
+AUTHOR_PREFIX: Final = "by:"
+"""A change carries its author as a last group name, which older replicas can decode. No real group has a colon."""
+
 
 @record
 class Caller:
@@ -45,6 +48,12 @@ class Caller:
     def is_root(self) -> bool:
         """Whether the caller bypasses permission checks."""
         return self.user == "root"
+
+    @property
+    def author(self) -> str:
+        """Who made a change, for the file history; empty if an older store admitted it."""
+        last = self.groups[-1]
+        return last[len(AUTHOR_PREFIX) :] if last.startswith(AUTHOR_PREFIX) else ""
 
 
 ROOT_CALLER: Final = Caller("root", ("root",))

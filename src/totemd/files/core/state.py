@@ -122,6 +122,7 @@ class Stored:
     """The idents of the changed files that had a lease. The history leaves them out."""
     undone: tuple[int, int] = (0, 0)
     """A state transfer has discarded the versions above the first, up to the second."""
+    author: str = ""
 
 
 def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
@@ -223,9 +224,9 @@ class State:
             outcome = Outcome(
                 self.version, code, str(error) if code != "fault" else f"internal error in totemd: {error!r}"
             )
-        return outcome, self._collect_changes(
-            life, number, outcome, common=isinstance(operation, AddReplica | RemoveReplica | SetLimits)
-        )
+        common = isinstance(operation, AddReplica | RemoveReplica | SetLimits)
+        author = operation.caller.author if isinstance(operation, Change) else ""
+        return outcome, self._collect_changes(life, number, outcome, common=common, author=author)
 
     def _apply_step(self, step: Step, version: int, time_ns: int) -> None:
         tree = self.tree
@@ -384,7 +385,7 @@ class State:
             "limits": _packed([limits.file_bytes, limits.total_bytes, limits.entries]),
         }
 
-    def _collect_changes(self, incarnation: bytes, number: int, outcome: Outcome | None, *, common: bool) -> Stored:
+    def _collect_changes(self, incarnation: bytes, number: int, outcome: Outcome | None, *, common: bool, author: str = "") -> Stored:
         items: dict[str, bytes | None] = {}
         for name in sorted(self.locks.changed):
             lock = self.locks.get(name)
@@ -401,7 +402,7 @@ class State:
         for name, value in items.items():
             self._set_item(name, value)
         events, self._events = tuple(self._events), []
-        return Stored(self.version, entries, items, events, replaced, previous, False, previous_items, leased)
+        return Stored(self.version, entries, items, events, replaced, previous, False, previous_items, leased, (0, 0), author)
 
     def _update_leases(self, entries: Mapping[int, Entry | None], items: dict[str, bytes | None]) -> Collection[int]:
         """Bind and unbind the changed files, and add that to `items`. Return the files that had a lease before."""

@@ -90,6 +90,9 @@ _ENTRIES: Final = (
 _OLD: Final = "path, kind, version, mtime_ns, mode, owner, grp, until_ns, bytes"
 """The SQL column list for the metadata of an older file version, in the order of the fields of `OldVersion`."""
 
+# A table of its own, because older releases must still be able to open the database.
+_AUTHORS: Final = "CREATE TABLE IF NOT EXISTS authors (version INTEGER PRIMARY KEY, author TEXT NOT NULL)"
+
 
 @record
 class OldVersion:
@@ -240,6 +243,7 @@ class Database:
                 if not self._history.is_prepared:
                     self._history.prepare()
                 create_overlay_tables(self._connection)
+                run(_AUTHORS)
                 yield
                 run("COMMIT")
                 self._history.is_prepared = True
@@ -266,7 +270,8 @@ class Database:
             if new.digest:
                 self._set_fact("digest", new.digest)
                 self._set_fact("format", str(FORMAT).encode())
-            self._unkept_bytes += new.unkept_bytes
+            # A change of metadata leaves a row in `authors` behind, but no older version.
+            self._unkept_bytes += new.unkept_bytes + sum(len(change.author) for change in new.changes)
             if self._old_bytes > self._old_bytes_max or self._unkept_bytes > self._old_bytes_max // 8:
                 self._prune(now_ns)
             self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
@@ -311,6 +316,8 @@ class Database:
         run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", ((key, contents[key]) for key in sorted(contents)))
         run_all(f"INSERT INTO old ({_OLD}, content) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", old)
         self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for change in new.changes for _, one in change.replaced)
+        authors = [(version, change.author) for change in new.changes if change.author for version in change.written]
+        run_all("INSERT OR REPLACE INTO authors VALUES (?, ?)", authors)
         run_all("DELETE FROM entries WHERE ident = ?", [(ident,) for ident, one in new.entries.items() if not one])
         run_all("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
         run_all("DELETE FROM items WHERE name = ?", [(name,) for name, value in new.items.items() if value is None])
@@ -347,7 +354,15 @@ class Database:
             " AND digest NOT IN (SELECT content FROM old)"
             " AND digest NOT IN (SELECT content FROM overlay_entries WHERE content IS NOT NULL)"
         )
+        run("DELETE FROM authors WHERE version NOT IN (SELECT version FROM entries UNION SELECT version FROM old)")
         self._unkept_bytes = 0
+
+    def authors(self, versions: Sequence[int]) -> dict[int, str]:
+        """Return who made each of these versions of files and links, as far as this node has seen it."""
+        run = self._connection.execute
+        if not self._query_int("SELECT count(*) FROM sqlite_master WHERE name = 'authors'"):
+            return {}
+        return dict(row for one in versions for row in run("SELECT * FROM authors WHERE version = ?", (one,)))
 
     def entries(self, idents: Sequence[int]) -> tuple[int, dict[int, Entry]]:
         """Return (saved file system version, entries by id) for the files and directories with the ids `idents`.

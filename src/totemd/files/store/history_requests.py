@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 import trio
 
 from totemd.errors import printable
-from totemd.files.core.entry import split
+from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.errors import FileError
 from totemd.files.store.arguments import (
     NUMBER,
@@ -35,10 +35,18 @@ class HistoryRequests(Handler):
     """Answers one client's requests for older versions of files."""
 
     async def old(self, given: Arguments, ident: int) -> Answer:
-        """List the older versions of the files at or below the requested path, newest first."""
+        """List the older versions of the files at or below the requested path, newest first, with their authors."""
         path = "/" + "/".join(split(given["path"]))
         found = await self._store.disk.ask(Database.old_versions, path, OLD_MAX)
-        return {"versions": _versions_for_reply([one for one in found if self._store.disk.was_committed(one.version)])}
+        found = [one for one in found if self._store.disk.was_committed(one.version)]
+        now = self._store.view.tree.find(path)
+        current = now.version if now else 0
+        authors = await self._store.disk.ask(Database.authors, [current, *(one.version for one in found)])
+        versions = [
+            {**fields, "author": "" if one.kind == DIRECTORY else authors.get(one.version, "")}
+            for one, fields in zip(found, _versions_for_reply(found), strict=False)
+        ]
+        return {"versions": versions, "version": current, "author": authors.get(current, "")}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
         """Handle a request to list the files under `given["path"]` as they were at the time `given["time_ns"]`.
@@ -123,7 +131,7 @@ def _versions_for_reply(found: list[OldVersion]) -> list[Answer]:
     maps: list[Answer] = []
     size = 0
     for one in found:
-        size += 4 * len(one.path) + 200
+        size += 4 * len(one.path) + 300
         if size > PART_BYTES:
             break
         maps.append(_as_map(one) | {"kind": KINDS[one.kind]})

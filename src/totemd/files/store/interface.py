@@ -16,8 +16,8 @@ from totemd.client.api_tokens import ApiToken
 from totemd.files.core.entry import PRIVATE, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, INCARNATION_BYTES
-from totemd.files.core.operations import Acquire, Change, RemoveReplica, SetLimits, Withdraw
-from totemd.files.core.rights import Caller, allowed, targets_of
+from totemd.files.core.operations import GROUPS_MAX, NAME_MAX, Acquire, Change, RemoveReplica, SetLimits, Withdraw
+from totemd.files.core.rights import AUTHOR_PREFIX, Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
 from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
@@ -327,7 +327,17 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
             except FileError:
                 # The refusal must not rest on an uncommitted change.
                 allowed(caller, self._store.view.tree, steps[0])
-        return Change(steps, caller)
+        return Change(steps, Caller(caller.user, (*caller.groups[: GROUPS_MAX - 1], self._author(caller))))
+
+    def _author(self, caller: Caller) -> str:
+        who = caller.user
+        if self._token is not None:
+            who = f"token {self._token.name}"
+        elif self._client == "mount" and caller is self._caller:
+            # The mount checks permissions itself when it saves a file, which several users may have written.
+            who = "the mount"
+        nodeid = self._store.nodeid
+        return f"{AUTHOR_PREFIX}{who} on {self._store.nodes.get(nodeid, f'node {nodeid}')}"[:NAME_MAX]
 
     def _private_step(self, step: Step) -> Step:
         """Validate a client's file operation on the root-only directory /private, and return it ready for replication.

@@ -17,6 +17,7 @@ from totemd.files.core.steps import CheckLock, CheckVersion, Put, Remove, Rename
 from totemd.files.store.arguments import (
     TEXT,
 )
+from totemd.files.store.service_guard import split_service_operation
 from totemd.files.store.store import FileStore
 from totemd.host.web.settings import KEY_MARK
 from totemd.ipc.native.arguments import Argument, Arguments
@@ -73,9 +74,9 @@ def _describe(operation: Operation) -> str:
         return f"{'request' if isinstance(operation, Acquire) else 'release'} lock {operation.name}"
     steps = operation.steps if isinstance(operation, Change) else ()
     steps = tuple(step for step in steps if not isinstance(step, CheckVersion | CheckLock))
-    return ", ".join(
-        f"{_VERBS.get(type(step), 'create')} {' to '.join(map(_public_path, targets_of(step)))}" for step in steps
-    )
+    subjects, steps = split_service_operation(steps)
+    texts = (f"{_VERBS.get(type(step), 'create')} {' to '.join(map(_public_path, targets_of(step)))}" for step in steps)
+    return ", ".join([*(f"an operation on {subject}" for subject in subjects), *texts])
 
 
 def _public_path(target: str | int) -> str:

@@ -19,7 +19,7 @@ from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
 from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import DEFINITIONS, LOGS, NODES, OWNERS, POLICY, ROOT
+from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, NODES, OWNERS, POLICY, ROOT
 from totemd.ha.core.ownership import RESERVED, OwnerRecord
 from totemd.record import replace
 
@@ -93,6 +93,19 @@ def _for_client(state: State, earlier: Sequence[Step], step: Step, places: Seque
 def _is_service_operation(earlier: Sequence[Step]) -> bool:
     """The service operations of all releases begin with a compare-and-swap of the policy."""
     return any(isinstance(step, Put) and step.target == POLICY and step.if_version is not None for step in earlier)
+
+
+def split_service_operation(steps: Sequence[Step]) -> tuple[list[str], tuple[Step, ...]]:
+    """For the audit record, return what a service operation acts on, and the steps that belong to no such operation."""
+    is_operation = _is_service_operation(steps)
+    subjects, others = dict[str, None](), []
+    for step in steps:
+        places = [split(target) if isinstance(target, str) else () for target in targets_of(step)]
+        if is_operation and all(names[:1] == _ROOT for names in places):
+            subjects.update((f"service {names[2]}", None) for names in places if len(names) == 3)
+        elif not all(names[:1] == split(INQUIRIES) for names in places):
+            others.append(step)
+    return list(subjects or ["the policy of the services"] * is_operation), tuple(others)
 
 
 def _is_due(tree: Tree, step: Put | Remove, names: Names, *, is_token: bool) -> bool:

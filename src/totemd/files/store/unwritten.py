@@ -4,7 +4,7 @@ from collections import deque
 from typing import Final
 
 from totemd.files.core.effects import OperationRecord, Promise, Store
-from totemd.files.core.entry import Entry
+from totemd.files.core.entry import DIRECTORY, Entry
 from totemd.files.core.reads.committed import Overlay
 from totemd.files.store.change_times import ChangeTimes
 from totemd.record import record
@@ -39,6 +39,9 @@ class Applied:
     If so, the change really happened before `time_ns`, the time at which this node applied it.
     """
     cost_bytes: int
+    author: str = ""
+    written: tuple[int, ...] = ()
+    """The new versions of the changed files and links."""
 
 
 class Unwritten:
@@ -123,7 +126,11 @@ class Unwritten:
             for _, entry in replaced:
                 cost += len(entry.data)
             if previous:
-                self._keep(Applied(now_ns, changes.version, replaced, previous, self._is_late, cost))
+                after = [changes.entries.get(ident) for ident, _ in previous]
+                written = tuple([one.version for one in after if one is not None and one.kind != DIRECTORY])
+                self._keep(
+                    Applied(now_ns, changes.version, replaced, previous, self._is_late, cost, changes.author, written)
+                )
             if ctimes is not None:
                 # The writer's time is the same on all replicas, and after a replay of the journal.
                 ctimes.advance(changes, now_ns if cause is None else cause.time_ns, self.ctimes)
