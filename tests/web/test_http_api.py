@@ -347,6 +347,19 @@ def test_services_are_managed_and_monitored(cluster, api):
     assert "the-admin" in api("GET", "/history?kind=token_write&limit=1").body[0]["text"]
 
 
+def test_a_service_move_is_audited_as_a_move_and_a_file_version_names_its_token(cluster, api):
+    def latest(kind):
+        return api("GET", f"/history?kind={kind}&limit=1").body[0]["text"]
+
+    with service_runners(cluster):
+        api("PUT", "/services/moved", {"units": ["moved"], "prefer": [1], "grace_s": 60})
+        api("POST", "/services/moved/move", {"nodeid": 2})
+        assert "the-admin requested a move of service moved to ling" in latest("token_action")
+        assert latest("token_write").endswith("by token the-admin: an operation on service moved")
+        assert api("GET", f"/file-versions{DEFINITIONS}/moved").body[0]["author"] == "token the-admin on hake"
+        api("DELETE", "/services/moved?stop=true", If_Match=api("GET", "/services/moved").headers["ETag"])
+
+
 def test_a_token_cannot_change_a_check_command(cluster, api, monkeypatch):
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
     path = f"{DEFINITIONS}/db"

@@ -60,7 +60,7 @@ def by_command(cluster, capsys, monkeypatch):
 
 
 def by_api(cluster, row, values, role):
-    body = row.body
+    body = values.get("body", row.body)
     if isinstance(body, dict):
         body = {key: it.format_map(values) if isinstance(it, str) else it for key, it in body.items()}
     headers = values.get("headers", {})
@@ -117,7 +117,7 @@ def test_every_command_that_changes_something_is_in_the_catalogue():
 
 
 NOT_YET = {name for name in commands(ctl.build_parser()) if re.match(
-    "files|lock|service|witness|cluster (witness|link|config|rot|ren|keyg|drain|undrain|backup|restore|recover)", name)}  # fmt: skip # noqa: E501
+    "witness|cluster (witness|link|config|rot|ren|keyg|backup|restore|recover)", name)}  # fmt: skip
 
 
 @each_of(ROWS)

@@ -18,8 +18,15 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
         "disasters.backup",
     ),
     #
-    "files": (),
-    "services": (),
+    "files": (
+        "files.changes",
+        "files.versions",
+        "files.restoring",
+        "files.archives",
+        "files.importing",
+        "files.replicas",
+    ),
+    "services": ("services",),
 }
 """The modules below `totemd.admin` that declare operations, by their tag in the OpenAPI document.
 

@@ -6,7 +6,6 @@ from functools import cached_property
 from typing import Annotated, Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, get_args, get_type_hints
 
 from totemd.admin.session import Session
-from totemd.client.api_tokens import token_announce
 from totemd.record import record
 from totemd.services.api_roles import RIGHTS
 
@@ -27,6 +26,8 @@ class Field:
     """The name in the API, if it differs from the parameter's."""
     local: bool = False
     """Whether only totemctl may pass the argument. The API uses the default."""
+    in_query: bool = False
+    """Whether the API takes the argument from the query even if there is a JSON body."""
 
 
 Name: TypeAlias = Annotated[str, Field("Name", 1, 255, r"^[^\x00]+$")]
@@ -91,10 +92,11 @@ class Operation(Generic[P, R]):
     def __call__(self, session: Session, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the operation."""
         assert session.is_local or not self.declared.local
-        if self.declared.audit and not session.is_local and "token_announce" in session.daemon.welcome.features:
+        if self.declared.audit:
             given = inspect.signature(self.function).bind(session, *args, **kwargs)
             given.apply_defaults()
-            session.ask(token_announce(self.declared.right, self.declared.audit.format_map(given.arguments)))
+            if not given.arguments.get("dry_run"):
+                session.announce(self.declared.right, self.declared.audit.format_map(given.arguments))
         return self.function(session, *args, **kwargs)
 
     @cached_property

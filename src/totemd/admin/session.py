@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 from totemd.admin.errors import CommandError
 from totemd.client import blocking
 from totemd.client._blocking_connection import BlockingConnection
-from totemd.client.api_tokens import ApiToken, authenticate
+from totemd.client.api_tokens import ApiToken, authenticate, token_announce
 from totemd.client.errors import Refused
 from totemd.client.protocol import ClientProtocol
 from totemd.client.records import Node
@@ -17,6 +17,7 @@ from totemd.diagnosis.names import names_of, node_label
 
 if TYPE_CHECKING:
     from totemd.client import Files
+    from totemd.ha.admin import Admin
 
 T = TypeVar("T")
 
@@ -80,6 +81,18 @@ class Session(ExitStack):
             return connection
 
         return self.enter_context(Files(connect, timeout_s))
+
+    @cached_property
+    def services(self) -> "Admin":
+        """The client for highly available services. Its results include the failure logs that the caller may read."""
+        from totemd.ha.admin import Admin
+
+        return Admin(self.daemon, self.store, logs=True)
+
+    def announce(self, right: str, text: str) -> None:
+        """Have the daemon check that the API token has `right`, and record `text` in the event history."""
+        if not self.is_local and "token_announce" in self.daemon.welcome.features:
+            self.ask(token_announce(right, text))
 
     def _log_in(self, connection: BlockingConnection) -> None:
         if self._token is not None:

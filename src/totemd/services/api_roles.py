@@ -75,6 +75,8 @@ RIGHTS: Final = {
     # Operations that consist of several requests, and announce themselves with `token_announce`.
     "network_test": Right("operator"),
     "unit_log": Right("admin"),
+    "files_backup": Right("admin"),
+    "service_change": Right("admin"),
 }
 
 

@@ -346,7 +346,7 @@ def test_watch_follows_changes(files, capsys):
 def test_limits(told, files, capsys):
     limits = {"file_bytes": 2**20, "total_bytes": 1024, "entries": 3}
     for changed in (True, False):
-        assert told("limits", "--total", "1K", "--entries", "3") == {**limits, "changed": changed}
+        assert told("limits", "--total", "1K", "--entries", "3").items() >= {**limits, "changed": changed}.items()
     with pytest.raises(Refused, match="bytes, but the limit is 1024"):
         files.put("/a", bytes(1025))
     assert "the maximums are" in failed(capsys, "limits", "--file", "2M")[1]

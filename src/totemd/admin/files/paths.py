@@ -1,7 +1,19 @@
 """Helpers for absolute paths in the shared files."""
 
-from totemd.client import Files
+from collections.abc import Sequence
+
+from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
+from totemd.files.core.entry import split
+from totemd.files.core.errors import FileError
+
+
+def normalized(path: str) -> str:
+    """Return `path` as the store spells it. Raise Refused if it is invalid."""
+    try:
+        return "/" + "/".join(split(path))
+    except FileError as error:
+        raise Refused(error.code, str(error)) from None
 
 
 def parent(path: str) -> str:
@@ -27,9 +39,30 @@ def kind_of(files: Files, path: str) -> str:
     """Return the type of `path` in the replicated file system: "file", "directory", "link" (symbolic), or "" if
     missing.
     """
+    return entry.kind if (entry := find(files, path)) else ""
+
+
+def find(files: Files, path: str) -> FileEntry | None:
+    """Return the entry at `path`, or None if it is missing."""
     try:
-        return files.stat(path).kind
+        return files.stat(path)
     except Refused as error:
         if error.code != "not_found":
             raise
-        return ""
+        return None
+
+
+def unreadable_directories(files: Files, entries: Sequence[FileEntry]) -> list[str]:
+    """Return the directories in the recursive listing `entries` that look empty because the user may not read them."""
+    non_empty = {parent(entry.path) for entry in entries}
+    unreadable = []
+    for entry in entries:
+        if entry.kind == "directory" and entry.path not in non_empty:
+            try:
+                files.list(entry.path)
+            except Refused as error:
+                if error.code == "access":
+                    unreadable.append(entry.path)
+                elif error.code != "not_found":
+                    raise
+    return unreadable

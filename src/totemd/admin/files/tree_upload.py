@@ -16,6 +16,7 @@ from totemd.admin.files.sources import Item
 from totemd.admin.files.uploading import KINDS, PRIVATE_PATH, Group, Step, Uploader, batches
 from totemd.client import FileEntry, Files
 from totemd.client.errors import TotemdClientError
+from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
 from totemd.ha.core.model import is_runtime_state
@@ -29,6 +30,15 @@ def path_of(directory: str, names: Sequence[str]) -> str:
 def without_runtime_state(items: Iterable[Item], directory: str) -> list[Item]:
     """Filter an upload to `directory`: drop the files in which highly available services keep their run-time state."""
     return [item for item in items if not is_runtime_state(path_of(directory, item.names))]
+
+
+def refused_metadata(uploader: Uploader, directory: str, warn: Callable[[str], None]) -> tuple[str, ...]:
+    """Warn about uploaded entries whose mode, mtime or owner could not be set. Return their paths."""
+    paths = sorted(path_of(directory, names) for names in uploader.refused)
+    if paths:
+        reason = printable("; ".join(dict.fromkeys(uploader.refused.values())))
+        warn(f"cannot set the mode, time or owner of {listed(paths)}: {reason}")
+    return tuple(paths)
 
 
 def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:

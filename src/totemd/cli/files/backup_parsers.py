@@ -1,13 +1,17 @@
 """Parsers and help of the `totemctl files` commands for older versions, backup and import."""
 
+from typing import Final
+
 from totemd.cli.files.paths import add_path
 from totemd.cli.files.times import parse_time
 from totemd.presentation.terminal.command_line import FILES_EXIT_HELP as EXIT
-from totemd.presentation.terminal.command_line import Commands
+from totemd.presentation.terminal.command_line import Commands, number
+
+VERSION: Final = number(1, "version", 2**63 - 1)
 
 
 def add_commands(commands: Commands) -> None:
-    """Add the subcommands `old`, `restore`, `outcome`, `backup` and `import` to `totemctl files`."""
+    """Add the subcommands `old`, `diff`, `restore`, `outcome`, `backup` and `import` to `totemctl files`."""
     _add_history_commands(commands)
     _add_archive_commands(commands)
 
@@ -17,7 +21,8 @@ def _add_history_commands(commands: Commands) -> None:
         "old",
         "cli.files.reading:old",
         "list older versions of files",
-        "List older versions of one file, or of all files in a directory, newest first. Requires root.",
+        "List older versions of one file, or of all files in a directory, newest first, with who made them.\n"
+        "Requires root.",
         f"""\
 Each node keeps old file versions for 14 days, using at most 512 MiB or a quarter of its disk. A node that was offline
 does not have every version.
@@ -25,6 +30,16 @@ does not have every version.
 {EXIT}""",
     )
     add_path(old)
+    diff = commands.add(
+        "diff",
+        "cli.files.reading:diff",
+        "compare two versions of a file",
+        "Show what changed between two versions of a file, and who made them. Requires root.",
+        f"{EXIT}\n\nexample:\n  totemctl files diff /web/nginx.conf 17      compare version 17 with the current one",
+    )
+    add_path(diff)
+    diff.add_argument("old_version", metavar="V", type=VERSION, help="a version, as listed by `totemctl files old`")
+    diff.add_argument("to", metavar="W", nargs="?", default=0, type=VERSION, help="the other (default: the current)")
     restore = commands.add(
         "restore",
         "cli.files.restoring:restore",
@@ -44,12 +59,12 @@ or may differ, and exits with status 1. Try another node then.
 example:
   totemctl files restore --at 10m /web      restore /web as of 10 minutes ago""",
     )
-    restore.add_argument(
-        "--at",
-        metavar="TIME",
-        required=True,
-        type=parse_time,
-        help="restore the files to the state that they had at this time",
+    when = restore.add_mutually_exclusive_group(required=True)
+    when.add_argument(
+        "--at", metavar="TIME", type=parse_time, help="restore the files to the state that they had at this time"
+    )
+    when.add_argument(
+        "--version", dest="old_version", metavar="V", type=VERSION, help="restore this older version of one file"
     )
     add_path(restore)
     outcome = commands.add(

@@ -1,14 +1,17 @@
 """Helpers for the `totemctl files` commands: connecting to totemd-files, and mapping its errors to exit statuses."""
 
+import sys
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from totemd.admin.session import Session
 from totemd.client import Files
 from totemd.client._files import files_at
 from totemd.client.errors import Refused, Undecided
 from totemd.presentation.terminal.command import CommandError, NoQuorumError
+from totemd.presentation.terminal.operations import local_session
 
 
 class OtherVersionError(CommandError):
@@ -27,6 +30,27 @@ _ERRORS: Final[dict[str, type[CommandError]]] = {"no_quorum": NoQuorumError, "co
 
 
 @contextmanager
+def reporting_refusals() -> Iterator[None]:
+    """Convert the store's refusals to CommandError, with the exit statuses of the commands for files and services."""
+    try:
+        yield
+    except Undecided as error:
+        raise UndecidedError(error.message) from None
+    except Refused as error:
+        raise _ERRORS.get(error.code, CommandError)(error.message or error.code) from None
+
+
+@contextmanager
+def store_session(arguments: Namespace) -> Iterator[Session]:
+    """Yield a session for a command whose --socket names totemd-files."""
+    with local_session(arguments, socket_is_store=True) as session, reporting_refusals():
+        yield session
+    # Scripts that parse the JSON of a backup or an import have always had its warnings on standard error.
+    for text in session.warnings if arguments.json else ():
+        print(f"totemctl: warning: {text}", file=sys.stderr)
+
+
+@contextmanager
 def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
     """Yield a connection to the local totemd-files, and convert its errors in the `with` block to CommandError.
 
@@ -35,9 +59,5 @@ def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
     with files_at(arguments.socket, "totemctl") as files:
         if at_once:
             files.open()
-        try:
+        with reporting_refusals():
             yield files
-        except Undecided as error:
-            raise UndecidedError(error.message) from None
-        except Refused as error:
-            raise _ERRORS.get(error.code, CommandError)(error.message or error.code) from None

@@ -101,7 +101,7 @@ examples:
     get.add_argument(
         "--version",
         metavar="V",
-        type=number(1, "version", _VERSION_MAX),
+        type=backup_parsers.VERSION,
         help="get this older version of the file, as listed by `totemctl files old` (requires root)",
     )
     _add_consistent(get)
@@ -242,6 +242,11 @@ examples:
     )
     mkdir.add_argument("--mode", metavar="MODE", type=_mode, help="octal mode, such as 700 (default: 755)")
     mkdir.add_argument("paths", metavar="PATH", nargs="+", type=shared_path, help="absolute path in the shared files")
+    chmod = commands.add("chmod", "cli.files.changing:chmod", "change the mode, owner or group of a file", epilog=EXIT)
+    chmod.add_argument("--owner", metavar="USER", help="the new owner (requires root)")
+    chmod.add_argument("--group", metavar="GROUP", help="the new group")
+    chmod.add_argument("mode", metavar="MODE", nargs="?", type=_mode, help="octal mode, such as 640")
+    add_path(chmod)
     ln = commands.add(
         "ln",
         "cli.files.changing:ln",

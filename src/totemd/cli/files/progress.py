@@ -5,10 +5,8 @@ from argparse import Namespace
 from functools import partial
 
 from totemd.admin import progress as operations
-from totemd.admin.files.checks import listed
-from totemd.admin.files.tree_upload import path_of
+from totemd.admin.files.tree_upload import refused_metadata
 from totemd.admin.files.uploading import Uploader
-from totemd.errors import printable
 from totemd.presentation.terminal.command import progress
 
 
@@ -21,8 +19,5 @@ class Progress(operations.Progress):
 
 def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> list[str]:
     """Warn about uploaded files and directories whose mode, mtime or owner could not be set. Return their paths."""
-    paths = sorted(path_of(directory, names) for names in uploader.refused)
-    if paths and not arguments.json:
-        reason = printable("; ".join(dict.fromkeys(uploader.refused.values())))
-        print(f"totemctl: cannot set the mode, time or owner of {listed(paths)}: {reason}", file=sys.stderr)
-    return paths
+    warn = (lambda _: None) if arguments.json else partial(print, "totemctl:", file=sys.stderr)
+    return list(refused_metadata(uploader, directory, warn))

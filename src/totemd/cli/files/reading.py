@@ -1,4 +1,4 @@
-"""The `totemctl files` commands that inspect: status, ls, get, old, outcome, locks, verify and log."""
+"""The `totemctl files` commands that inspect: status, ls, get, old, diff, outcome, locks, verify and log."""
 
 import base64
 import os
@@ -8,15 +8,14 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, Final
 
-from totemd.admin.files.staging import is_staged
-from totemd.cli.files.command import connected
+from totemd.admin.files.versions import diff_file, file_at, list_file_versions
+from totemd.cli.files.command import connected, store_session
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.times import format_time
 from totemd.cli.files.trees import local_mode, report_unreadable, write_file, write_tree
-from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
-from totemd.client.errors import Refused
+from totemd.client import FileEntry, OldVersion, VerifiedCopy
 from totemd.diagnosis.names import counted
-from totemd.errors import printable
+from totemd.errors import printable, printable_lines
 from totemd.files.mount.mountpoint import about_local_files
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, print_json
@@ -129,7 +128,7 @@ def get(arguments: Namespace) -> int:
                 text = f"skipped {counted(leased, 'leased file')}, because a copy would outlive the lease"
                 print(f"totemctl: {text}", file=sys.stderr)
             return 1 if unreadable else 0
-        entry = _entry(files, arguments.path, arguments.version, consistent=arguments.consistent)
+        entry = file_at(files, arguments.path, arguments.version, consistent=arguments.consistent)
     data = entry.data or b""
     if target is not None:
         write_file(target, data, local_mode(entry))
@@ -140,26 +139,6 @@ def get(arguments: Namespace) -> int:
         with os.fdopen(os.dup(sys.stdout.fileno()), "wb") as out:
             out.write(data)
     return 0
-
-
-def _entry(files: Files, path: str, version: int | None, *, consistent: bool) -> FileEntry:
-    if version is None:
-        return files.get(path, consistent=consistent)
-    try:
-        present = files.get(path, consistent=consistent)
-        if present.version == version:
-            return present
-    except Refused as error:
-        if error.code != "not_found":
-            raise
-    old = next((one for one in files.old_versions(path) if (one.path, one.version) == (path, version)), None)
-    data = files.old_content(path, version)
-    if old is None:
-        raise CommandError(
-            f"version {version} of {path} is not kept on this node (`totemctl files old` lists the available versions)"
-        )
-    names = (old.mode, old.owner, old.group, old.mtime_ns)
-    return FileEntry(old.path, old.kind, old.version, old.size, *names, ident=0, data=data)
 
 
 def _with_content(entry: FileEntry, data: bytes) -> dict[str, object]:
@@ -173,15 +152,31 @@ def _with_content(entry: FileEntry, data: bytes) -> dict[str, object]:
 
 def old(arguments: Namespace) -> int:
     """Run `totemctl files old`, which lists the older versions of a file or of a directory's contents."""
-    with connected(arguments) as files:
-        versions = [one for one in files.old_versions(arguments.path) if not is_staged(one.path)]
+    with store_session(arguments) as session:
+        versions = list_file_versions(session, arguments.path)
     if arguments.json:
         print_json({"versions": versions})
         return 0
     for one in versions:
-        print(f"until {format_time(one.until_ns)}  {_long_listing(one)} {printable(one.path)}")
+        author = f" (by {printable(one.author)})" if one.author else ""
+        print(f"until {format_time(one.until_ns)}  {_long_listing(one)} {printable(one.path)}{author}")
     if not versions:
         print(f"This node has no older versions of {printable(arguments.path)}.", file=sys.stderr)
+    return 0
+
+
+def diff(arguments: Namespace) -> int:
+    """Run `totemctl files diff`."""
+    with store_session(arguments) as session:
+        found = diff_file(session, arguments.path, arguments.old_version, arguments.to)
+    if arguments.json:
+        print_json(found)
+        return 0
+    for version, author in ((found.version, found.author), (found.to, found.to_author)):
+        print(f"Version {version} by {printable(author) or 'an unknown author'}")
+    text = "The file is binary.\n" if found.binary else found.diff or "The contents are equal.\n"
+    # Exact bytes for `patch`, but no control characters for a terminal.
+    print(printable_lines(text.expandtabs()) if sys.stdout.isatty() else text, end="")
     return 0
 
 

@@ -5,11 +5,7 @@ import time
 from argparse import ArgumentTypeError
 from typing import Final
 
-
-def format_time(time_ns: int) -> str:
-    """Format a timestamp as local date and time, in a form that `parse_time` accepts."""
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_ns // 10**9))
-
+from totemd.admin.files.times import format_time as format_time
 
 _AGO: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(s|m|min|h|d)")
 _AGO_S: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}

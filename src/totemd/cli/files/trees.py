@@ -7,9 +7,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from totemd.admin.files.paths import parent
+from totemd.admin.files.paths import parent, unreadable_directories
 from totemd.client import FileEntry, Files
-from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE, split
 from totemd.presentation.terminal.command import CommandError
@@ -48,22 +47,6 @@ def write_file(target: Path, data: bytes, mode: int) -> None:
     """Write a local file atomically. May raise OSError."""
     with replacing(target, mode) as descriptor, os.fdopen(descriptor, "wb") as file:
         file.write(data)
-
-
-def unreadable_directories(files: Files, entries: Sequence[FileEntry]) -> list[str]:
-    """Return the directories in the recursive listing `entries` that look empty because the user may not read them."""
-    non_empty = {parent(entry.path) for entry in entries}
-    unreadable = []
-    for entry in entries:
-        if entry.kind == "directory" and entry.path not in non_empty:
-            try:
-                files.list(entry.path)
-            except Refused as error:
-                if error.code == "access":
-                    unreadable.append(entry.path)
-                elif error.code != "not_found":
-                    raise
-    return unreadable
 
 
 def report_unreadable(directories: Sequence[str]) -> None:

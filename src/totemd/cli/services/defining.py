@@ -1,19 +1,16 @@
 """`totemctl service add` and `set`."""
 
 from argparse import Namespace
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from functools import partial
 
-from totemd.cli.services.changing import finish
-from totemd.cli.services.showing import open_admin, unit_lines, warn, warning_lines
-from totemd.ha.admin import Proposal, find_service
+from totemd.admin.services import ServiceChange, put_service, set_service
+from totemd.cli.services.changing import print_change, wait_of
+from totemd.cli.services.showing import open_session, unit_lines
 from totemd.ha.admin.preview import Preview
-from totemd.ha.admin.settings import DEFAULTS
-from totemd.ha.status import View, by_text, failure_logs
-from totemd.presentation.render import jsonable
-from totemd.presentation.terminal.command import Reminder, find_node, print_result
-from totemd.presentation.terminal.command_line import EXIT_OK, WrongUsage
-from totemd.record import replace
+from totemd.ha.admin.settings import DEFAULTS, Settings
+from totemd.ha.status import by_text
+from totemd.presentation.terminal.command_line import WrongUsage
 
 
 def add(arguments: Namespace) -> int:
@@ -22,7 +19,7 @@ def add(arguments: Namespace) -> int:
         raise WrongUsage("a service needs at least one --unit or --address")
     if arguments.interface and not arguments.addresses:
         raise WrongUsage("--interface needs --address")
-    return _define(arguments, Proposal(arguments.name, DEFAULTS, replaces=arguments.replace))
+    return _define(arguments, partial(put_service, replaces=arguments.replace), DEFAULTS)
 
 
 def set_(arguments: Namespace) -> int:
@@ -33,51 +30,23 @@ def set_(arguments: Namespace) -> int:
         raise WrongUsage("name at least one setting to change, such as --prefer NODES")
     if given & cleared.keys():
         raise WrongUsage("a setting cannot be both given and cleared")
-    return _define(arguments, Proposal(arguments.name, cleared, creates=False, replaces=True))
+    return _define(arguments, set_service, cleared)
 
 
-def _given(arguments: Namespace, view: View) -> Iterator[tuple[str, Any]]:
-    for key in DEFAULTS:
-        value = getattr(arguments, key)
-        if value is None:
-            continue
-        if key in ("units", "shared"):
-            value = [unit if "." in unit else f"{unit}.service" for unit in value]
-        elif key in ("prefer", "allow"):
-            words = (word.strip() for one in value for word in one.split(","))
-            nodeids = dict.fromkeys(find_node(view.nodes, word).nodeid for word in words)
-            value = sorted(nodeids) if key == "allow" else list(nodeids)
-        yield key, tuple(value) if isinstance(value, list) else value
-
-
-def _define(arguments: Namespace, base: Proposal) -> int:
-    name, warned = base.name, set[str]()
-
-    def warn_once(texts: Iterator[str]) -> None:
-        for text in texts:
-            if text not in warned:
-                warned.add(text)
-                warn(text)
-
+def _define(arguments: Namespace, operation: Callable[..., ServiceChange], base: Settings) -> int:
     def show(preview: Preview) -> None:
-        for line in _effects(preview):
+        for line in () if arguments.json else _effects(preview):
             print(line, flush=True)
-        warn_once(_preview_warnings(name, preview, forced=arguments.force))
 
-    with open_admin(arguments) as admin:
-        settings = {**base.settings, **dict(_given(arguments, admin.view()))}
-        proposal = replace(base, settings=settings, force=arguments.force, dry_run=arguments.dry_run)
-        operation = admin.define(proposal) if arguments.json else admin.define(proposal, show, Reminder())
-        if arguments.dry_run:
-            text = "Dry run: nothing was changed." if operation.changed else f"{name} already has these settings."
-            overview = admin.overview()
-            overview = replace(overview, services=tuple(one for one in overview.services if one.name == name))
-            print_result(arguments, text, **jsonable(overview), changed=operation.changed, preview=operation.preview)
-            return EXIT_OK
-        view = finish(arguments, admin, operation, [name])
-        if not arguments.json:
-            warn_once(_final_warnings(view, name, waited=not arguments.no_wait))
-    return EXIT_OK
+    name, dry_run = arguments.name, arguments.dry_run
+    given = {key: value for key in DEFAULTS if (value := getattr(arguments, key)) is not None}
+    for key in given.keys() & {"prefer", "allow"}:
+        given[key] = [word.strip() for one in given[key] for word in one.split(",")]
+    with open_session(arguments) as session:
+        options = {"force": arguments.force, "dry_run": dry_run, "wait_s": wait_of(arguments), "show": show}
+        done = operation(session, name, {**base, **given}, **options)
+    text = "Dry run: nothing was changed." if done.changed else f"{name} already has these settings."
+    return print_change(arguments, done, text if dry_run else "")
 
 
 def _effects(preview: Preview) -> Iterator[str]:
@@ -88,24 +57,3 @@ def _effects(preview: Preview) -> Iterator[str]:
         if node.nodeid == preview.adopt:
             yield f"Keeps running on {node.name}, without a restart"
     yield from (f"Stops on {line}" for line in by_text((node.name, ", ".join(node.stops)) for node in preview.nodes))
-
-
-def _preview_warnings(name: str, preview: Preview, *, forced: bool) -> Iterator[str]:
-    allowed = [node for node in preview.nodes if node.allowed]
-    yield from (f"not checked on {line}" for line in by_text((node.name, node.unchecked) for node in preview.nodes))
-    if forced or not preview.refusals:
-        yield from (f"despite this: {text}" for text in preview.refusals)
-        yield from (f"{node.name} cannot run {name}: {node.problem}" for node in allowed if node.problem)
-        yield from (f"on {line}" for line in warning_lines(allowed, acknowledged=False))
-
-
-def _final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
-    service = find_service(view, name)
-    allow = service.definition.allow if service.definition else ()
-    allowed = [node for node in service.nodes if waited and (not allow or node.nodeid in allow)]
-    for node in allowed:
-        if node.problem:
-            yield "\n".join([f"{node.name} cannot run {name}: {node.problem}", *failure_logs([node])])
-    yield from (f"on {line}" for line in warning_lines(allowed, acknowledged=False))
-    if cause := service.no_takeover if waited else view.ring.quorum_overlap:
-        yield f"no automatic takeover because {cause}"

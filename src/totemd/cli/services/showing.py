@@ -6,14 +6,16 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from totemd.cli.files.command import connected
+from totemd.admin.session import Session
+from totemd.cli.files.command import reporting_refusals
 from totemd.diagnosis.names import counted
 from totemd.ha.admin import Admin, find_service, summary
-from totemd.ha.admin.preview import NodePreview
+from totemd.ha.admin.preview import NodePreview, warning_lines
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
 from totemd.presentation.table import Table
-from totemd.presentation.terminal.command import NOT_QUORATE, connect, print_json
+from totemd.presentation.terminal.command import NOT_QUORATE, Reminder, print_json
 from totemd.presentation.terminal.command_line import EXIT_OK
+from totemd.presentation.terminal.operations import local_session
 from totemd.record import replace
 
 NOT_RUNNING: Final = 3
@@ -23,10 +25,20 @@ _TABLE: Final = Table({"Service": "<16", "State": "<9", "Node": "<12", "Reason":
 
 
 @contextmanager
+def open_session(arguments: Namespace) -> Iterator[Session]:
+    """Yield the session of a service command. Requests rejected inside the `with` block raise CommandError."""
+    with local_session(arguments) as session, reporting_refusals():
+        session.store_socket = arguments.files_socket
+        if not arguments.json:
+            session.progress = Reminder()
+        yield session
+
+
+@contextmanager
 def open_admin(arguments: Namespace) -> Iterator[Admin]:
-    """Connect to totemd and totemd-files. Requests rejected inside the `with` block raise CommandError."""
-    with connect(arguments) as daemon, connected(Namespace(socket=arguments.files_socket)) as files:
-        yield Admin(daemon, files, logs=True)
+    """Connect to totemd and totemd-files, for a command that only reads."""
+    with open_session(arguments) as session:
+        yield session.services
 
 
 def warn(text: str) -> None:
@@ -41,18 +53,6 @@ def unit_lines(nodes: Iterable[NodeFitness | NodePreview]) -> list[str]:
         for node in nodes
         for unit in node.units
     )
-
-
-def warning_lines(nodes: Iterable[NodeFitness | NodePreview], *, acknowledged: bool = True) -> list[str]:
-    """Return "NODES: TEXT [ID]" for each warning, with or without the acknowledged ones."""
-    texts = []
-    for node in nodes:
-        for one in node.warnings:
-            if acknowledged or not one.acknowledged:
-                texts.append((node.name, f"{one.text} [{one.id}{', acknowledged' if one.acknowledged else ''}]"))
-        if isinstance(node, NodeFitness) and not node.warnings:
-            texts.append((node.name, node.warning))
-    return by_text(texts)
 
 
 def list_services(arguments: Namespace) -> int:

@@ -385,7 +385,9 @@ class State:
             "limits": _packed([limits.file_bytes, limits.total_bytes, limits.entries]),
         }
 
-    def _collect_changes(self, incarnation: bytes, number: int, outcome: Outcome | None, *, common: bool, author: str = "") -> Stored:
+    def _collect_changes(
+        self, incarnation: bytes, number: int, outcome: Outcome | None, *, common: bool, author: str = ""
+    ) -> Stored:
         items: dict[str, bytes | None] = {}
         for name in sorted(self.locks.changed):
             lock = self.locks.get(name)
@@ -402,7 +404,9 @@ class State:
         for name, value in items.items():
             self._set_item(name, value)
         events, self._events = tuple(self._events), []
-        return Stored(self.version, entries, items, events, replaced, previous, False, previous_items, leased, (0, 0), author)
+        return Stored(
+            self.version, entries, items, events, replaced, previous, False, previous_items, leased, (0, 0), author
+        )
 
     def _update_leases(self, entries: Mapping[int, Entry | None], items: dict[str, bytes | None]) -> Collection[int]:
         """Bind and unbind the changed files, and add that to `items`. Return the files that had a lease before."""

@@ -1,6 +1,6 @@
 """Concludes from the nodes' answers what a definition would do, and whether to refuse it. No IO."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from totemd.errors import printable
 from totemd.ha.admin.settings import recent_features, same_parts
@@ -9,7 +9,7 @@ from totemd.ha.core.model import (
     Definition,
     ManagedUnit,
 )
-from totemd.ha.status import ServiceWarning, View, by_text, shown_units, shown_warnings
+from totemd.ha.status import NodeFitness, ServiceWarning, View, by_text, shown_units, shown_warnings
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -39,6 +39,18 @@ class Preview:
     adopt: NodeId | None
     """The node on which the units already run, and keep running."""
     refusals: tuple[str, ...]
+
+
+def warning_lines(nodes: Iterable[NodeFitness | NodePreview], *, acknowledged: bool = True) -> list[str]:
+    """Return "NODES: TEXT [ID]" for each warning, with or without the acknowledged ones."""
+    texts = []
+    for node in nodes:
+        for one in node.warnings:
+            if acknowledged or not one.acknowledged:
+                texts.append((node.name, f"{one.text} [{one.id}{', acknowledged' if one.acknowledged else ''}]"))
+        if isinstance(node, NodeFitness) and not node.warnings:
+            texts.append((node.name, node.warning))
+    return by_text(texts)
 
 
 def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> Preview:

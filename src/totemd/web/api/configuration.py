@@ -86,9 +86,6 @@ async def back_up_cluster(call: Call, allow_stale: bool = False) -> Download:
     needs `allow_stale`, so that a script does not replace a good backup with it.
     """
     call.caller.require_role(backup.back_up_cluster.declared.role)
-    if not _backups.acquire(blocking=False):
-        raise Refused("rate_limited", f"too many backups are in progress: the limit is {limits.BACKUPS_MAX}")
-    call.resources.callback(_backups.release)
 
     def output(manifest: Manifest) -> nullcontext[IO[bytes]]:
         if manifest.caveat and not allow_stale:
@@ -96,16 +93,25 @@ async def back_up_cluster(call: Call, allow_stale: bool = False) -> Download:
             raise Refused("unavailable", text)
         return nullcontext(file)
 
-    try:
-        file = call.resources.enter_context(_temporary_file())
+    with backup_file(call) as file:
         saved, warnings = await perform(call, backup.back_up_cluster, output)
-    except OSError as error:
-        raise Refused("unavailable", f"cannot write the backup to a temporary file: {error.strerror}") from None
     name = re.sub(r"[^\w.-]", "_", saved.manifest.cluster_name, flags=re.ASCII)
     call.headers["Content-Disposition"] = f'attachment; filename="{name}-{time.strftime("%Y%m%d-%H%M%S")}.backup"'
     if warnings:
         call.headers["Totemd-Warnings"] = json.dumps(warnings)
     return Download(file)
+
+
+@contextmanager
+def backup_file(call: Call) -> Iterator[BinaryIO]:
+    """Yield a temporary file for a backup, which lasts until the response has been sent."""
+    if not _backups.acquire(blocking=False):
+        raise Refused("rate_limited", f"too many backups are in progress: the limit is {limits.BACKUPS_MAX}")
+    call.resources.callback(_backups.release)
+    try:
+        yield call.resources.enter_context(_temporary_file())
+    except OSError as error:
+        raise Refused("unavailable", f"cannot write the backup to a temporary file: {error.strerror}") from None
 
 
 @contextmanager

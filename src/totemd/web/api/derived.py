@@ -2,7 +2,7 @@
 
 import inspect
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import fields, is_dataclass
 from functools import reduce
 from operator import or_
@@ -20,6 +20,7 @@ from totemd.client.errors import Refused
 from totemd.presentation.render import jsonable
 from totemd.web.api import limits
 from totemd.web.api.operation import HEADER_PARAMETERS, Body, Call, Operation
+from totemd.web.http.conditions import Conditions
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -56,21 +57,28 @@ def endpoints(written: Sequence[Operation]) -> Iterator[Operation]:
     for area in catalogue.AREAS:
         for operation in catalogue.operations(area):
             if operation.declared.route and operation.declared.route not in taken:
-                yield _endpoint(operation, area)
+                yield endpoint(operation, area)
 
 
-def _endpoint(operation: admin.Operation[..., Any], area: str) -> Operation:
-    """Arguments that the path does not name go into the query for GET and DELETE, and otherwise into a JSON body."""
+def endpoint(
+    operation: admin.Operation[..., Any], area: str, conditionally: Callable[..., Awaitable[Any]] | None = None
+) -> Operation:
+    """Arguments that the path does not name go into the query for GET and DELETE, and otherwise into a JSON body.
+
+    `conditionally` replaces `perform`, and also gets the request's `conditions`.
+    """
     declared = operation.declared
     method, path = declared.route.split()
     arguments = {each.api_name: each for each in operation.arguments if not each.field.local}
     has_json = method not in ("GET", "DELETE") and "body" not in arguments
     in_body = [name for name in arguments if has_json and f"{{{name}" not in path and name not in HEADER_PARAMETERS]
+    in_body = [name for name in in_body if not arguments[name].field.in_query]
 
     async def handle(call: Call, **given: Any) -> object:
         if in_body:
             given |= msgspec.structs.asdict(given.pop("body"))
-        result, warnings = await perform(call, operation, **{arguments[name].name: it for name, it in given.items()})
+        given = {arguments[name].name if name in arguments else name: it for name, it in given.items()}
+        result, warnings = await (conditionally or perform)(call, operation, **given)
         if warnings:
             call.headers["Totemd-Warnings"] = json.dumps(warnings)
         if declared.no_content:
@@ -83,7 +91,7 @@ def _endpoint(operation: admin.Operation[..., Any], area: str) -> Operation:
         body: list[Any] = [(name, *(part for part in parameters.pop(name) if part is not empty)) for name in in_body]
         title = operation.name.title().replace("_", "")
         parameters["body"] = msgspec.defstruct(title, body, bases=(Body,), kw_only=True), empty
-    parameters = {"call": (Call, empty), **parameters}
+    parameters = {"call": (Call, empty), **parameters} | ({"conditions": (Conditions, empty)} if conditionally else {})
     handle.__signature__ = inspect.Signature(  # type: ignore[attr-defined]
         [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=it) for name, (_, it) in parameters.items()]
     )
@@ -112,7 +120,7 @@ _RESULTS: dict[Any, Any] = {}
 
 def _with_warnings(result: Any) -> Any:
     """Return the type that describes a result record with its warnings in the OpenAPI document."""
-    if is_dataclass(result) and result not in _RESULTS:
+    if is_dataclass(result) and result not in _RESULTS and "warnings" not in get_type_hints(result):
         types = get_type_hints(result)
         members = {field.name: types[field.name] for field in fields(result)} | {"warnings": list[str]}
         name = result.__name__  # type: ignore[union-attr]

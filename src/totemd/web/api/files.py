@@ -1,22 +1,29 @@
 """HTTP API endpoints for the replicated file system and for cluster-wide locks."""
 
+import json
 import random
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from pathlib import PurePosixPath
+import time
+from contextlib import nullcontext, suppress
 from typing import Annotated, Final
 
-import trio
 from msgspec import Meta
 
-from totemd.client import AsyncFiles, files
+from totemd.admin import operation as admin
+from totemd.admin.files import archives, changes, versions
+from totemd.admin.files.changes import Written
+from totemd.admin.files.paths import find
+from totemd.admin.session import Session
+from totemd.client import files
 from totemd.client._decoding import decode
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.client.files import FileEntry, LockPart, OldVersion, Part
+from totemd.client.files import FileEntry, LockPart, Part
 from totemd.diagnosis.health.model import StoreStatus
 from totemd.files.core.entry import PATH_BYTES_MAX
 from totemd.files.core.locks import LEASE_MS
 from totemd.record import record
+from totemd.web.api.configuration import backup_file
+from totemd.web.api.derived import perform
+from totemd.web.api.limits import BACKUP_S
 from totemd.web.api.operation import Body, Call, Download, EventStream, Name, Number, Operation
 from totemd.web.http.conditions import Conditions, Validator
 
@@ -46,11 +53,12 @@ class LockRequest(Body):
     wait_s: Annotated[float, Meta(ge=0, le=LOCK_WAIT_MAX_S)] = 0
 
 
-@record
-class Written:
-    """The response to a successful write: the new version number of the shared files."""
+class Rights(Body):
+    """The permissions to set. Those that are omitted stay."""
 
-    version: int
+    mode: _Mode | None = None
+    owner: _User | None = None
+    group: _User | None = None
 
 
 @record
@@ -88,8 +96,10 @@ async def get_file(call: Call, path: _Path, version: _Version = 0, consistent: _
     """
     store = await call.store()
     if version:
+        call.caller.require_role(versions.list_file_versions.declared.role)
+        old, _ = await perform(call, lambda session: versions.file_at(session.store, f"/{path}", version))
         call.set_etag(version)
-        return Download(await store.old_content(f"/{path}", version))
+        return Download(old.data or b"")
     entry = await store.get(f"/{path}", consistent=consistent)
     if entry.kind != "file":
         raise Refused(
@@ -105,24 +115,9 @@ async def put_file(call: Call, path: _Path, body: bytes, conditions: Conditions,
 
     Without `mode`, an existing file keeps its permissions, and a new one gets 644.
     """
-    store, path, bits = await call.store(), f"/{path}", int(mode, 8) if mode else None
-
-    async def put(expected: int | None) -> int:
-        step = {"do": "put", "path": path, "data": body, "if_version": expected, "mode": bits}
-        if bits is None:
-            return await store.change([step])
-        try:
-            return await store.change([step, {"do": "rights", "path": path, "mode": bits}])
-        except Refused as refusal:
-            # Only a file's owner may set its mode, but other writers may name the mode that it has.
-            entry = await _entry(store, path) if refusal.code == "access" else None
-            if entry is None or entry.mode != bits:
-                raise
-            return await store.change([{**step, "if_version": entry.version if expected is None else expected}])
-
-    version = await _conditionally(store, path, conditions, put)
-    call.set_etag(version)
-    return Written(version)
+    done = await _conditionally(call, changes.put_file, conditions, f"/{path}", f"/{path}", body, _bits(mode))
+    call.set_etag(done.version)
+    return done
 
 
 async def delete_file(call: Call, path: _Path, conditions: Conditions, recursive: bool = False) -> Written:
@@ -130,12 +125,15 @@ async def delete_file(call: Call, path: _Path, conditions: Conditions, recursive
 
     A directory must be empty, unless `recursive` is set.
     """
-    store, path = await call.store(), f"/{path}"
+    return await _conditionally(call, changes.delete_file, conditions, f"/{path}", [f"/{path}"], recursive)
 
-    async def remove(expected: int | None) -> int:
-        return await store.remove(path, whole=recursive, if_version=expected)
 
-    return Written(await _conditionally(store, path, conditions, remove, must_exist=True))
+async def set_file_rights(call: Call, path: _Path, body: Rights, conditions: Conditions) -> Written:
+    """Set the mode, owner or group of a file or directory. Only an admin can change the owner."""
+    rights = _bits(body.mode), body.owner or None, body.group or None
+    done = await _conditionally(call, changes.set_file_rights, conditions, f"/{path}", f"/{path}", *rights)
+    call.set_etag(done.version)
+    return done
 
 
 async def get_directory(call: Call, path: _Path, consistent: _Consistent = False) -> FileEntry:
@@ -157,28 +155,13 @@ async def make_directory(
 
     Only an admin can change the `owner`. Set it to totemd-operator to let operators write in the directory.
     """
-    store, path = await call.store(), f"/{path}"
-    create = {"do": "directory", "path": path, "may_exist": True}
-    rights = {"do": "rights", "path": path, "mode": int(mode, 8) if mode else None, "owner": owner or None}
-
-    async def make(expected: int | None) -> int:
-        versions = None if expected is None else {path: expected}
-        return await store.change([create, rights] if mode or owner else [create], if_versions=versions)
-
-    version = await _conditionally(store, path, conditions, make)
+    path, given = f"/{path}", (_bits(mode), owner or None)
+    done = await _conditionally(call, changes.make_directory, conditions, path, [path], *given, existing="update")
     # An existing directory may have kept its version. A later version belongs to someone else's change.
     with suppress(TotemdClientError):
-        if (entry := await store.stat(path)).version <= version:
+        if (entry := await (await call.store()).stat(path)).version <= done.version:
             call.set_etag(entry.version)
-    return Written(version)
-
-
-async def list_file_versions(call: Call, path: _Path) -> tuple[OldVersion, ...]:
-    """List the earlier versions of the files at or below a path, including deleted files.
-
-    Only versions that this node still keeps are listed.
-    """
-    return await (await call.store()).old_versions(f"/{path}")
+    return done
 
 
 async def restore_file(call: Call, path: _Path, version: _Version, conditions: Conditions) -> Written:
@@ -186,36 +169,23 @@ async def restore_file(call: Call, path: _Path, version: _Version, conditions: C
 
     Preconditions apply to the file's current version.
     """
-    store, path = await call.store(), f"/{path}"
-    rights = await _old_rights(store, path, "file", version)
-    if rights is None:
-        raise Refused("not_found", f"version {version} of {path} is not kept on this node")
-    if (entry := await _entry(store, path)) and entry.lease:
-        raise Refused("leased", f"{path} is now a leased file: try again when its lease has ended")
-    steps: list[dict[str, object]] = []
-    for parent in map(str, reversed(PurePosixPath(path).parents[:-1])):
-        # A directory whose permissions are no longer known must not expose the file.
-        known = await _old_rights(store, parent, "directory") or {"path": parent, "mode": 0o700}
-        steps.append({"do": "directory", "may_exist": True, **known})
-    data = await store.old_content(path, version)
-
-    async def restore(expected: int | None) -> int:
-        put = {"do": "put", "data": data, "if_version": expected, **rights}
-        return await store.change([*steps, put, {"do": "rights", **rights}])
-
-    return Written(await _conditionally(store, path, conditions, restore))
+    return await _conditionally(call, versions.restore_file, conditions, f"/{path}", f"/{path}", version)
 
 
-async def _old_rights(store: AsyncFiles, path: str, kind: str, version: int | None = None) -> dict[str, object] | None:
-    """Return the path, mode, owner and group that a shared file or directory had in an earlier `version`.
+async def backup_files(call: Call, allow_stale: bool = False) -> Download:
+    """Download all shared files as a tar archive, for `totemctl files import`. It includes the secrets in /private.
 
-    `kind` says whether to look for a file or a directory. If `version` is None, use the most recent earlier version.
-    Return None if this node no longer keeps that version.
+    A backup that may lack recent writes, as on a node without quorum, needs `allow_stale`.
     """
-    for old in await store.old_versions(path):
-        if (old.path, old.kind) == (path, kind) and version in (None, old.version):
-            return {"path": path, "mode": old.mode, "owner": old.owner, "group": old.group}
-    return None
+    call.caller.require_role(archives.backup_files.declared.role)
+    with backup_file(call) as file:
+        done, warnings = await perform(call, archives.backup_files, lambda _: nullcontext(file))
+    if warnings and not done.current and not allow_stale:
+        raise Refused("unavailable", f"{warnings[0]}: ask another node, or add ?allow_stale=true")
+    call.headers["Content-Disposition"] = f'attachment; filename="files-{time.strftime("%Y%m%d-%H%M%S")}.tar"'
+    if warnings:
+        call.headers["Totemd-Warnings"] = json.dumps(warnings)
+    return Download(file)
 
 
 async def watch_files(call: Call, path: _Path = "/", last_event_id: Number = -1) -> EventStream:
@@ -227,10 +197,10 @@ async def watch_files(call: Call, path: _Path = "/", last_event_id: Number = -1)
     """
     store = await call.store()
     since = (await store.status())["version"] if last_event_id < 0 else last_event_id
-    changes = await call.resources.enter_async_context(store.watch(path, since=since))
+    events = await call.resources.enter_async_context(store.watch(path, since=since))
 
     async def next_event() -> tuple[str, object]:
-        change = await changes.next_event()
+        change = await events.next_event()
         return str(change.version), change
 
     return EventStream(str(since), next_event)
@@ -270,50 +240,52 @@ def _validator(entry: FileEntry) -> Validator:
     return Validator(entry.version, max(entry.mtime_ns, entry.ctime_ns))
 
 
-async def _entry(store: AsyncFiles, path: str) -> FileEntry | None:
-    try:
-        return await store.stat(path)
-    except Refused as refusal:
-        if refusal.code != "not_found":
-            raise
-        return None
+def _bits(mode: str | None) -> int | None:
+    return int(mode, 8) if mode else None
 
 
 async def _conditionally(
-    store: AsyncFiles,
-    path: str,
+    call: Call,
+    operation: admin.Operation[..., Written],
     conditions: Conditions,
-    write: Callable[[int | None], Awaitable[int]],
-    *,
-    must_exist: bool = False,
-) -> int:
-    """Check the preconditions against `path`, and call `write` with the version that it must still have."""
-    if not conditions:
-        return await write(None)
-    began = trio.current_time()
-    while (spent_s := trio.current_time() - began) < CONFLICTS_S:
-        await store.barrier()
-        entry = await store.stat(path) if must_exist else await _entry(store, path)
-        conditions.check(_validator(entry) if entry else None)
-        try:
-            return await write(entry.version if entry else 0)
-        except Refused as refusal:
-            if refusal.code != "conflict" and (entry or refusal.code != "exists"):
-                raise
-        await trio.sleep(random.uniform(0, min(spent_s, 1)))
-    raise Refused("busy", f"nothing was changed, because others keep changing {path}: try again")
+    path: str,
+    *given: object,
+    **named: str,
+) -> Written:
+    """Check the preconditions against `path`, and run the operation with the version that it must still have."""
+    call.caller.require_role(operation.declared.role)
+    must_exist = operation in (changes.delete_file, changes.set_file_rights)
+
+    def run(session: Session) -> Written:
+        if not conditions:
+            return operation(session, *given, **named)
+        began = time.monotonic()
+        while (spent_s := time.monotonic() - began) < CONFLICTS_S:
+            session.store.barrier()
+            entry = session.store.stat(path) if must_exist else find(session.store, path)
+            conditions.check(_validator(entry) if entry else None)
+            try:
+                return operation(session, *given, **named, if_version=entry.version if entry else 0)
+            except Refused as refusal:
+                if refusal.code != "conflict" and (entry or refusal.code != "exists"):
+                    raise
+            time.sleep(random.uniform(0, min(spent_s, 1)))
+        raise Refused("busy", f"nothing was changed, because others keep changing {path}: try again")
+
+    return (await perform(call, run))[0]
 
 
 OPERATIONS: Final = (
     Operation("GET", "/replicas", "viewer", get_replicas),
     Operation("GET", "/files", "viewer", list_files),
     Operation("GET", "/files/{path*}", "viewer", get_file),
-    Operation("PUT", "/files/{path*}", "operator", put_file),
-    Operation("DELETE", "/files/{path*}", "operator", delete_file),
+    Operation("PUT", "/files/{path*}", changes.put_file.declared.role, put_file),
+    Operation("DELETE", "/files/{path*}", changes.delete_file.declared.role, delete_file),
+    Operation("PATCH", "/files/{path*}", changes.set_file_rights.declared.role, set_file_rights),
+    Operation("GET", "/file-backup", archives.backup_files.declared.role, backup_files, timeout_s=BACKUP_S),
     Operation("GET", "/directories/{path*}", "viewer", get_directory),
-    Operation("PUT", "/directories/{path*}", "operator", make_directory),
-    Operation("GET", "/file-versions/{path*}", "admin", list_file_versions),
-    Operation("POST", "/file-versions/{path*}", "admin", restore_file),
+    Operation("PUT", "/directories/{path*}", changes.make_directory.declared.role, make_directory),
+    Operation("POST", "/file-versions/{path*}", versions.restore_file.declared.role, restore_file),
     Operation("GET", "/file-changes", "viewer", watch_files),
     Operation("GET", "/locks", "viewer", list_locks),
     Operation("POST", "/locks/{name*}", "operator", acquire_lock, waits=True),

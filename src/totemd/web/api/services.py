@@ -2,32 +2,29 @@
 
 import json
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import suppress
 from dataclasses import fields
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
-import trio
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import asdict
 
+from totemd.admin import catalogue, services
+from totemd.admin import operation as admin
+from totemd.admin.services import WAIT_S, ServiceChange
+from totemd.admin.session import Session
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.ha.admin import Admin, Proposal, find_service
-from totemd.ha.admin import Operation as Change
-from totemd.ha.admin.preview import Preview
+from totemd.ha.admin import find_service
 from totemd.ha.core.model import DEFINITIONS, Definition, Resources
 from totemd.ha.core.ownership import Terms
 from totemd.ha.status import Overview, ServiceStatus, View
 from totemd.presentation.render import jsonable
-from totemd.record import record
+from totemd.web.api.derived import endpoint, perform
 from totemd.web.api.operation import Body, Call, Name, NodeNumber, Number, Operation
 from totemd.web.api.plain_errors import explain
-from totemd.web.callers import blocking_daemon_as, blocking_store_as
 from totemd.web.http.conditions import Conditions, Validator
 
-T = TypeVar("T")
-
-WAIT_S: Final = 30.0
 _Wait = Annotated[
     float,
     Meta(
@@ -62,14 +59,14 @@ class _KeptSettings(Body):
 
 
 class ServiceSettings(_KeptSettings):
-    """A service's settings, as in `totemctl service add`. Give systemd unit names in full: "nginx.service"."""
+    """A service's settings, as in `totemctl service add`. Nodes are given by id or by name."""
 
     units: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
     interface: str = ""
     check: str = ""
-    prefer: tuple[NodeNumber, ...] = ()
-    allow: tuple[NodeNumber, ...] = ()
+    prefer: tuple[NodeNumber | Name, ...] = ()
+    allow: tuple[NodeNumber | Name, ...] = ()
     failback: bool = False
     grace_s: float = _DEFAULTS.grace_s
     stop_s: float = _DEFAULTS.stop_s
@@ -100,34 +97,12 @@ class ChangedSettings(_KeptSettings):
     addresses: tuple[str, ...] | UnsetType = UNSET
     interface: str | UnsetType = UNSET
     check: str | UnsetType = UNSET
-    prefer: tuple[NodeNumber, ...] | UnsetType = UNSET
-    allow: tuple[NodeNumber, ...] | UnsetType = UNSET
+    prefer: tuple[NodeNumber | Name, ...] | UnsetType = UNSET
+    allow: tuple[NodeNumber | Name, ...] | UnsetType = UNSET
     failback: bool | UnsetType = UNSET
     grace_s: float | UnsetType = UNSET
     stop_s: float | UnsetType = UNSET
     watchdog_s: Number | UnsetType = UNSET
-
-
-class Acknowledgement(Body):
-    """The ids of the warnings to accept, by default all current ones. `undo` takes the acknowledgement back."""
-
-    ids: tuple[str, ...] = ()
-    undo: bool = False
-
-
-class Destination(Body):
-    """The node to move a service to. If omitted, the most suitable node other than the current one is chosen."""
-
-    nodeid: NodeNumber | None = None
-
-
-@record
-class ServiceChange:
-    """Whether a request changed anything, and the state of all services afterwards."""
-
-    changed: bool
-    overview: Overview
-    preview: Preview | None = None
 
 
 def _flattened(definition: dict[str, Any]) -> dict[str, Any]:
@@ -145,85 +120,45 @@ def _validator(view: View, name: str) -> Validator:
     return Validator(_version(view, name), content=json.dumps(jsonable(view.service(name))).encode())
 
 
-async def _with_admin(call: Call, work: Callable[[Admin], T]) -> T:
-    """Call `work` in a thread, passing it a client for managing the highly available services.
-
-    The client has the rights of the HTTP request's API token.
-    """
-
-    def run() -> T:
-        with (
-            blocking_daemon_as(call.caller, call.source.socket) as daemon,
-            closing(blocking_store_as(call.caller)) as files,
-        ):
-            return work(Admin(daemon, files, logs=True))
-
-    return await trio.to_thread.run_sync(run, abandon_on_cancel=True)
-
-
-async def _change(
-    call: Call, begin: Callable[[Admin], Change], wait_s: float = 0.0, see: Callable[[View], None] = lambda _: None
-) -> ServiceChange:
-    """Make a change to the highly available services, and wait up to `wait_s` seconds for the nodes to carry it out.
-
-    `begin` is the function that submits the change, and `see` gets the state afterwards.
-    """
-    # The store enforces this too, but only if there is something to write.
-    call.caller.require_role("admin")
-
-    def work(admin: Admin) -> ServiceChange:
-        change = begin(admin)
-        try:
-            view = admin.wait(change, wait_s) if wait_s else admin.view()
-            see(view)
-            return ServiceChange(change.changed, view.overview(), change.preview)
-        except TotemdClientError as error:
-            if isinstance(error, Refused) and error.code in ("failed", "timeout"):
-                raise
-            # Other errors would tell the client that nothing was changed.
-            text = f"the change was saved, but it is not known whether the nodes have carried it out: {error}"
-            raise Refused("open", text) from None
-
-    return await _with_admin(call, work)
-
-
-async def _change_service(
+async def _conditionally(
     call: Call,
-    name: str,
+    operation: admin.Operation[..., ServiceChange],
     conditions: Conditions,
-    begin: Callable[[Admin], Change],
-    wait_s: float = 0.0,
-    *,
+    name: str,
     check: Callable[[View, str], object] = find_service,
-) -> ServiceChange:
+    **arguments: object,
+) -> tuple[ServiceChange, list[str]]:
     """Change one service if the preconditions hold for its definition. An error from `check` takes precedence."""
-    version = 0
+    call.caller.require_role(operation.declared.role)
 
-    def precondition(view: View) -> None:
-        nonlocal version
-        check(view, name)
-        version = _version(view, name)
-        conditions.check(Validator(version) if version else None)
+    def run(session: Session) -> ServiceChange:
+        version = 0
 
-    def begin_if(admin: Admin) -> Change:
-        nonlocal version
-        admin.require(precondition)
-        change = begin(admin)
-        version = admin.written_version(name) or version
+        def precondition(view: View) -> None:
+            nonlocal version
+            if operation is not services.remove_service:
+                check(view, name)
+            version = _version(view, name)
+            # An operation may go on from its own write, as a removal does after the stop.
+            if not version or version != session.services.written_version(name):
+                conditions.check(Validator(version) if version else None)
+
+        session.services.require(precondition)
+        change = operation(session, name, **arguments)
+        with suppress(TotemdClientError):
+            view, version = session.services.view(), session.services.written_version(name) or version
+            # With the tag of someone else's later change, the client could overwrite that unseen.
+            if version and version == _version(view, name):
+                call.set_validator(_validator(view, name))
         return change
 
-    def tag(view: View) -> None:
-        # With the tag of someone else's later change, the client could overwrite that unseen.
-        if version and version == _version(view, name):
-            call.set_validator(_validator(view, name))
-
-    return await _change(call, begin_if, wait_s, tag)
+    return await perform(call, run)
 
 
 async def _view(call: Call) -> View:
     # The server asks this connection whether the response may be stale.
     await call.store()
-    return await _with_admin(call, Admin.view)
+    return (await perform(call, lambda session: session.services.view()))[0]
 
 
 async def list_services(call: Call) -> Overview:
@@ -274,8 +209,8 @@ async def put_service(
                 )
                 raise Refused("conflict", text)
 
-    proposal = Proposal(name, _given(body), replaces=True, force=force, dry_run=dry_run)
-    return await _change_service(call, name, conditions, lambda admin: admin.define(proposal), wait_s, check=check)
+    arguments = {"settings": _given(body), "force": force, "dry_run": dry_run, "wait_s": wait_s}
+    return (await _conditionally(call, services.put_service, conditions, name, check, **arguments))[0]
 
 
 async def set_service(
@@ -288,99 +223,18 @@ async def set_service(
     dry_run: _DryRun = False,
 ) -> ServiceChange:
     """Change some settings of a service, and keep the others."""
-    proposal = Proposal(name, _given(body), creates=False, replaces=True, force=force, dry_run=dry_run)
-    return await _change_service(call, name, conditions, lambda admin: admin.define(proposal), wait_s)
-
-
-async def restart_service(call: Call, name: Name, conditions: Conditions, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Stop a service, and start it again on the same node."""
-    return await _change_service(call, name, conditions, lambda admin: admin.restart(name), wait_s)
-
-
-async def acknowledge_warnings(call: Call, name: Name, body: Acknowledgement, conditions: Conditions) -> ServiceChange:
-    """Accept a service's warnings, so that they no longer affect the cluster's health."""
-    return await _change_service(
-        call, name, conditions, lambda admin: admin.acknowledge(name, body.ids, undo=body.undo)
-    )
-
-
-async def begin_service_maintenance(
-    call: Call, name: Name, conditions: Conditions, wait_s: _Wait = WAIT_S
-) -> ServiceChange:
-    """Turn on maintenance for one service."""
-    return await _change_service(call, name, conditions, lambda admin: admin.maintenance(name, on=True), wait_s)
-
-
-async def end_service_maintenance(
-    call: Call, name: Name, conditions: Conditions, wait_s: _Wait = WAIT_S
-) -> ServiceChange:
-    """Turn off maintenance for one service."""
-    return await _change_service(call, name, conditions, lambda admin: admin.maintenance(name, on=False), wait_s)
-
-
-async def remove_service(call: Call, name: Name, conditions: Conditions) -> ServiceChange:
-    """Remove a service, which must not be running."""
-    return await _change_service(call, name, conditions, lambda admin: admin.remove(name), check=lambda *_: None)
-
-
-async def start_service(call: Call, name: Name, conditions: Conditions, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Start a service, and reset its failure counts."""
-    return await _change_service(call, name, conditions, lambda admin: admin.start(name), wait_s)
-
-
-async def stop_service(call: Call, name: Name, conditions: Conditions, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Stop a service until it is started again."""
-    return await _change_service(call, name, conditions, lambda admin: admin.stop(name), wait_s)
-
-
-async def move_service(
-    call: Call, name: Name, body: Destination, conditions: Conditions, wait_s: _Wait = WAIT_S
-) -> ServiceChange:
-    """Stop a service, and start it on another node."""
-    return await _change_service(call, name, conditions, lambda admin: admin.move(name, body.nodeid or 0), wait_s)
-
-
-async def drain_node(call: Call, nodeid: NodeNumber, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Move all services off a node, and keep them off."""
-
-    def drain(admin: Admin) -> Change:
-        if all(node.nodeid != nodeid for node in admin.view().nodes):
-            raise Refused("not_found", f"node {nodeid} is not in this cluster")
-        return admin.drain(nodeid)
-
-    return await _change(call, drain, wait_s)
-
-
-async def undrain_node(call: Call, nodeid: NodeNumber) -> ServiceChange:
-    """Let a drained node run services again."""
-    return await _change(call, lambda admin: admin.undrain(nodeid))
-
-
-async def begin_maintenance(call: Call, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Turn on maintenance mode: highly available services stay where they are, even if quorum is lost."""
-    return await _change(call, lambda admin: admin.maintenance(on=True), wait_s)
-
-
-async def end_maintenance(call: Call, wait_s: _Wait = WAIT_S) -> ServiceChange:
-    """Turn off maintenance mode, so that highly available services are restarted and moved again."""
-    return await _change(call, lambda admin: admin.maintenance(on=False), wait_s)
+    arguments = {"settings": _given(body), "force": force, "dry_run": dry_run, "wait_s": wait_s}
+    return (await _conditionally(call, services.set_service, conditions, name, find_service, **arguments))[0]
 
 
 OPERATIONS: Final = (
     Operation("GET", "/services", "viewer", list_services),
     Operation("GET", "/services/{name}", "viewer", get_service),
-    Operation("PUT", "/services/{name}", "admin", put_service),
-    Operation("PATCH", "/services/{name}", "admin", set_service),
-    Operation("DELETE", "/services/{name}", "admin", remove_service),
-    Operation("POST", "/services/{name}/start", "admin", start_service),
-    Operation("POST", "/services/{name}/stop", "admin", stop_service),
-    Operation("POST", "/services/{name}/move", "admin", move_service),
-    Operation("POST", "/services/{name}/restart", "admin", restart_service),
-    Operation("POST", "/services/{name}/acknowledge", "admin", acknowledge_warnings),
-    Operation("PUT", "/services/{name}/maintenance", "admin", begin_service_maintenance),
-    Operation("DELETE", "/services/{name}/maintenance", "admin", end_service_maintenance),
-    Operation("POST", "/nodes/{nodeid}/drain", "admin", drain_node),
-    Operation("POST", "/nodes/{nodeid}/undrain", "admin", undrain_node),
-    Operation("PUT", "/maintenance", "admin", begin_maintenance),
-    Operation("DELETE", "/maintenance", "admin", end_maintenance),
+    Operation("PUT", "/services/{name}", services.put_service.declared.role, put_service),
+    Operation("PATCH", "/services/{name}", services.set_service.declared.role, set_service),
+    *(
+        endpoint(each, "services", _conditionally)
+        for each in catalogue.operations("services")
+        if "{name}" in each.declared.route and each not in (services.put_service, services.set_service)
+    ),
 )

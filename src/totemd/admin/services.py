@@ -1,0 +1,333 @@
+"""The operations on highly available services. `totemd.ha.admin` decides and writes; these wait, warn and advise."""
+
+import shlex
+from collections.abc import Callable, Iterable, Iterator
+from typing import Annotated, Any, Final, TypeAlias
+
+from totemd.admin.errors import CommandError
+from totemd.admin.operation import Declaration, Field, Name, NodeName, operation
+from totemd.admin.session import Session, find_node
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.ha.admin import Operation as Change
+from totemd.ha.admin import Proposal, find_service
+from totemd.ha.admin.preview import Preview, warning_lines
+from totemd.ha.admin.settings import Settings
+from totemd.ha.core.service import FAILBACK_S
+from totemd.ha.status import Overview, View, by_text, failure_logs
+from totemd.ids import NodeId
+from totemd.record import record, replace
+
+WAIT_S: Final = 30.0
+Wait: TypeAlias = Annotated[float, Field("Seconds to wait for the result; 0 means not at all", 0, 60, in_query=True)]
+_Target: TypeAlias = Annotated[int | str | None, Field("Name or id of the node", 1, 2**32 - 1, api_name="nodeid")]
+_Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
+
+_OUTAGE: Final = "The service is interrupted until it has started again."
+
+
+@record
+class ServiceChange:
+    """Whether a request changed anything, and the state of all services afterwards.
+
+    `affected` names the services that the request was about. `advice` says what follows from the change.
+    """
+
+    changed: bool
+    overview: Overview
+    preview: Preview | None = None
+    affected: tuple[str, ...] = ()
+    advice: str = ""
+    warnings: tuple[str, ...] = ()
+
+
+def _declare(title: str, command: str, route: str, audit: str, risk: str = "", *, typed: bool = False) -> Declaration:
+    return Declaration(title, command, risk, route, "service_change", audit and f"requested {audit}", destructive=typed)
+
+
+def _finish(
+    session: Session,
+    change: Change,
+    wait_s: float,
+    affected: Iterable[str],
+    advice: str = "",
+    warnings: Callable[[View], Iterable[str]] = lambda _: (),
+) -> ServiceChange:
+    """Wait up to `wait_s` for the nodes to carry out `change`. `warnings` gets the state afterwards."""
+    try:
+        view = session.services.wait(change, wait_s, session.progress) if wait_s else session.services.view()
+    except TotemdClientError as error:
+        if isinstance(error, Refused) and error.code in ("failed", "timeout"):
+            raise
+        # Other errors would tell the caller that nothing was changed.
+        text = f"the change was saved, but it is not known whether the nodes have carried it out: {error}"
+        raise Refused("open", text) from None
+    for text in warnings(view):
+        session.warn(text)
+    return ServiceChange(
+        change.changed, view.overview(), change.preview, tuple(affected), advice, tuple(session.warnings)
+    )
+
+
+def _nodeid(view: View, node: int | str, code: str = "invalid") -> NodeId:
+    """Resolve a node's name or id. A number passes as it is."""
+    try:
+        return node if isinstance(node, int) else find_node(view.nodes, node).nodeid
+    except CommandError as error:
+        raise CommandError(error.message, code) from None
+
+
+@operation(_declare("Add a service", "service add NAME", "PUT /services/{name}", "the definition of service {name}"))
+def put_service(
+    session: Session,
+    name: Name,
+    settings: Settings,
+    replaces: bool = True,
+    force: bool = False,
+    dry_run: bool = False,
+    wait_s: Wait = WAIT_S,
+    show: _Show = lambda _: None,
+) -> ServiceChange:
+    """Define and start a service, or replace its settings. Nothing is changed if the nodes object."""
+    return _define(session, Proposal(name, settings, True, replaces, force, dry_run), wait_s, show)
+
+
+@operation(_declare("Edit", "service set NAME", "PATCH /services/{name}", "new settings for service {name}"))
+def set_service(
+    session: Session,
+    name: Name,
+    settings: Settings,
+    force: bool = False,
+    dry_run: bool = False,
+    wait_s: Wait = WAIT_S,
+    show: _Show = lambda _: None,
+) -> ServiceChange:
+    """Change some settings of a service, and keep the others. New units or addresses restart it."""
+    return _define(session, Proposal(name, settings, False, True, force, dry_run), wait_s, show)
+
+
+def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[[Preview], None]) -> ServiceChange:
+    name, admin = proposal.name, session.services
+
+    def previewed(preview: Preview) -> None:
+        show(preview)
+        for text in _preview_warnings(name, preview, forced=proposal.force):
+            session.warn(text)
+
+    settings = dict(_spelled_out(admin.view(), proposal.settings))
+    change = admin.define(replace(proposal, settings=settings), previewed, session.progress)
+    if proposal.dry_run:
+        return _finish(session, change, 0, [name])
+    return _finish(session, change, wait_s, [name], "", lambda view: _final_warnings(view, name, waited=wait_s > 0))
+
+
+def _spelled_out(view: View, settings: Settings) -> Iterator[tuple[str, Any]]:
+    """Yield the settings with full unit names, and with node ids instead of names."""
+    for key, value in settings.items():
+        if key in ("units", "shared"):
+            yield key, tuple(unit if "." in unit else f"{unit}.service" for unit in value)
+        elif key in ("prefer", "allow"):
+            nodeids = dict.fromkeys(_nodeid(view, node) for node in value)
+            yield key, tuple(sorted(nodeids) if key == "allow" else nodeids)
+        else:
+            yield key, tuple(value) if isinstance(value, list) else value
+
+
+def _preview_warnings(name: str, preview: Preview, *, forced: bool) -> Iterator[str]:
+    allowed = [node for node in preview.nodes if node.allowed]
+    yield from (f"not checked on {line}" for line in by_text((node.name, node.unchecked) for node in preview.nodes))
+    if forced or not preview.refusals:
+        yield from (f"despite this: {text}" for text in preview.refusals)
+        yield from (f"{node.name} cannot run {name}: {node.problem}" for node in allowed if node.problem)
+        yield from (f"on {line}" for line in warning_lines(allowed, acknowledged=False))
+
+
+def _final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
+    service = find_service(view, name)
+    allow = service.definition.allow if service.definition else ()
+    allowed = [node for node in service.nodes if waited and (not allow or node.nodeid in allow)]
+    for node in allowed:
+        if node.problem:
+            yield "\n".join([f"{node.name} cannot run {name}: {node.problem}", *failure_logs([node])])
+    yield from (f"on {line}" for line in warning_lines(allowed, acknowledged=False))
+    if cause := service.no_takeover if waited else view.ring.quorum_overlap:
+        yield f"no automatic takeover because {cause}"
+
+
+@operation(_declare("Start", "service start NAME", "POST /services/{name}/start", "the start of service {name}"))
+def start_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Start a service, and reset its failure counts."""
+    return _finish(session, session.services.start(name), wait_s, [name])
+
+
+@operation(_declare("Stop", "service stop NAME", "POST /services/{name}/stop", "the stop of service {name}", _OUTAGE))
+def stop_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Stop a service until it is started again."""
+    return _finish(session, session.services.stop(name), wait_s, [name])
+
+
+@operation(
+    _declare("Restart", "service restart NAME", "POST /services/{name}/restart", "a restart of service {name}", _OUTAGE)
+)
+def restart_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Stop a service, and start it again on the same node."""
+    return _finish(session, session.services.restart(name), wait_s, [name])
+
+
+@operation(_declare("Move", "service move NAME NODE", "POST /services/{name}/move", "", _OUTAGE))
+def move_service(session: Session, name: Name, node: _Target = None, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Stop a service, and start it on another node: by default the most suitable one."""
+    view = session.services.view()
+    nodeid = 0 if node is None else _nodeid(view, node)
+    target = view.label(nodeid) if nodeid else "another node"
+    session.announce("service_change", f"requested a move of service {name} to {target}")
+
+    def warnings(view: View) -> Iterator[str]:
+        found = view.snapshot.definitions.get(name)
+        if found and found.failback and found.target not in (0, *found.prefer[:1]):
+            yield (
+                f"service {name} has failback enabled, so it will move to a more preferred node "
+                f"once that node has been available for {FAILBACK_S:g} s"
+            )
+
+    return _finish(session, session.services.move(name, nodeid), wait_s, [name], "", warnings)
+
+
+@operation(
+    _declare(
+        "Accept the warnings",
+        "service acknowledge NAME",
+        "POST /services/{name}/acknowledge",
+        "a change of the accepted warnings of service {name}",
+    )
+)
+def acknowledge_warnings(session: Session, name: Name, ids: tuple[str, ...] = (), undo: bool = False) -> ServiceChange:
+    """Accept a service's warnings, so that they no longer affect the cluster's health.
+
+    Without `ids`, all current ones are accepted. `undo` takes the acknowledgement back.
+    """
+    return _finish(session, session.services.acknowledge(name, ids, undo=undo), 0, [name])
+
+
+@operation(
+    _declare(
+        "Remove",
+        "service remove NAME",
+        "DELETE /services/{name}",
+        "the removal of service {name}",
+        "Units that are enabled will start at boot again, on every node.",
+        typed=True,
+    )
+)
+def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Remove a service. It must not be running, unless `stop` is set."""
+    admin = session.services
+    definition = admin.view().snapshot.definitions.get(name)
+    if definition and stop:
+        try:
+            admin.wait(admin.stop(name), wait_s, session.progress)
+        except Refused as error:
+            error.message = f"{name} was not removed, because it must stop first: {error.message}"
+            raise
+    removal = admin.remove(name)
+    advice = f"Removed service {name}." if removal.changed else f"There is no service {name!r}."
+    if definition and (units := definition.resources.units):
+        advice += (
+            f"\nIts units stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}"
+            "\nUnits that are enabled will start at boot again, on every node."
+        )
+    return _finish(session, removal, 0, (), advice)
+
+
+@operation(
+    Declaration(
+        "Take over",
+        "service takeover NAME",
+        risk="If the service still runs on its node, it then runs on two, which can destroy shared data.",
+        local="Only someone who has made sure that the other host is off may override the cluster's proof.",
+    )
+)
+def take_over_service(session: Session, name: Name, nodeid: NodeId, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Let another node start a service whose node is powered off."""
+    return _finish(session, session.services.takeover(name, nodeid), wait_s, [name])
+
+
+_FROZEN: Final = "Nothing is restarted or moved meanwhile, even after a failure."
+
+
+@operation(_declare("Begin maintenance", "service maintenance on", "PUT /maintenance", "maintenance mode", _FROZEN))
+def begin_maintenance(session: Session, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Turn on maintenance mode: highly available services stay where they are, even if quorum is lost."""
+    return _maintenance(session, None, wait_s, on=True)
+
+
+@operation(_declare("End maintenance", "service maintenance off", "DELETE /maintenance", "the end of maintenance mode"))
+def end_maintenance(session: Session, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Turn off maintenance mode, so that highly available services are restarted and moved again."""
+    return _maintenance(session, None, wait_s, on=False)
+
+
+@operation(
+    _declare(
+        "Begin maintenance",
+        "service maintenance on NAME",
+        "PUT /services/{name}/maintenance",
+        "maintenance for service {name}",
+        _FROZEN,
+    )
+)
+def begin_service_maintenance(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Turn on maintenance for one service."""
+    return _maintenance(session, name, wait_s, on=True)
+
+
+@operation(
+    _declare(
+        "End maintenance",
+        "service maintenance off NAME",
+        "DELETE /services/{name}/maintenance",
+        "the end of maintenance for service {name}",
+    )
+)
+def end_service_maintenance(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Turn off maintenance for one service."""
+    return _maintenance(session, name, wait_s, on=False)
+
+
+def _maintenance(session: Session, name: str | None, wait_s: float, *, on: bool) -> ServiceChange:
+    change = session.services.maintenance(name, on=on)
+    names = [name] if name else session.services.view().names
+
+    def warnings(view: View) -> Iterator[str]:
+        for one in () if on else filter(view.in_maintenance, names):
+            yield f"{one} stays in maintenance until `totemctl service maintenance off{'' if name else f' {one}'}`"
+
+    advice = f"Maintenance is {'on' if on else 'off'}{f' for {name}' if name else ''}."
+    return _finish(session, change, wait_s, names, advice, warnings)
+
+
+@operation(
+    _declare(
+        "Drain",
+        "cluster drain NODE",
+        "POST /nodes/{nodeid}/drain",
+        "that node {node} be drained",
+        "Its services are interrupted while they move.",
+    )
+)
+def drain_node(session: Session, node: NodeName, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """Move all services off a node, and keep them off."""
+    view = session.services.view()
+    nodeid = _nodeid(view, node, "not_found")
+    advice = f"{view.label(nodeid)} is drained until `totemctl cluster undrain`."
+    return _finish(session, session.services.drain(nodeid), wait_s, view.owned_by(nodeid), advice)
+
+
+@operation(_declare("Undrain", "cluster undrain NODE", "POST /nodes/{nodeid}/undrain", "that node {node} be undrained"))
+def undrain_node(session: Session, node: NodeName) -> ServiceChange:
+    """Let a drained node run services again."""
+    view = session.services.view()
+    # A node may have been removed while it was drained.
+    is_listed = node in map(str, view.snapshot.policy.drained)
+    nodeid = int(node) if is_listed else _nodeid(view, node, "not_found")
+    advice = f"{view.label(nodeid)} may run services."
+    return _finish(session, session.services.undrain(nodeid), 0, view.owned_by(nodeid), advice)
