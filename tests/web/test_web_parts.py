@@ -53,6 +53,42 @@ def test_an_incident_lasts_from_a_departure_to_the_return():
     ]
 
 
+def own(time, kind, node, text="", **details):
+    return HistoryEvent(node, time, time, kind, (node,), text, details)
+
+
+STORIES = [
+    [
+        own(-900, "service_started", 3, "node 3 started service web"),
+        event(0, "membership", 3, left={"crashed": [3]}),
+        own(1, "service_started", 1, "node 1 started service web: node 3 is down"),
+        event(400, "membership", 3, joined=[3]),
+    ],
+    [event(0, "membership", 4, left={"left": [4]}), own(100, "started", 4), event(101, "membership", 4, joined=[4])],
+    [own(0, "disk_failed", 2), own(700, "disk_works", 2)],
+    [
+        own(0, "service_failed", 1, "node 1 saw service db fail"),
+        own(2, "service_started", 2, "node 2 started service db"),
+    ],
+    [own(0, "service_failed", 1, "node 1 saw service mail fail: exit 1")],
+    [own(0, "link_down", 1, link=1), own(300, "link_up", 1, link=1)],
+    [own(0, "configuration", 1, version=7), own(1, "configuration", 2, version=7)],
+    [own(0, "token_action", 1, token="ci")],
+]
+
+
+@given(st.lists(st.integers(0, 40), min_size=len(STORIES), max_size=len(STORIES)))
+def test_unrelated_events_stay_apart_however_they_overlap(offsets):
+    told = [
+        [replace(each, time=each.time + offset, number=100 * index + place) for place, each in enumerate(story)]
+        for index, (story, offset) in enumerate(zip(STORIES, offsets, strict=True))
+    ]
+    found = group_by_incident(sorted((each for story in told for each in story), key=lambda each: each.time), [])
+    # The service's first start is long before its node crashes.
+    expected = [told[0][:1], told[0][1:], *told[1:]]
+    assert sorted((list(each.events) for each in found), key=lambda story: story[0].number) == expected
+
+
 def test_a_restart_leaves_a_gap_instead_of_a_wrong_rate():
     samples, status = charts.Samples(), decode_status(STATUS)
     for time, incarnation, delivered in ((0, "a", 5), (10, "a", 105), (100, "b", 900), (110, "b", 920)):

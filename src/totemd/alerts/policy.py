@@ -393,10 +393,11 @@ class AlertPolicy:
             if gone and {self._me, *gone}.issuperset(found.nodes)
         ]
         parts = [make_finding("resolved.quorum")] * (QUORUM in trouble.keys) + back
-        advised = next((found for found in back if found.remedy), None)
-        told, *others = parts or [make_finding("resolved", problem=trouble.sentence)]
-        for other in others:
-            told = make_finding("resolved.both", first=told, second=other, advised=advised)
+        told = (
+            make_finding("resolved.outage", parts=parts)
+            if parts
+            else make_finding("resolved", problem=trouble.sentence)
+        )
         evidence = tuple(event for found in back for event in found.evidence)
         return replace(told, cause="back" if back else trouble.cause, nodes=trouble.nodes, evidence=evidence)
 

@@ -385,7 +385,11 @@ With --json, the output has these keys:
   remedy     what to do
   nodes      the affected nodes
   evidence   the relevant events, as in `totemctl history`
-  others     further problems
+  code       the rule that applied; "facts" has its inputs
+  action     the remedy as data: text, command, operation, manual
+  others     further findings: each root cause before its consequences, and
+             the past last ("healed"). In a consequence, "caused_by" is the
+             position of its root cause; 0 is the first finding
 
 The value of "cause" is one of:
   left         a daemon left the ring cleanly

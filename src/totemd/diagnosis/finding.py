@@ -95,8 +95,9 @@ class Finding:
         """Yield this finding, and those that its texts include."""
         yield self
         for fact in self.facts.values():
-            if isinstance(fact, Finding):
-                yield from fact.parts()
+            for each in fact if isinstance(fact, list) else [fact]:
+                if isinstance(each, Finding):
+                    yield from each.parts()
 
     def text(self, names: Names) -> str:
         """Return the description."""
@@ -135,6 +136,8 @@ class _Wording(Formatter):
         match value, format_spec:
             case None, _:
                 return ""
+            case list(), _:
+                return "; ".join(filter(None, (self.format_field(each, format_spec) for each in value)))
             case Finding(), "":
                 return value.text(self._names)
             case Finding(), _:

@@ -39,9 +39,5 @@ def missing_vote(status: Status) -> Finding | None:
     witness = status.witness
     if witness is None or witness.state != "stale":
         return witness_fault(status)
-    if witness.holder in (None, status.nodeid):
-        return found(
-            "witness.stale", reason="the witness has recorded changes to the shared files that this node lacks"
-        )
-    reason = f"node {witness.holder} continued alone with the witness's vote, and may have newer data"
-    return found("witness.stale", reason=reason)
+    is_other = witness.holder not in (None, status.nodeid)
+    return found("witness.stale", reason=found("step.went_on" if is_other else "step.missed", holder=witness.holder))

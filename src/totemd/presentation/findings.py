@@ -97,7 +97,7 @@ def explanations(found: Sequence[Finding], names: Names = None) -> tuple[Explana
                 check=each.check,
                 severity=each.severity.value if each.failed else "unknown" * (each.outcome is Outcome.UNKNOWN),
                 service=each.service,
-                facts=_facts(each),
+                facts=_plain(each)["facts"],
                 action=action,
                 caused_by=root if is_folded else None,
                 healed=each.rule.healed,
@@ -106,11 +106,10 @@ def explanations(found: Sequence[Finding], names: Names = None) -> tuple[Explana
     return tuple(told)
 
 
-def _facts(finding: Finding) -> dict[str, Any]:
-    return {
-        name: {"code": fact.code, "facts": _facts(fact)} if isinstance(fact, Finding) else jsonable(fact)
-        for name, fact in finding.facts.items()
-    }
+def _plain(fact: object) -> Any:
+    if isinstance(fact, Finding):
+        return {"code": fact.code, "nodes": list(fact.nodes), "facts": {k: _plain(v) for k, v in fact.facts.items()}}
+    return [*map(_plain, fact)] if isinstance(fact, list) else jsonable(fact)
 
 
 def _finished(text: str, names: Mapping[int, str]) -> str:

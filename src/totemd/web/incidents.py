@@ -1,14 +1,16 @@
-"""Groups cluster history events that occur close together into incidents, for display in the web UI."""
+"""Groups the history's events into incidents, by what they are about."""
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from typing import Final
 
 from totemd.client.records import HistoryEvent, Node
+from totemd.diagnosis.incidents import joined_in, left_in
+from totemd.diagnosis.older import service_of
 from totemd.ids import NodeId
 from totemd.record import record
 
 GAP_S: Final = 30.0
-"""Events that follow each other within this time belong to one incident."""
+"""Events about the same thing belong to one incident if they follow each other within this time."""
 
 _BAD: Final = frozenset(
     {"quorum_lost", "crashed", "configuration_refused", "link_down", "disk_failed", "stalled", "warning"}
@@ -17,6 +19,9 @@ _BAD: Final = frozenset(
 """The kinds of history event that the web UI highlights as bad news, such as lost quorum."""
 _GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_over", "service_started"})
 """The kinds of history event that the web UI highlights as good news, such as regained quorum."""
+_OF_NODES: Final = frozenset({"membership", "started", "stopped", "crashed", "stalled", "pause"})
+_LASTING: Final = frozenset({"link_down", "disk_failed", "warning"})
+"""The kinds of event whose incident stays open until the next event about the same thing."""
 
 
 @record
@@ -35,43 +40,65 @@ class Incident:
 
 def colour(event: HistoryEvent) -> str:
     """Return the CSS class of an event: "good", "bad", or "" if it is neutral."""
-    if event.kind in _BAD or _changed(event, "left"):
+    if event.kind in _BAD or left_in(event):
         return "bad"
     return "good" if event.kind in _GOOD else ""
 
 
-def _changed(event: HistoryEvent, key: str) -> list[NodeId]:
-    """Return the ids of the nodes that left or joined in a membership event. `key` is "left" or "joined"."""
-    listed = event.details.get(key) if event.kind == "membership" else None
-    # Departures are listed by their cause.
-    lists = listed.values() if isinstance(listed, dict) else [listed]
-    return [nodeid for each in lists if isinstance(each, list | tuple) for nodeid in each if isinstance(nodeid, int)]
+def _topics(event: HistoryEvent) -> list[Hashable]:
+    """Return what an event is about."""
+    kind, details = event.kind, event.details
+    if kind in _OF_NODES:
+        # A stall can cost the token, which shows as a membership event without nodes.
+        return [*(("node", nodeid) for nodeid in event.nodes), *["token"] * (kind == "stalled" or not event.nodes)]
+    if kind in ("link_down", "link_up"):
+        return [("link", str(details.get("link")), nodeid) for nodeid in event.nodes]
+    if kind in ("quorum_lost", "quorum_gained"):
+        return ["quorum"]
+    family = kind.partition("_")[0]
+    subject = {
+        "service": service_of(event.text),
+        "token": details.get("token"),
+        "warning": (details.get("warning"), sorted(event.nodes)),
+        "configuration": details.get("version"),
+    }.get(family)
+    return [(family, str(subject or event.node))]
 
 
 def group_by_incident(events: Sequence[HistoryEvent], nodes: Sequence[Node]) -> tuple[Incident, ...]:
     """Group events, given oldest first, and return the most recently active incident first.
 
-    Everything about a node from its departure to its return belongs to one incident, however long that takes.
+    A node's absence is one incident, however long it takes, together with its effects on quorum, links and services.
     """
     groups: list[list[HistoryEvent]] = []
     absent: dict[NodeId, list[HistoryEvent]] = {}
-    # The latest group of routine events (False), and the latest group that began with a problem (True).
-    latest: dict[bool, list[HistoryEvent]] = {}
+    latest: dict[Hashable, tuple[HistoryEvent, list[HistoryEvent]]] = {}
     for event in events:
-        latest = {key: group for key, group in latest.items() if event.time - group[-1].time <= GAP_S}
-        group = next((absent[nodeid] for nodeid in event.nodes if nodeid in absent), None)
-        is_problem = event.kind != "token_write" and (colour(event) == "bad" or group is not None or True in latest)
-        group = (group if is_problem else None) or latest.get(is_problem) or []
+        topics = _topics(event)
+        earlier = [latest[topic] for topic in topics if topic in latest]
+        related = [absent[nodeid] for nodeid in _affected_by(event, earlier) if nodeid in absent]
+        related += [group for last, group in earlier if last.kind in _LASTING or event.time - last.time <= GAP_S]
+        group = related[0] if related else []
         if not group:
             groups.append(group)
-        latest[is_problem] = group
         group.append(event)
-        absent |= dict.fromkeys(_changed(event, "left"), group)
-        for nodeid in _changed(event, "joined"):
+        latest |= dict.fromkeys([*topics, *["quorum"] * (event.kind == "membership")], (event, group))
+        absent |= dict.fromkeys(left_in(event), group)
+        for nodeid in joined_in(event):
             absent.pop(nodeid, None)
+            # The others were absent only as the returning node saw it.
+            absent = {other: each for other, each in absent.items() if other not in event.details.get("members", ())}
     ongoing = [absent.get(node.nodeid) for node in nodes if node.state != "member"]
     groups.sort(key=lambda group: -group[-1].time)
     return tuple(_incident(group, ongoing=group in ongoing) for group in groups)
+
+
+def _affected_by(event: HistoryEvent, earlier: Sequence[tuple[HistoryEvent, object]]) -> Sequence[NodeId]:
+    """Return the nodes whose absence would explain an event. `earlier` has the last events about the same things."""
+    if event.kind in ("service_started", "service_stopped"):
+        # A service that starts elsewhere has failed over from the node on which it last ran.
+        return [event.node, *(last.node for last, _ in earlier)]
+    return event.nodes if event.kind in _OF_NODES or event.kind.startswith(("link", "warning")) else ()
 
 
 def _incident(events: list[HistoryEvent], *, ongoing: bool) -> Incident:

@@ -12,11 +12,13 @@ from totemd.admin.monitoring.state import store_socket
 from totemd.client import Client, open_client
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.metrics import Metric
+from totemd.client.protocol import socket_path
 from totemd.client.records import DaemonRestarted, HistoryEvent, LinkMeasurement, Node, Status
 from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, diagnose, evaluate, verdict
+from totemd.diagnosis.store_startup import connection_fault
 from totemd.ha.status import Overview
 from totemd.record import record
 from totemd.web.charts import INTERVAL_S, Samples
@@ -135,7 +137,7 @@ class Source:
                         if not isinstance(event, DaemonRestarted):
                             self._add_events([event])
             except TotemdClientError as error:
-                self._problem = str(error)
+                self._problem = connection_fault(socket_path(self.socket), error)
             finally:
                 self._client = None
             await trio.sleep(RECONNECT_S)

@@ -9,7 +9,6 @@ from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.witness import spare_votes, standby_note, witness_fault
 from totemd.errors import printable
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
-from totemd.services.history.event_texts import listed
 
 CLOCK_SKEW_S: Final = 10.0
 SLOW_CLIENT_BYTES: Final = CLIENT_BACKLOG_BYTES_MAX // 2
@@ -115,11 +114,10 @@ def clock_skew(state: Measured) -> Finding:
         return passed(f"the clocks of {len(offsets)} members differ by at most {spread_s:.3f} s")
     if 2 * len(skewed) >= len(offsets):
         return found("clock_skew.no_majority", tuple(skewed), seconds=spread_s)
-    clocks = "; ".join(
-        f"the clock of node {node} is {abs(gap):.0f} s {'ahead of' if gap > 0 else 'behind'} the others"
-        for node, gap in skewed.items()
-    )
-    return found("clock_skew", tuple(skewed), clocks=clocks, offsets_s=skewed)
+    clocks = [
+        found(f"step.{'ahead' if gap > 0 else 'behind'}", (node,), gap_s=abs(gap)) for node, gap in skewed.items()
+    ]
+    return found("clock_skew", tuple(skewed), clocks=clocks)
 
 
 def versions(state: Measured) -> Finding:
@@ -128,8 +126,8 @@ def versions(state: Measured) -> Finding:
     running = sorted({member.version for member in members if member.version})
     if not running:
         return not_applicable("no member reports its totemd version")
-    text = "; ".join(f"{each} on {listed(tuple(m.nodeid for m in members if m.version == each))}" for each in running)
-    return passed(text) if len(running) == 1 else found("versions", versions=text)
+    each = [found("step.version", tuple(m.nodeid for m in members if m.version == v), version=v) for v in running]
+    return passed(each[0].sentence) if len(each) == 1 else found("versions", versions=each)
 
 
 def slow_clients(state: Measured) -> Finding:

@@ -1,7 +1,7 @@
 """The rule table of `health`, `why`, `doctor`, the alerts and the web UI: the meaning and remedy of each code.
 
 The part of a code before the dot is the keyword that scripts see: a cause, or the name of a check. It never changes.
-The rules "step.*" are parts of other remedies.
+The rules "step.*" are parts of other findings.
 """
 
 from typing import Final

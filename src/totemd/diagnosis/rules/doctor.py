@@ -150,7 +150,7 @@ RULES: Final = {
     ),
     "key.open": Rule(
         "packets are unencrypted: anyone on the network can read them, and join or stop the cluster",
-        "set totem {{ crypto_cipher: aes256 }} and copy one key file to all nodes (totemctl cluster keygen)",
+        "set totem {{ crypto_cipher: aes256 }} and copy one key file to all nodes (totemctl cluster keygen FILE)",
     ),
     "key.unusable": _problem("{error}", "copy the key file from another node, or join the cluster again"),
     "key.exposed": _problem(
@@ -199,6 +199,7 @@ RULES: Final = {
         "or the probe port UDP {port} is blocked",
         "run `{command}` on this node and on {peer} at the same time",
         DOCTOR,
+        "run_network_test",
     ),
     "network.one_way": _problem(
         "this node receives probes from {peer}, but not the other way round",

@@ -36,6 +36,7 @@ RULES: Final = {
         "the ring is stalled: {symptom}; {forming:reported}",
         TEST_NETWORK,
         DOCTOR,
+        "run_network_test",
         root_cause="unknown",
         follows=MEASURED,
     ),
@@ -64,6 +65,7 @@ RULES: Final = {
         "the witness at {witness.address} has no record of this node",
         "with both nodes running, run `{command}` and add the witness again",
         "totemctl cluster witness remove",
+        "remove_witness",
         manual="witness.md#remove-or-replace-the-witness",
     ),
     "witness.refused": Rule(
@@ -80,25 +82,30 @@ RULES: Final = {
         "keep both nodes running until the cluster has finished removing the witness",
     ),
     "witness.stale": Rule(
-        "the witness refuses to vote for this node, whose shared files may be stale: {reason:reported}",
+        "the witness refuses to vote for this node, whose shared files may be stale: {reason}",
         "only if the other node is powered off and lost for good, `{command}` shows how to continue without it and its "
         "latest writes. To keep that node listed for a replacement, use a witness takeover instead",
         "totemctl cluster recover",
         manual="witness.md#a-stale-node",
     ),
+    "step.went_on": Rule("{holder:node} continued alone with the witness's vote, and may have newer data"),
+    "step.missed": Rule("the witness has recorded changes to the shared files that this node lacks"),
     "witness.files": Rule(
         "shared files cannot be written or locks acquired if either node fails, "
         "because totemd-files has not registered with the witness on both nodes",
         "make sure that both nodes run an up-to-date totemd-files; see {command}",
         "totemctl files status",
     ),
-    "clock_skew": Rule("clock skew: {clocks:reported}", _CLOCKS),
+    "clock_skew": Rule("clock skew: {clocks}", _CLOCKS),
     "clock_skew.no_majority": Rule(
         "clock skew: the clocks of {nodes} differ by up to {seconds:.0f} s; "
         "cannot tell which clock is wrong, because no majority agrees on the time",
         _CLOCKS,
     ),
-    "versions": Rule("the members run different versions: {versions:reported}", "complete the rolling upgrade"),
+    "step.ahead": Rule("the clock of {nodes} is {gap_s:.0f} s ahead of the others"),
+    "step.behind": Rule("the clock of {nodes} is {gap_s:.0f} s behind the others"),
+    "step.version": Rule("{version} on {nodes}"),
+    "versions": Rule("the members run different versions: {versions}", "complete the rolling upgrade"),
     "slow_clients": Rule(
         "clients read too slowly: {clients}",
         "check whether the client is stopped or overloaded (ps -l PID), and resume or restart it",

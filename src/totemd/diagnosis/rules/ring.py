@@ -161,6 +161,7 @@ RULES: Final = {
         "remove the address translation (NAT) between the nodes, or correct the nodelist "
         "(in a managed cluster: {command})",
         "totemctl cluster node set {nodes[0]} --address ADDRESS",
+        "set_node",
         undecided="NAT may be rewriting the node's address, or its daemon may be running at another address",
     ),
     "overload": Rule(
@@ -221,7 +222,7 @@ RULES: Final = {
     "disk": Rule("{event}", "{repair:remedy} on {nodes}"),
     "disk.unexplained": Rule("{event}", "free up disk space on {nodes}; to see which disk is full: df -h; df -i"),
     "file.refused": Rule(
-        "{event}", "fix the file on {nodes} (check with totemd -t), then: {command}", "totemctl reload"
+        "{event}", "fix the file on {nodes} (check with totemd -t), then: {command}", "totemctl reload", "reload"
     ),
     # Quorum
     "no_quorum.given_up": Rule("{cause}", "{cause:remedy}"),
@@ -237,6 +238,7 @@ RULES: Final = {
         _ENOUGH + "{blocker:reported}; the cause is unknown",
         "if this lasts, run `{command}` on two nodes at once",
         DOCTOR,
+        "run_network_test",
         root_cause="unknown",
     ),
     "no_quorum.expected": Rule(
@@ -289,6 +291,7 @@ RULES: Final = {
         "the ring re-formed {count} times in ten minutes with no node joining or leaving: cause unknown",
         TEST_NETWORK,
         DOCTOR,
+        "run_network_test",
         undecided="the network may be losing packets, or daemons may be stalling",
         root_cause="unknown",
         healed=True,
@@ -326,5 +329,5 @@ RULES: Final = {
     "nothing": _past("{verdict} the cluster's event history shows no membership or configuration changes"),
     "resolved": _past("no longer the case: {problem:reported}"),
     "resolved.quorum": _past("there is quorum again"),
-    "resolved.both": _past("{first}; {second}", "{advised:remedy}"),
+    "resolved.outage": _past("{parts}", "{parts:remedy}"),
 }

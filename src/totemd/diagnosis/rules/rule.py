@@ -25,14 +25,11 @@ class Severity(StrEnum):
 class Rule:
     """What a finding means, and what to do about it. The texts are format strings for the finding's facts.
 
-    | placeholder                          | prints                                                   |
-    |--------------------------------------|----------------------------------------------------------|
-    | `{nodes}`, any other tuple, `{x:node}` | nodes, with their names if these are known             |
-    | `{nodes:has|have}`                   | the singular or the plural                               |
-    | `{x:quoted}`                         | a word for the shell                                     |
-    | `{x:reported}`, an event             | a daemon's own words, which name nodes by id             |
-    | `{cause}`, any other finding         | its sentence                                             |
-    | `{x:remedy}`, `{x:also}`             | its remedy; the latter after a semicolon, if there is one |
+    - `{nodes}`, any other tuple, and `{id:node}` print nodes, with their names if these are known.
+    - `{nodes:has|have}` prints the singular or the plural, and `{path:quoted}` a word for the shell.
+    - An event, and `{text:reported}`, print a daemon's own words.
+    - `{cause}`, and any other finding or list of findings, print their sentences.
+    - `{cause:remedy}` prints the remedy. `{cause:also}` prints it after a semicolon, unless the fact is None.
     """
 
     text: str
