@@ -1,0 +1,12 @@
+"""The rows for the operations that show a node's host."""
+
+from operation_rows import Row
+
+# fmt: off
+ROWS = (
+    Row("list_hosts", "viewer", "cluster node usage", "GET /hosts",
+        effect=lambda cluster, values, result: [each["name"] for each in result["hosts"]] == ["hake", "ling"]),
+    Row("read_unit_log", "admin", "cluster node log cod app.service", "GET /nodes/cod/log?unit=app.service",
+        refusal=(1, 404, "is not a node of this cluster")),
+)
+# fmt: on
