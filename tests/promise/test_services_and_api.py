@@ -194,6 +194,9 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
             for each in one.get("parameters", ()):
                 if each["name"] in ("If-Match", "If-None-Match"):
                     each["schema"] = {"type": each["schema"]["type"]}
+            # A parameter may gain further forms, as a node's name beside its id.
+            for each in [each for each in one.get("parameters", ()) if "anyOf" in each["schema"]]:
+                one["parameters"] += [each | {"schema": form} for form in each["schema"]["anyOf"]]
             found[f"{method} {path}"] = one | {
                 "role": described.get("description", "").rpartition("Role: ")[2],
                 "mandatory": sorted(mandatory + body.get("required", [])),

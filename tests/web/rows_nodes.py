@@ -198,7 +198,8 @@ ROWS = (
     Row("set_node", "admin", "cluster node set 2", "PATCH /nodes/2", refusal=(64, 422, "nothing to change")),
     Row("readmit_node", "operator", "cluster readmit ling", "POST /nodes/ling/readmit",
         refusal=(1, 404, "not quarantined")),
-    Row("kill_node", "admin", "kill cod", "POST /nodes/cod/kill", refusal=(1, 404, UNKNOWN)),
+    *(Row("kill_node", "admin", f"kill {name}", f"POST /nodes/{name}/kill", refusal=(1, 404, UNKNOWN))
+      for name in ("cod", "7", "2e0", "192.0.2.1", "true")),
     Row("kill_node", "admin", "kill ling", "POST /nodes/ling/kill", None, restarting, stopped(1), slow=True),
     Row("shut_down", "admin", "shutdown", "POST /shutdown", None, service_on(0),
         lambda *given: has_moved(given[0], 1) and stopped(0)(*given), slow=True),

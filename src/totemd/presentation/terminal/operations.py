@@ -34,4 +34,8 @@ def run(operation: Operation[..., Any], arguments: Namespace) -> int:
     """Run an operation that a parser names as its handler. Each argument comes from the option of the same name."""
     given = {each.name: getattr(arguments, each.name) for each in operation.arguments if each.name in arguments}
     with local_session(arguments) as session:
-        return print_outcome(arguments, session, operation(session, **given))
+        result = operation(session, **given)
+    if not operation.declared.route.startswith("GET "):
+        return print_outcome(arguments, session, result)
+    print_result(arguments, str(result), **jsonable(result), warnings=session.warnings)
+    return EXIT_OK

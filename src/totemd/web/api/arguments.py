@@ -55,10 +55,13 @@ def _check_url(operation: Operation, request: Request) -> None:
             raise Refused("bad_request", f"the query parameter {name} is given more than once")
 
 
+def _takes_text(kind: Any) -> bool:
+    return kind is str or any(map(_takes_text, get_args(kind)))
+
+
 def _convert(text: str, parameter: Parameter) -> object:
     """Convert the text of a parameter to its type. Numbers and booleans are written as in JSON."""
-    is_text = str in (parameter.type, *get_args(parameter.type))
-    if is_text or not re.fullmatch(r"true|false|[-+.eE0-9]+", text):
+    if _takes_text(parameter.type) or not re.fullmatch(r"true|false|[-+.eE0-9]+", text):
         return msgspec.convert(text, parameter.type)
     return msgspec.convert(_JSON.decode(text), parameter.type)
 

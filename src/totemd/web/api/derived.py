@@ -3,7 +3,7 @@
 import inspect
 import json
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import fields, is_dataclass
+from dataclasses import MISSING, fields, is_dataclass
 from functools import reduce
 from operator import or_
 from types import NoneType, UnionType
@@ -19,7 +19,7 @@ from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.presentation.render import jsonable
 from totemd.web.api import limits
-from totemd.web.api.operation import HEADER_PARAMETERS, Body, Call, Operation
+from totemd.web.api.operation import HEADER_PARAMETERS, Body, Call, NodeNumber, Operation
 from totemd.web.http.conditions import Conditions
 
 P = ParamSpec("P")
@@ -77,6 +77,8 @@ def endpoint(
     async def handle(call: Call, **given: Any) -> object:
         if in_body:
             given |= msgspec.structs.asdict(given.pop("body"))
+        if isinstance(given.get("nodeid"), int) and arguments["nodeid"].type in (str, str | None):
+            given["nodeid"] = str(given["nodeid"])
         given = {arguments[name].name if name in arguments else name: it for name, it in given.items()}
         result, warnings = await (conditionally or perform)(call, operation, **given)
         if warnings:
@@ -103,7 +105,7 @@ def endpoint(
 
 
 def _type(argument: admin.Argument) -> Any:
-    """Return the argument's type with the limits of its `Field`, as msgspec checks them."""
+    """Return the argument's type with the limits of its `Field`, as msgspec checks them. A node may be a number."""
     field = argument.field
 
     def limited(kind: Any) -> Any:
@@ -112,7 +114,7 @@ def _type(argument: admin.Argument) -> Any:
         return Annotated[kind, msgspec.Meta(ge=field.least, le=field.most)] if kind in (int, float) else kind
 
     kinds = get_args(argument.type) if isinstance(argument.type, UnionType) else (argument.type,)
-    return reduce(or_, map(limited, kinds))
+    return reduce(or_, [*([NodeNumber] if field.api_name == "nodeid" and str in kinds else []), *map(limited, kinds)])
 
 
 _RESULTS: dict[Any, Any] = {}
@@ -122,7 +124,10 @@ def _with_warnings(result: Any) -> Any:
     """Return the type that describes a result record with its warnings in the OpenAPI document."""
     if is_dataclass(result) and result not in _RESULTS and "warnings" not in get_type_hints(result):
         types = get_type_hints(result)
-        members = {field.name: types[field.name] for field in fields(result)} | {"warnings": list[str]}
-        name = result.__name__  # type: ignore[union-attr]
-        _RESULTS[result] = msgspec.defstruct(name, list(members.items()), namespace={"__doc__": result.__doc__})
+        members: list[Any] = [
+            (field.name, types[field.name], *(() if field.default is MISSING else (field.default,)))
+            for field in fields(result)
+        ]
+        name, doc = result.__name__, {"__doc__": result.__doc__}  # type: ignore[union-attr]
+        _RESULTS[result] = msgspec.defstruct(name, [*members, ("warnings", list[str])], namespace=doc, kw_only=True)
     return _RESULTS.get(result, result)
