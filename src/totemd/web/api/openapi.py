@@ -74,6 +74,9 @@ def _schema(kind: Any, schemas: dict[str, Any]) -> dict[str, Any]:
     """Return the JSON schema of the type `kind`. The schemas of the named types that it uses are added to `schemas`."""
     (schema,), components = msgspec.json.schema_components([kind], ref_template="#/components/schemas/{name}")
     for name, component in components.items():
+        # Request bodies forbid further fields. All other objects are results, which are sent with all their fields.
+        if "properties" in component and "additionalProperties" not in component:
+            component["required"] = list(component["properties"])
         assert schemas.get(name, component) == component, f"two types are named {name}"
     schemas |= components
     return schema
