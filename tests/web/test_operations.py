@@ -113,11 +113,7 @@ def test_every_command_that_changes_something_is_in_the_catalogue():
     declared = set()
     for each in filter(lambda each: each.command, catalogue.declarations()):
         declared.add(max((name for name in existing if f"{each.command} ".startswith(f"{name} ")), key=len))
-    assert existing - declared - {name.strip() for name in READ_ONLY.split(",")} - NOT_YET == set()
-
-
-NOT_YET = {name for name in commands(ctl.build_parser()) if re.match(
-    "witness|cluster (witness|link|config|rot|ren|keyg|backup|restore|recover)", name)}  # fmt: skip
+    assert existing - declared - {name.strip() for name in READ_ONLY.split(",")} == set()
 
 
 @each_of(ROWS)

@@ -166,8 +166,8 @@ def put_configuration(
 
 def _complete(text: str, now: ConfigurationVersion, file: str) -> str:
     """Return `text` with its masked secrets filled in. Raise ConfigError if it is malformed."""
-    parse(text, file or "configuration")
-    return with_secrets(text, now.text or "", file or "configuration")
+    parse(text, file or now.file)
+    return with_secrets(text, now.text or "", file or now.file)
 
 
 def _check_not_outdated(text: str, now: ConfigurationVersion, name: str, *, force: bool) -> None:

@@ -23,6 +23,7 @@ LOCAL: Final = (
         summary="Force the witness to vote for this node, even if this node's data is stale.",
     ),
     Declaration("Join as witness", "witness join", local=_ON_WITNESS, summary="Make this host a cluster's witness."),
+    Declaration("Run a witness", "witness serve", local=_ON_WITNESS, summary="Run the witness server."),
     Declaration("Forget a cluster", "witness forget CLUSTER", local=_ON_WITNESS, summary="Delete a cluster's record."),
 )
 

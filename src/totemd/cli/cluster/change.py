@@ -179,7 +179,7 @@ def _facts(result: Change, warnings: list[str]) -> dict[str, object]:
 def _print_refused(arguments: Namespace, refusal: ChangeRefused, warnings: list[str]) -> int:
     outcome, lines = refusal.outcome, refusal.difference
     if arguments.json:
-        facts = {"changed": None if outcome.undecided else False, "dry_run": lines is not None}
+        facts = {"changed": None if outcome.undecided else False, "dry_run": lines is not None, "error": str(refusal)}
         print_json({**jsonable(outcome), **facts, "difference": lines or "", "warnings": warnings})
     elif lines is not None:
         sys.stdout.write(shown(lines))

@@ -10,7 +10,7 @@ from totemd.presentation.table import Table
 from totemd.presentation.terminal.command import print_result
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.interrupted import report_pending_change
-from totemd.presentation.terminal.operations import local_session, print_outcome
+from totemd.presentation.terminal.operations import local_session
 
 _NODES: Final = Table({"Name": "<15", "Address": "<15"})
 
@@ -42,7 +42,9 @@ def add(arguments: Namespace) -> int:
         text += "\n  ".join(["\nThe link was added despite these problems:", *map(printable, added.problems)])
     else:
         text += "\nAll members reach each other on the new link."
-    return print_outcome(arguments, session, added, text)
+    warnings = {"warnings": session.warnings} if session.warnings else {}
+    print_result(arguments, text, **render.jsonable(added), **warnings, changed=True)
+    return 0
 
 
 def remove(arguments: Namespace) -> int:
@@ -50,7 +52,8 @@ def remove(arguments: Namespace) -> int:
     with report_pending_change(arguments), local_session(arguments) as session:
         removed = remove_link(session, arguments.number, arguments.force, arguments.timeout)
     text = f"Removed link {removed.number} in configuration version {removed.version}."
-    return print_outcome(arguments, session, removed, text)
+    print_result(arguments, text, number=removed.number, version=removed.version, changed=True)
+    return 0
 
 
 def _parse_node_addresses(given: list[str]) -> dict[str, str]:
