@@ -6,7 +6,8 @@ import pytest
 from web_cluster import web_cluster
 
 from totemd.admin.disasters.backup_file import open_backup
-from totemd.client import blocking
+from totemd.client import blocking, open_files
+from totemd.host.web.settings import KEY, KEY_MARK
 from totemd.web.api import limits
 
 
@@ -78,6 +79,16 @@ def test_the_backup_is_a_download_and_is_recorded(cluster, tmp_path):
         assert [item.read() for item in backup.items if item.names == ("private", "key")] == [content]
     with blocking.connect(cluster.nodes[0].socket) as client:
         assert any("the-admin requested a backup" in event.text for event in client.history(kinds="token_action"))
+
+
+def test_the_backup_says_that_it_lacks_the_key_of_the_authority(cluster):
+    cluster.api("PUT", "/directories/private", status=None)
+    assert "Totemd-Warnings" not in cluster.api("GET", "/backup").headers
+    with open_files(cluster.stores[0].socket) as files:
+        files.put(KEY, KEY_MARK + b"only for root")
+    response = cluster.api("GET", "/backup")
+    assert b"only for root" not in response.body
+    assert "certificate authority" in response.headers["Totemd-Warnings"]
 
 
 def test_a_backup_that_may_lack_writes_must_be_asked_for(cluster, tmp_path):

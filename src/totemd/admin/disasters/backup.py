@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from itertools import chain
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
@@ -26,6 +26,7 @@ from totemd.files.core.entry import PRIVATE
 from totemd.files.core.tree import Limits
 from totemd.ha.core.model import DEFINITIONS, is_runtime_state
 from totemd.host.state import read_file
+from totemd.host.web.settings import KEY
 from totemd.record import record, replace
 from totemd.services.api_tokens import decode_table
 
@@ -161,6 +162,13 @@ def back_up_cluster(
         out.flush()
     if saved.manifest.caveat:
         session.warn(f"the backup is marked as possibly lacking recent writes: {saved.manifest.caveat}")
+    if not session.is_local:
+        with suppress(Refused):
+            session.store.stat(KEY)
+            session.warn(
+                "the backup lacks the key of the web UI's certificate authority, which no API token may read: "
+                "after a restore, run totemctl web enable to make a new one"
+            )
     return saved
 
 
