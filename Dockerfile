@@ -17,6 +17,7 @@ COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY protocol/totemd_protocol protocol/totemd_protocol
 COPY packaging packaging
 COPY src src
+COPY docs docs
 # pip compiles to bytecode, which an unprivileged process could not store later.
 RUN python3 -m venv /opt/totemd \
     && TOTEMD_COMPILE=$COMPILE /opt/totemd/bin/pip install --no-cache-dir ".[web]" \

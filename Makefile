@@ -85,7 +85,7 @@ chaos: $(VENV)/installed
 	PYTHONPATH=tests/lab:tests/chaos $(BIN)/python -m totemd_chaos --seconds $(SECONDS) \
 		$(if $(MIXED),--mixed) $(if $(SEED),--seed $(SEED)) $(CHAOS_ARGS)
 
-# Everything that goes into the wheel or builds it, except README.md, which is only its description.
+# Everything that goes into the wheel or builds it, except README.md and the manual, which no system test reads there.
 SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol examples \
 	$(addprefix packaging/,compiling.py record_expansion.py source_paths.c manuals.py systemd sysusers.d tmpfiles.d sysctl.d monitoring alerts)
 

@@ -1,4 +1,4 @@
-"""Build hook that adds man pages and examples to the wheel, and compiles the hot modules with mypyc if possible.
+"""Build hook that adds the manuals and examples to the wheel, and compiles the hot modules with mypyc if possible.
 
 The wheel also keeps their Python source, for tracebacks and `inspect`. Editable installs are never compiled.
 TOTEMD_COMPILE=0 in the environment disables compilation; TOTEMD_COMPILE=1 makes a failure to compile an error.
@@ -52,6 +52,9 @@ class WheelHook(BuildHookInterface[Any]):
 
     def _make(self, here: Path, build_data: dict[str, Any]) -> None:
         build_data["shared_data"].update(documents(Path(self.root), here / "documents"))
+        for page in Path(self.root).glob("docs/*.md"):
+            # The web UI shows the manual.
+            build_data["force_include"][str(page)] = f"totemd/web/docs/{page.name}"
         wanted = os.environ.get(SWITCH)
         if wanted == "0":
             return

@@ -771,7 +771,7 @@ RENAMED = {
         "Ring.hand_will_over": "reissue_last_will",
         "Ring.recovers_with_real_nodes": "corosync_may_be_recovering",
     },
-    "web.actions": {"about_all": "cluster_actions", "about_node": "node_actions", "words_of": "arguments_for"},
+    "web.actions": {"words_of": "arguments_for"},
     "web.application": {"SENDING_S": "BODY_TIMEOUT_S", "WRONG_S": "FAILED_LOGIN_DELAY_S"},
     "web.connection_quota": {"LOOK_S": "SCAN_INTERVAL_S", "Room": "ConnectionQuota"},
     "web.login": {"PATIENCE_S": "REPLY_TIMEOUT_S"},

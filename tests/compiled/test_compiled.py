@@ -16,7 +16,7 @@ from totemd_lab.places import PYTHON
 from totemd_lab.requirements import refuse, require_compiled
 
 ROOT = Path(__file__).parents[2]
-GENERATED = r"\.dist-info/|/man8/|/__pycache__/"
+GENERATED = r"\.dist-info/|/man8/|/web/docs/|/__pycache__/"
 
 PLAY = """
 import gc

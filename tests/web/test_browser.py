@@ -13,6 +13,7 @@ import pytest
 from web_cluster import service_runners, web_cluster
 
 from fake_daemon import NODES, STATUS, FakeDaemon
+from totemd.admin.disasters.backup_file import open_backup
 from totemd.cli import ctl
 from totemd.client import blocking
 from totemd_lab.machines import wait_until
@@ -54,6 +55,19 @@ def cluster(browser, tmp_path_factory):
         yield cluster
 
 
+@pytest.fixture
+def hosts(cluster):
+    """Run the service runners, and leave no service and no drained node behind."""
+    with service_runners(cluster) as found:
+        yield found
+        overview = cluster.api("GET", "/services").body
+        for service in overview["services"]:
+            cluster.api("POST", f"/services/{service['name']}/stop")
+            cluster.api("DELETE", f"/services/{service['name']}")
+        for nodeid in overview["drained"]:
+            cluster.api("POST", f"/nodes/{nodeid}/undrain")
+
+
 def check(page, name):
     """Assert that the page fits a dark phone and a light desktop, and that axe finds nothing on either."""
     page.locator("h1").wait_for()
@@ -88,13 +102,154 @@ def confirm(page, text):
     press(page, "Close")
 
 
+class Mouse:
+    """Clicks on everything, and uses the keyboard only for text."""
+
+    def __init__(self, page):
+        self.page = page
+
+    def press(self, name, role="button"):
+        scope = self.page.locator("dialog[open]") if self.page.locator("dialog[open]").count() else self.page
+        self.activate(scope.get_by_role(role, name=name, exact=True, disabled=False).first)
+
+    def activate(self, target, key=None):
+        target.click()
+
+    def type(self, label, text):
+        self.activate(self.page.get_by_label(label).first, key="End")
+        self.page.keyboard.type(text)
+
+    def choose(self, label, option):
+        self.page.get_by_label(label).select_option(label=option)
+
+
+class Keyboard(Mouse):
+    """Reaches everything with the Tab key."""
+
+    def activate(self, target, key="Enter"):
+        target.wait_for()
+        for _ in range(80):
+            if target.evaluate("target => target === document.activeElement"):
+                return self.page.keyboard.press(key)
+            self.page.keyboard.press("Tab")
+        raise AssertionError(f"Tab does not reach {target}")
+
+    def choose(self, label, option):
+        self.activate(self.page.get_by_label(label), key="Home")
+        self.page.keyboard.type(option)
+
+
+@pytest.mark.parametrize("device", [Mouse, Keyboard])
+def test_the_routine_tasks(page, cluster, hosts, device, tmp_path):
+    user, name = device(page), device.__name__.lower()
+
+    def finish(button, picture):
+        check(page, picture)
+        user.press(button)
+        page.locator("#action-close", has_text="Close").wait_for()
+        check(page, f"{picture}-done")
+        output = page.locator("#action-output").inner_text()
+        user.press("Close")
+        return output
+
+    def owner():
+        service = cluster.api("GET", f"/services/{name}").body
+        return service["state"], service["node"]
+
+    page.goto(cluster.web.url)
+    user.type("API token", cluster.tokens["admin"])
+    user.press("Log in")
+    page.locator("#logout").wait_for()
+
+    user.press("Services", "link")
+    user.press("Add a service")
+    user.type("Name", name)
+    user.type("Units", "nginx.service")
+    user.type("Floating addresses", "192.0.2.10/24")
+    user.activate(page.get_by_text("Placement"))
+    user.choose("First choice", "tope")
+    user.press("Preview")
+    page.locator("#action-details", has_text="member-nginx.service (part of nginx.service)").wait_for()
+    cluster.api("GET", f"/services/{name}", status=404)
+    finish("Add", "add-service")
+    assert owner() == ("running", "tope")
+
+    user.press("Move to ling")
+    finish("Move", "move-service")
+    assert owner() == ("running", "ling")
+
+    user.press("Nodes", "link")
+    user.press("ling (2)", "link")
+    page.locator("#services").get_by_role("link", name=name).wait_for()
+    check(page, "node")
+    user.press("Drain ling")
+    finish("Drain", "drain")
+    assert owner() == ("running", "tope")
+    page.locator("h1", has_text="drained").wait_for()
+
+    user.press("Manage", "link")
+    user.press("Create a token")
+    user.type("Name", f"by-{name}")
+    user.choose("Role", "operator")
+    token = finish("Create", "create-token")
+    assert cluster.api("GET", "/whoami", role=token).body == {"name": f"by-{name}", "role": "operator"}
+    page.locator("#tokens", has_text=f"by-{name}").wait_for()
+    assert token not in page.content()
+
+    user.press("Download a backup")
+    with page.expect_download() as download:
+        finish("Download", "backup")
+    download.value.save_as(tmp_path / "backup")
+    with open_backup(tmp_path / "backup") as backup:
+        assert [node.name for node in backup.manifest.nodes] == ["hake", "ling", "tope"]
+        assert ("totemd-services", "definitions", name) in [item.names for item in backup.items]
+
+
+def test_a_service_is_edited_with_a_preview(page, cluster, hosts):
+    path = "/services/web"
+    cluster.api("PUT", path, {"units": ["nginx.service"], "prefer": [2, 1]})
+    log_in(page, cluster, "/services")
+    press(page, "Add a service")
+    page.get_by_label("Name", exact=True).fill("web")
+    page.get_by_label("Units", exact=True).fill("other.service")
+    press(page, "Preview")
+    page.locator("#action-result", has_text="already in use").wait_for()
+    press(page, "Cancel")
+
+    press(page, "Edit")
+    press(page, "Preview")
+    page.locator("#action-details", has_text="already has these settings").wait_for()
+    units = page.get_by_label("Units", exact=True)
+    units.fill("<b>")
+    press(page, "Preview")
+    page.locator("#action-result", has_text="invalid unit '<b>'").wait_for()
+    hosts[2].faults.add("harms")
+    units.fill("nginx.service, php.service")
+    press(page, "Preview")
+    page.locator("#action-details .critical", has_text="on tope: ssh would stop").wait_for()
+    assert page.get_by_role("button", name="Save anyway").is_disabled()
+    check(page, "edit-service-refused")
+    hosts[2].faults.clear()
+    # A further change needs a new preview.
+    units.fill("nginx.service, cache.service")
+    press(page, "Preview")
+    page.locator("#action-details", has_text="Stops on ling: nginx.service").wait_for()
+    cluster.api("PATCH", path, {"check_failures": 7})
+    press(page, "Save")
+    press(page, "Close")
+    stored = cluster.api("GET", path).body["definition"]
+    assert stored["resources"]["units"] == ["nginx.service", "cache.service"]
+    assert (stored["prefer"], stored["supervision"]["check_failures"]) == ([2, 1], 7)
+
+
 def test_every_page_is_accessible(page, cluster):
     cluster.api("POST", "/locks/backup", {"lease_ms": 600_000})
     page.goto(cluster.web.url)
     check(page, "login")
     log_in(page, cluster, "/")
     check(page, "overview")
-    for name, text in {"network": "ling", "locks": "backup", "doctor": "Checked at", "commands": "Invite"}.items():
+    pages = {"network": "ling", "locks": "backup", "doctor": "Checked at", "manual": "Tutorial", "nodes": "Witness"}
+    for name, text in pages.items():
         page.goto(f"{cluster.web.url}/{name}")
         page.locator("main", has_text=text).wait_for()
         check(page, name)
@@ -102,9 +257,41 @@ def test_every_page_is_accessible(page, cluster):
     page.keyboard.press("Enter")
     page.locator("#action-output", has_text="totemd1-").wait_for()
     press(page, "Close")
+    page.get_by_role("link", name="Manage").click()
+    page.get_by_text("Commands for root on a host").click()
+    check(page, "manage")
+    assert "totemctl cluster expected N" in page.locator("#terminal").inner_text()
+    assert page.locator("#terminal [data-action]").count() == 0
     with page.expect_download() as download:
         press(page, "Download a report")
+        press(page, "Download")
     assert download.value.suggested_filename.endswith(".tar.gz")
+
+
+def test_the_network_is_tested(page, cluster):
+    log_in(page, cluster, "/network")
+    press(page, "Test the network")
+    press(page, "Run the test")
+    page.get_by_text("Passed checks").click()
+    assert "ling" in page.locator("#action-details").inner_text()
+    check(page, "network-test")
+
+
+def test_advice_leads_to_its_action_and_to_the_manual(page, cluster, hosts):
+    cluster.api("PUT", "/services/web", {"units": ["nginx.service"]})
+    cluster.api("PUT", "/maintenance")
+    log_in(page, cluster, "/")
+    card = page.locator(".problems .card", has_text="totemctl service maintenance off").first
+    card.evaluate("card => card.open = true")
+    check(page, "advice")
+    card.get_by_role("link", name="Read the manual").click()
+    assert 0 <= round(page.locator("#manual-page #service_failover").bounding_box()["y"]) < 900
+    check(page, "manual-health")
+    page.go_back()
+    card.evaluate("card => card.open = true")
+    for name in ("End maintenance", "Confirm", "Close"):
+        press(page, name)
+    assert not cluster.api("GET", "/services").body["maintenance"]
 
 
 def test_a_viewer_is_offered_no_changes_and_is_logged_out_by_revocation(page, cluster):
@@ -158,6 +345,49 @@ def test_a_file_is_edited_without_overwriting_others_and_restored(page, cluster)
     assert (editor.input_value(), cluster.api("GET", path).body) == ("mine", b"theirs")
 
 
+def test_a_file_is_uploaded_and_its_versions_are_compared(page, cluster, tmp_path):
+    def upload(button, data):
+        (tmp_path / "a #%.conf").write_bytes(data)
+        press(page, button)
+        page.locator("#action").get_by_label("File").set_input_files(tmp_path / "a #%.conf")
+        page.locator("#action-run").click()
+
+    path, binary = "/files/a%20%23%25.conf", bytes(range(256)) * 4096
+    log_in(page, cluster, "/files")
+    check(page, "files")
+    upload("Upload", binary + b"!")
+    assert "too large" in page.locator("#action input").evaluate("input => input.validationMessage")
+    press(page, "Cancel")
+    upload("Upload", binary)
+    press(page, "Close")
+    upload("Upload", b"other")
+    page.locator("#action-result", has_text="already in use").wait_for()
+    check(page, "upload")
+    press(page, "Cancel")
+    assert cluster.api("GET", path).body == binary
+    page.get_by_role("link", name="a #%.conf").click()
+    for text in ("one", "<b>two</b>"):
+        upload("Upload a new version", f"same\n{text}\n".encode())
+        press(page, "Close")
+        page.locator("#entries", has_text=text).wait_for()
+    assert "the-admin" in page.locator("#old").inner_text()
+    press(page, "Changes")
+    page.locator("#action-details", has_text="Changed by token the-admin").wait_for()
+    assert page.locator("#action-details .removed").last.inner_text() == "-one"
+    assert page.locator("#action-details .added").last.inner_text() == "+<b>two</b>"
+    check(page, "diff")
+
+
+def test_an_admin_sees_the_log_of_a_failure(page, cluster, hosts):
+    hosts[1].faults.add("crashes")
+    cluster.api("PUT", "/services/web?wait_s=0", {"units": ["nginx.service"], "prefer": [2]})
+    log_in(page, cluster, "/services")
+    press(page, "Log on ling")
+    page.locator("#action-output", has_text="journal line 49").wait_for()
+    check(page, "log")
+    hosts[1].faults.clear()
+
+
 def test_a_service_is_moved_stopped_and_removed(page, cluster):
     with service_runners(cluster) as (_, _, tope):
         tope.faults.add("missing")
@@ -173,12 +403,14 @@ def test_a_service_is_moved_stopped_and_removed(page, cluster):
             ("Begin maintenance", "hake"),
             ("End maintenance", "hake"),
         ):
-            for name in (button, "Confirm", "Close"):
-                press(page, name)
+            press(page, button)
+            page.locator("#action-run").press("Enter")
+            press(page, "Close")
             assert cluster.api("GET", "/services/web").body["node"] == owner
         for button in ("Stop", "Remove"):
             press(page, button)
             confirm(page, "web")
+        cluster.api("POST", "/nodes/2/undrain")
         page.locator("main", has_text="No highly available service").wait_for()
 
 
@@ -192,7 +424,12 @@ def test_a_crashed_node_is_shown_and_removed_by_keyboard(page, cluster):
     # The refreshes have kept the focus on the link.
     page.keyboard.press("Enter")
     page.locator("#actions").wait_for()
-    check(page, "node")
+    check(page, "absent-node")
+    press(page, "Replace")
+    page.get_by_label("To confirm").fill("tope")
+    page.keyboard.press("Enter")
+    page.locator("#action-output", has_text="totemd1-").wait_for()
+    press(page, "Close")
     press(page, "Remove")
     assert "cannot be undone" in page.locator("#action-risk").inner_text()
     page.keyboard.type("ling\n")
@@ -205,6 +442,25 @@ def test_a_crashed_node_is_shown_and_removed_by_keyboard(page, cluster):
     page.locator("#events", has_text="the-admin").wait_for()
     page.locator("#events .warning summary", has_text="tope (3)").first.wait_for()
     check(page, "history")
+
+
+def test_a_running_node_is_renamed_and_removed_and_a_witness_is_invited(page, tmp_path):
+    with web_cluster(tmp_path, "hake", "ling", "tope") as cluster:
+        log_in(page, cluster, "/node?id=3")
+        page.locator("#host", has_text="Memory").wait_for()
+        press(page, "Change")
+        page.get_by_label("New name").fill("dab")
+        check(page, "change-node")
+        press(page, "Save")
+        press(page, "Close")
+        page.locator("h1", has_text="dab").wait_for()
+        press(page, "Remove")
+        confirm(page, "dab")
+        assert [node["name"] for node in cluster.api("GET", "/nodes").body] == ["hake", "ling"]
+        press(page, "Add a witness")
+        press(page, "Create a ticket")
+        page.locator("#action-result", has_text="totemctl witness join").wait_for()
+        assert page.locator("#action-output").inner_text().startswith("totemd")
 
 
 def test_32_nodes_in_a_split(page, tmp_path, capsys):

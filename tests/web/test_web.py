@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import socket
 import subprocess
 import sys
@@ -10,17 +11,23 @@ from contextlib import ExitStack, closing, contextmanager
 from hashlib import sha256
 from http.client import HTTPConnection, HTTPResponse
 from types import SimpleNamespace
+from urllib.parse import unquote, urlsplit
 
 import pytest
 import trio
 import trio.testing
+from hypothesis import given
+from hypothesis import strategies as st
 
 from fake_daemon import NODES, STATUS, FakeDaemon
 from totemd.cli import ctl
 from totemd.client.errors import ConnectionLost
 from totemd.client.records import Node, decode_nodes, decode_status
-from totemd.web import agent
-from totemd.web.actions import node_actions
+from totemd.diagnosis.finding import Remedy
+from totemd.diagnosis.rules import RULES
+from totemd.record import replace
+from totemd.web import agent, manual
+from totemd.web.actions import action, quorum_effect, remedy_actions
 from totemd.web.connection_quota import ConnectionQuota
 from totemd.web.logins import LINK_S, PER_USER_MAX, SESSION_S, Logins
 from totemd.web.picture import HORIZONTAL_LABELS_MAX, draw
@@ -35,7 +42,10 @@ WITNESS = {"id": "", "address": HOSTILE, "port": 5407, "state": "ready", "messag
            "error": "", "holder": None, "covers_files": True, "round_trip_s": 0.1}  # fmt: skip
 VIEWS = (
     "/",
+    "/nodes",
     "/node?id=1",
+    "/node?id=2",
+    "/manual?page=../README",
     "/history",
     "/configuration",
     "/files",
@@ -233,13 +243,13 @@ def test_commands_run_with_the_rights_of_the_logged_in_user(page, session, daemo
         # The link reaches a pipe while the command is still waiting.
         link = acts.stdout.readline().strip().partition("#login=")[2]
         acting = json.loads(page.ask("/login", "POST", link, Origin=page.origin).text)["session"]
-        assert 'data-run="totemctl reload"' in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
+        assert '"command": "totemctl reload"' in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
         assert run(acting, "totemctl reload").status == 200
         assert ("reload", {}) in daemon.seen
         for words in ("totemctl files rm -r /", "totemctl cluster expected N", "totemctl kill NODE", "sh"):
             assert "not allowed to run" in run(acting, words, "2; sh").text
     assert run(acting, "totemctl reload").status == 503
-    assert "data-run" not in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
+    assert "data-action" not in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
 
 
 def test_a_stalled_command_times_out(monkeypatch):
@@ -303,7 +313,41 @@ def test_labels_in_the_ring_diagram_do_not_overlap(count):
 
 def test_commands_about_a_node_say_what_becomes_of_quorum():
     status, (_, other, *_) = decode_status(STATUS), decode_nodes(NODES)
-    (kill, remove) = node_actions(ctl.build_parser(), other, status)
-    assert kill.command == "totemctl kill n2"
-    assert "has 2 votes and needs 2, so quorum is kept" in kill.risk
-    assert "never accepted again" in remove.what
+    assert action("kill_node", node=other).command == "totemctl kill n2"
+    assert action("kill_node", node=replace(other, name="a;b")).command == "totemctl kill 2"
+    assert "has 2 votes and needs 2, so quorum is kept" in quorum_effect(other, status)
+
+
+def test_the_agent_is_not_asked_to_run_another_command_than_the_one_shown():
+    _, other, *_ = decode_nodes(NODES)
+    assert action("kill_node", node=other).run == {"command": "totemctl kill NODE", "nodeid": 2}
+    others = action("replace_node", node=other), action("invite", witness=True), action("revoke_ticket", ticket="a")
+    assert [each.run for each in others] == [None] * 3
+
+
+@given(st.text(st.characters(codec="utf-8"), min_size=1))
+def test_a_name_stays_one_argument_in_the_request_and_the_command(name):
+    found = action("revoke_token", name=name)
+    assert [unquote(part) for part in urlsplit(found.request.split(" ")[1]).path.split("/")] == ["", "tokens", name]
+    assert shlex.split(found.command) == ["totemctl", "token", "revoke", name]
+
+
+def test_each_remedy_with_an_operation_has_an_action():
+    nodes = decode_nodes(NODES)
+    for operation in {rule.operation for rule in RULES.values()} - {""}:
+        ((_, found),) = remedy_actions(Remedy("", "", operation, "", (2,), "web"), nodes)
+        assert "{" not in found.request, operation
+
+
+def test_the_links_of_the_manual_lead_to_its_headings():
+    pages = {path.stem: manual.render_page(path.stem) for path in manual.DOCS.glob("*.md")}
+    links = [
+        (other or name, anchor)
+        for name, html in pages.items()
+        for other, anchor in re.findall(r'href="(?:/manual\?page=([\w-]+))?#([^"]+)"', html)
+        # Only the site has the generated reference of the Python API.
+        if (other or name) != "api"
+    ]
+    assert len(links) > 100
+    assert [(name, anchor) for name, anchor in links if f'id="{anchor}"' not in pages[name]] == []
+    assert not any(re.search(r'<img|style=|<a href="(?!/manual|#)', html) for html in pages.values())

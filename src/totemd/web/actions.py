@@ -1,213 +1,112 @@
-"""The management actions that the web UI offers, each with its risk, its API request and its totemctl command."""
+"""Turns the operations of the catalogue into the web UI's buttons and dialogs."""
 
-import argparse
 import re
+import shlex
 from collections.abc import Sequence
-from typing import Final
+from functools import cache
+from inspect import Parameter
+from typing import Any
+from urllib.parse import quote, urlencode
 
+from totemd.admin import catalogue
+from totemd.admin.operation import Declaration, Operation
 from totemd.client.records import Node, Status
+from totemd.diagnosis.finding import Remedy
 from totemd.diagnosis.names import counted
 from totemd.record import record
-
-NODE: Final = "NODE"
-"""The placeholder for a node's name in a command."""
-
-_SAFE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-"""The pattern for node names that are safe in a shell command. A node with any other name is referred to by id."""
-
-
-@record
-class Offer:
-    """The template for a management action in the web UI: its description, risk, totemctl command and API request.
-
-    The placeholder NODE in the command and the request is replaced with the affected node.
-    """
-
-    title: str
-    summary: str
-    risk: str
-    command: str
-    request: str = ""
-    """The method and path of the API request; empty if there is none."""
-    role: str = "admin"
-    destructive: bool = False
-    """Whether the user must confirm by typing the name of the node or cluster."""
-    fields: tuple[tuple[str, str, int | str], ...] = ()
-    """The name, label and default of each field of the request's body."""
+from totemd.web.agent import ALLOWED_COMMANDS
+from totemd.web.agent import arguments_for as arguments_for  # Its released import path.
+from totemd.web.fields import Field, argument_field
 
 
 @record
 class Action:
-    """A totemctl command that the web UI offers, with its description and its risk."""
+    """An operation with some of its arguments filled in. Its dialog asks for the `fields`."""
 
+    name: str
+    declared: Declaration
+    summary: str
     command: str
-    what: str
-    risk: str
-    entry: str
-    """The command template that the Run button submits, such as "totemctl kill NODE".
+    """The equivalent command, for the user to copy."""
+    request: str
+    body: dict[str, Any]
+    fields: list[Field]
+    run: dict[str, Any] | None
+    """The request that makes `totemctl web login --act` run the command; None if it may not."""
 
-    It is empty if the web UI may not run the command, so that the user must type it in a terminal.
+
+def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **given: Any) -> Action:
+    """Return the action for the operation of this name, with arguments `given` by their names in the API.
+
+    `ask` limits the remaining arguments that the dialog asks for. If it is a mapping, it has their initial values.
     """
-    nodeid: int | None = None
-    offer: Offer | None = None
+    found = _operations()[operation]
+    method, _, path = found.declared.route.partition(" ")
+    command = f"totemctl {found.declared.command}"
+    run = None
+    if not any(given.values()):
+        allowed = (each for each in ALLOWED_COMMANDS if _stem(each) == _stem(command))
+        run = next(({"command": each, "nodeid": node and node.nodeid} for each in allowed), None)
+    if node is not None:
+        command = command.replace("NODE", node.name if _is_plain(node.name) else str(node.nodeid))
+        if any(each.api_name == "nodeid" for each in found.arguments):
+            given["nodeid"] = node.nodeid
+    location = "query" if method in ("GET", "DELETE") else "body"
+    fields, body = [], {}
+    for argument in found.arguments:
+        name = argument.api_name
+        in_path = re.search(rf"\{{{name}(\*?)\}}", path)
+        if name not in given:
+            if not argument.field.local and (ask is None or name in ask):
+                field = argument_field(argument, location)
+                fields.append({**field, "value": ask[name]} if isinstance(ask, dict) else field)
+        elif in_path:
+            path = path.replace(in_path[0], quote(str(given[name]), safe="/" if in_path[1] else ""))
+        else:
+            body[name] = given[name]
+    command += "".join(f" --{name}" for name, value in body.items() if value is True)
+    if "name" in given:
+        command = re.sub(r"\bNAME\b", lambda _: shlex.quote(given["name"]), command, count=1)
+    if body and location == "query":
+        query = {name: str(value).lower() if isinstance(value, bool) else value for name, value in body.items()}
+        path, body = f"{path}?{urlencode(query)}", {}
+    return Action(operation, found.declared, found.summary, command, f"{method} {path}", body, fields, run)
 
 
-_CLUSTER_ACTIONS: Final = (
-    Offer(
-        "Invite a node",
-        "Create a ticket, then run totemctl cluster join on the new host.",
-        "Until the ticket expires, anyone who has it can join as a node and obtain the cluster's key.",
-        "totemctl cluster invite",
-        "POST /tickets",
-        fields=(
-            ("node_name", "Name of the new node (optional)", ""),
-            ("ttl_s", "Seconds until the ticket expires", 600),
-        ),
-    ),
-    Offer(
-        "Download a report",
-        "Collect this node's state and history for a support request.",
-        "The report contains host names and IP addresses, but no encryption keys. "
-        "Creating the report changes nothing in the cluster.",
-        "totemctl report",
-        "GET /report",
-        "viewer",
-    ),
-    Offer(
-        "Rotate the key",
-        "Replace the cluster's encryption key without an interruption.",
-        "An offline node gets the new key when it is back.",
-        "totemctl cluster rotate-key",
-        "POST /rotate-key",
-    ),
-    Offer(
-        "Reload",
-        "Make all members read their configuration file again.",
-        "In a manually configured cluster, copy corosync.conf to all nodes before you reload: "
-        "each node reads only its own file.",
-        "totemctl reload",
-        "POST /reload",
-        "operator",
-    ),
-    Offer(
-        "Edit the configuration",
-        "Change corosync.conf for the whole cluster. You can also do this on the Configuration page.",
-        "The change takes effect on all nodes at once. If quorum is then lost, the change is rolled back, "
-        "unless it affects votes, quorum options or keys.",
-        "totemctl cluster config edit",
-    ),
-    Offer(
-        "Roll back the configuration",
-        "Restore an earlier version of corosync.conf. You can also do this on the Configuration page.",
-        "The rollback takes effect on all nodes at once. It undoes all changes made after the version you restore.",
-        "totemctl cluster config rollback",
-        destructive=True,
-    ),
-    Offer(
-        "Force quorum",
-        "Regain quorum by lowering the expected votes. First make sure that the missing nodes are powered off.",
-        "If you confirm with --yes while the missing nodes still run, "
-        "both partitions may have quorum and change the same data.",
-        "totemctl cluster expected N",
-    ),
-    Offer(
-        "Test the network",
-        "Run all diagnostic checks, including those that send packets to the other nodes.",
-        "None.",
-        "totemctl cluster doctor",
-    ),
-)
-
-_KILL: Final = Offer(
-    "Stop the daemon",
-    "Make this node's daemon exit, so that the node leaves the ring at once.",
-    "This action ends the daemon without first stopping the highly available services that run on the node.",
-    "totemctl kill NODE",
-    "POST /nodes/NODE/kill",
-    destructive=True,
-)
-_READMIT: Final = Offer(
-    "Readmit",
-    "Let a node that was quarantined for unreliable links try to rejoin now. Repair its network first.",
-    "The node is quarantined again if its network is still faulty.",
-    "totemctl cluster readmit NODE",
-    "POST /nodes/NODE/readmit",
-    "operator",
-)
-_REMOVE: Final = Offer(
-    "Remove",
-    "Delete this node from the cluster, and replace the encryption key. Stop its daemon first.",
-    "Removal cannot be undone. To return, the host must be invited again and join as a new node.",
-    "totemctl cluster remove NODE",
-    "DELETE /nodes/NODE",
-    destructive=True,
-)
-
-_LOCAL_ACTIONS: Final = (
-    Offer(
-        "Shut down the daemon",
-        "Make this node's daemon leave the ring cleanly and exit. The web UI cannot start it again.",
-        "This action does not stop the services on this host that need the cluster. Stop or move them first.",
-        "totemctl shutdown",
-        "POST /shutdown",
-        destructive=True,
-    ),
-    Offer(
-        "Announce a pause",
-        "Keep this node in the ring while its host is frozen, for example during a snapshot.",
-        "Message delivery stops on all nodes while this node is paused.",
-        "totemctl pause 15",
-        "POST /pause",
-        "operator",
-        fields=(("seconds", "Seconds", 15),),
-    ),
-    Offer(
-        "Leave the cluster",
-        "Remove this node from the cluster, and delete its key and configuration.",
-        "Permanent: this host can only rejoin as a new node, with a ticket.",
-        "totemctl cluster leave",
-        destructive=True,
-    ),
-)
-
-_TERMINAL_ONLY: Final = ("totemctl cluster config edit", "totemctl cluster expected N")
-"""Commands that the web UI shows but cannot run, because they are interactive or need an argument from the user."""
+def remedy_actions(remedy: Remedy, nodes: Sequence[Node]) -> list[tuple[str, Action]]:
+    """Return the actions that carry out a remedy, each with the name of its node or service, or ""."""
+    if not remedy.operation:
+        return []
+    required = [each.api_name for each in _operations()[remedy.operation].arguments if each.default is Parameter.empty]
+    if "nodeid" in required:
+        subjects = [node for node in nodes if node.nodeid in remedy.nodes]
+        return [(node.name or str(node.nodeid), action(remedy.operation, node=node, ask=required)) for node in subjects]
+    if "name" in required:
+        return [(remedy.service, action(remedy.operation, name=remedy.service, ask=required))]
+    return [("", action(remedy.operation, ask=required))]
 
 
-def arguments_for(entry: object, nodeid: object) -> list[str] | None:
-    """Convert a command chosen in the web UI into an argument list for totemctl.
-
-    `entry` is the command line, in which the placeholder NODE stands for `nodeid`. Return None if the web UI may not
-    run the command, or if a required node id is missing.
-    """
-    offers = (*_CLUSTER_ACTIONS, _KILL, _READMIT, _REMOVE, *_LOCAL_ACTIONS)
-    allowed = [offer.command for offer in offers if offer.command not in _TERMINAL_ONLY]
-    if entry not in allowed or (NODE in str(entry) and type(nodeid) is not int):
-        return None
-    return [str(nodeid) if word == NODE else word for word in str(entry).split()[1:]]
+@cache
+def _operations() -> dict[str, Operation[..., Any]]:
+    return {each.name: each for each in catalogue.operations()}
 
 
-def cluster_actions(parser: argparse.ArgumentParser) -> list[Action]:
-    """Return the totemctl commands that the web UI offers for the cluster as a whole."""
-    found = []
-    for offer in _CLUSTER_ACTIONS:
-        entry = "" if offer.command in _TERMINAL_ONLY else offer.command
-        found.append(Action(offer.command, _description(parser, offer.command), offer.risk, entry, None, offer))
-    return found
+def _stem(command: str) -> list[str]:
+    """Return the words that name a command, without its placeholders and values."""
+    return [word for word in command.split() if word.lstrip("-")[:1].islower()]
 
 
-def node_actions(parser: argparse.ArgumentParser, node: Node, status: Status) -> list[Action]:
-    """Return the totemctl commands that the web UI offers for `node`, with the node's name filled in."""
-    found = []
-    name = node.name if _SAFE_NAME.fullmatch(node.name) else str(node.nodeid)
-    for offer in _LOCAL_ACTIONS if node.local else (_KILL if node.state == "member" else _READMIT, _REMOVE):
-        risk = f"{offer.risk} {_quorum_effect(node, status)}".rstrip() if offer.destructive else offer.risk
-        what = _description(parser, offer.command).replace(NODE, name)
-        found.append(Action(offer.command.replace(NODE, name), what, risk, offer.command, node.nodeid, offer))
-    return found
+def _is_plain(name: str) -> bool:
+    """Return whether a node's name can stand in a shell command as it is."""
+    return re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]*", name) is not None
 
 
-def _quorum_effect(node: Node, status: Status) -> str:
+def local_commands() -> list[Declaration]:
+    """Return the commands that only root on a host may run."""
+    return [each for each in catalogue.declarations() if each.local]
+
+
+def quorum_effect(node: Node, status: Status) -> str:
     """Return a sentence that says whether the cluster would keep quorum without `node`; "" if that does not apply."""
     if status.provider is None or not status.quorate or node.state != "member":
         return ""
@@ -215,16 +114,3 @@ def _quorum_effect(node: Node, status: Status) -> str:
     if left < needed:
         return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so QUORUM IS LOST."
     return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so quorum is kept."
-
-
-def _description(parser: argparse.ArgumentParser, command: str) -> str:
-    """Return the command's description from its help text."""
-    words: Sequence[str] = command.split()[1:]
-    for word in words:
-        choices = next(
-            (action.choices for action in parser._actions if isinstance(action, argparse._SubParsersAction)), {}
-        )
-        if word not in choices:
-            break
-        parser = choices[word]
-    return parser.description or ""

@@ -18,7 +18,22 @@ import trio
 
 from totemd.client.errors import ConnectionLost
 from totemd.errors import printable
-from totemd.web.actions import arguments_for
+
+ALLOWED_COMMANDS: Final = (
+    "totemctl cluster invite",
+    "totemctl report",
+    "totemctl cluster rotate-key",
+    "totemctl reload",
+    "totemctl cluster config rollback",
+    "totemctl cluster doctor",
+    "totemctl kill NODE",
+    "totemctl cluster readmit NODE",
+    "totemctl cluster remove NODE",
+    "totemctl shutdown",
+    "totemctl pause 15",
+    "totemctl cluster leave",
+)
+"""All that the web server can make the agent run. NODE stands for a node id."""
 
 LINE_BYTES_MAX: Final = 256 * 1024
 
@@ -102,6 +117,13 @@ class Agent:
                     f"the helper process that runs the web UI's commands sent an invalid reply ({error}); "
                     "restart the helper with: totemctl web login --act"
                 ) from None
+
+
+def arguments_for(entry: object, nodeid: object) -> list[str] | None:
+    """Return totemctl's arguments for one of ALLOWED_COMMANDS; None for any other, or if the node id is missing."""
+    if entry not in ALLOWED_COMMANDS or ("NODE" in str(entry) and type(nodeid) is not int):
+        return None
+    return [str(nodeid) if word == "NODE" else word for word in str(entry).split()[1:]]
 
 
 def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:

@@ -32,12 +32,16 @@ from totemd.errors import printable
 from totemd.presentation.findings import sentence
 from totemd.presentation.render import latency_text, loss_text
 from totemd.presentation.times import ago, moment
+from totemd.web.actions import action, local_commands, quorum_effect, remedy_actions
+from totemd.web.api import limits
 from totemd.web.api.errors import error_response
 from totemd.web.api.server import Api
 from totemd.web.callers import Caller, bearer_token
+from totemd.web.fields import service_fields
 from totemd.web.guard import Guard
 from totemd.web.http.semantics import Semantics
 from totemd.web.logins import Logins
+from totemd.web.manual import manual_url
 from totemd.web.source import Source
 from totemd.web.views import Views, colour
 
@@ -46,7 +50,7 @@ PAGES: Final = Path(__file__).parent / "pages"
 FILES: Final = {
     "page.css": "text/css",
     "icon.svg": "image/svg+xml",
-    **dict.fromkeys(("page.js", "api.js", "actions.js", "editor.js", "patch.js"), "text/javascript"),
+    **{script.name: "text/javascript" for script in PAGES.glob("*.js")},
 }
 
 BODY_BYTES_MAX: Final = 1000
@@ -250,5 +254,12 @@ def _templates() -> Environment:
         "latency_text": latency_text,
         "loss_text": loss_text,
         "colour": colour,
+        "action": action,
+        "remedy_actions": remedy_actions,
+        "local_commands": local_commands,
+        "quorum_effect": quorum_effect,
+        "service_fields": service_fields,
+        "manual_url": manual_url,
+        "upload_bytes_max": limits.FILE_BYTES_MAX,
     }
     return environment

@@ -41,7 +41,8 @@ class Sample:
 class Chart:
     """A line chart that is ready to render.
 
-    `path` is the line as an SVG path. `latest` labels the most recent value, and `top` labels the top of the y axis.
+    `path` is the line as an SVG path. `latest` is the most recent value with its unit. The y axis goes
+    from 0 to `top`.
     """
 
     title: str
@@ -83,7 +84,7 @@ def draw_charts(samples: Sequence[Sample], now: float) -> list[Chart]:
         top = _round_up(max([1, *(value for _, value in points)]))
         is_current = points and points[-1][0] <= 3 * INTERVAL_S
         latest = f"{round(points[-1][1], 1):g}{unit}" if is_current else "no data"
-        charts.append(Chart(title, latest, f"{top:g}{unit}", _line(points, top)))
+        charts.append(Chart(title, latest, f"{top:g}", _line(points, top)))
     return charts
 
 

@@ -55,11 +55,12 @@ def serve(arguments: Namespace) -> int:
     try:
         import hypercorn
         import jinja2
+        import markdown_it
         import msgspec
         import starlette
     except ModuleNotFoundError as error:
         raise CommandError(f"the web UI needs a missing library ({error.name}): pip install 'totemd[web]'") from None
-    del hypercorn, jinja2, msgspec, starlette
+    del hypercorn, jinja2, markdown_it, msgspec, starlette
     import trio
 
     from totemd.host.core_files import disable_core_dumps

@@ -7,13 +7,14 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
 from totemd.admin.monitoring.doctor import examine
 from totemd.admin.session import Session
-from totemd.cli.ctl import build_parser
+from totemd.client import Client
+from totemd.client.api_tokens import token_list
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.doctor.report import PROBLEM, ReportLine, line_of, summary
@@ -22,17 +23,20 @@ from totemd.diagnosis.names import names_of
 from totemd.host.configuration import DEFAULT_FILE
 from totemd.presentation.findings import health_report
 from totemd.presentation.status import LOSS_PERCENT, change_lines, cluster_lines, detector_lines, quorum_lines
-from totemd.web import actions
 from totemd.web.callers import ANONYMOUS, Caller, daemon_as
 from totemd.web.charts import draw_charts
 from totemd.web.configuration_view import configuration
 from totemd.web.dashboard import node_row, problem_cards, quorum_margin
 from totemd.web.files_view import files, locks
+from totemd.web.gauges import Gauge, gauges
 from totemd.web.incidents import colour as colour
 from totemd.web.incidents import group_by_incident
+from totemd.web.manual import manual
 from totemd.web.picture import draw
 from totemd.web.source import REPLY_TIMEOUT_S, ClusterSnapshot, QueryCache, Source
 from totemd.web.view import Query, ViewResult, message_page, number
+
+T = TypeVar("T")
 
 EVENTS_SHOWN: Final = 100
 """The number of incidents on one page of the history."""
@@ -50,10 +54,10 @@ class Views:
 
     def __init__(self, source: Source, daemon_socket: str | None) -> None:
         self._source = source
-        self._parser = build_parser()
         self._diagnosis = QueryCache(self._examine, DIAGNOSIS_KEPT_S)
         self.by_path: Final[Mapping[str, Callable[[Query, Caller], Awaitable[ViewResult]]]] = {
             "/": self.cluster,
+            "/nodes": self.nodes,
             "/node": self.node,
             "/services": self.services,
             "/history": self.history,
@@ -63,6 +67,7 @@ class Views:
             "/network": self.network,
             "/doctor": self.doctor,
             "/commands": self.commands,
+            "/manual": manual,
         }
 
     async def cluster(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
@@ -99,8 +104,39 @@ class Views:
         except TotemdClientError as error:
             return self._source.last, str(error)
 
+    async def nodes(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
+        """Build the list of nodes and the witness. Admins also see the join tickets that this node has issued."""
+        seen, problem = await self._latest_snapshot()
+        if seen is None:
+            return "away.html", {"problem": problem}
+        issued = await self._ask_as_admin(caller, lambda client: client.cluster_tickets())
+        return "nodes.html", {
+            "seen": seen,
+            "problem": problem,
+            "names": names_of(seen.nodes),
+            "nodes": [node_row(node, seen, self._source.starts) for node in seen.nodes],
+            "gauges": await self._gauges(),
+            "tickets": issued["tickets"] if issued else (),
+        }
+
+    async def _gauges(self) -> dict[int, list[Gauge]]:
+        """Return the host figures by node id; none if the daemon is down or too old."""
+        try:
+            reports = await self._source.hosts.get()
+        except TotemdClientError:
+            return {}
+        return {report.nodeid: list(gauges(report.host)) for report in reports if report.silent_s is None}
+
+    async def _ask_as_admin(self, caller: Caller, question: Callable[[Client], Awaitable[T]]) -> T | None:
+        """Query the daemon with the caller's token. Return None for other roles, or if there is no answer."""
+        if caller.has_role("admin"):
+            with suppress(TotemdClientError), trio.move_on_after(REPLY_TIMEOUT_S):
+                async with daemon_as(caller, self._source.socket) as client:
+                    return await question(client)
+        return None
+
     async def node(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
-        """Build the view of one node, with its links and the available actions."""
+        """Build the view of one node, with its host figures, services, links and actions."""
         seen, problem = await self._latest_snapshot()
         if seen is None:
             return "away.html", {"problem": problem}
@@ -114,7 +150,8 @@ class Views:
             "row": node_row(node, seen, self._source.starts),
             "cards": [card for card in problem_cards(seen) if node.nodeid in card.problem.nodes],
             "events": about[:OF_NODE_SHOWN],
-            "actions": actions.node_actions(self._parser, node, seen.status),
+            "seen": seen,
+            "gauges": (await self._gauges()).get(node.nodeid, ()),
         }
 
     async def services(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
@@ -165,16 +202,8 @@ class Views:
         return time.time(), await trio.to_thread.run_sync(_diagnose, self._source.socket)
 
     async def commands(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
-        """Build the web page with the cluster-wide management actions.
-
-        Administrators also see the tickets (invitations for new hosts to join) that this node has issued.
-        """
-        tickets = []
-        if caller.has_role("admin"):
-            with suppress(TotemdClientError), trio.move_on_after(REPLY_TIMEOUT_S):
-                async with daemon_as(caller, self._source.socket) as client:
-                    tickets = (await client.cluster_tickets())["tickets"]
-        return "commands.html", {"actions": actions.cluster_actions(self._parser), "tickets": tickets}
+        """Build the page with the cluster-wide actions. Admins also see the API tokens."""
+        return "commands.html", {"tokens": await self._ask_as_admin(caller, lambda client: client.call(token_list()))}
 
     async def network(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
         """Build the matrix of latency and packet loss between all nodes."""

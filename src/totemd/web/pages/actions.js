@@ -1,101 +1,147 @@
-// The dialog that shows an action's risk, asks for confirmation, sends the request and shows the result.
+// The dialog that shows an action's risk, asks for its arguments, previews it, sends the request and shows the result.
 
 import { api, pathSegment, request } from "/api.js";
+import { prose } from "/elements.js";
+import { showFields } from "/fields.js";
+import { DISPLAYS, remarks, servicePreview } from "/results.js";
 
 const dialog = document.getElementById("action");
 const form = dialog.querySelector("form");
-const [title, risk, fields, result, output, close, copy, run] = [
-  "title", "risk", "fields", "result", "output", "close", "copy", "run",
+const [title, summary, risk, inputs, details, confirmation, result, output, close, copy, run] = [
+  "title", "summary", "risk", "fields", "details", "confirmation", "result", "output", "close", "copy", "run",
 ].map((name) => document.getElementById(`action-${name}`));
 
 close.onclick = () => dialog.close();
 // While a request is in progress the dialog stays open, so that its result is seen.
 dialog.oncancel = () => !close.disabled;
+// The browser cannot point at an invalid input while it is folded away.
+form.addEventListener("invalid", (event) => event.target.closest("details")?.setAttribute("open", ""), true);
 
-function addField(name, text, value) {
-  const label = Object.assign(document.createElement("label"), { textContent: text });
-  const type = typeof value === "number" ? "number" : "text";
-  const input = Object.assign(document.createElement("input"), { name, type, value, autocomplete: "off" });
-  input.autocapitalize = "off";
-  fields.appendChild(label).append(input);
-  return input;
+function show(node, text) {
+  node.replaceChildren(...prose(text ?? ""));
+  node.hidden = !text;
 }
 
-// Sends the action's request. Returns a message, and any output for the user to copy.
-async function send(action, inputs, agent) {
-  if (agent.run) {
-    const json = { command: agent.run, nodeid: agent.node ? Number(agent.node) : null };
-    return ["The command has ended.", await (await request("POST", "/run", { json })).text()];
-  }
+// Sends the action's request with the values of its fields, and returns the response.
+function send(action, fields, query) {
   let [method, path] = action.request.split(" ");
-  const json = { ...action.body };
-  for (const { name, type, value } of inputs) {
-    if (path.includes(`{${name}}`)) path = path.replace(`{${name}}`, pathSegment(value));
-    else if (value) json[name] = type === "number" ? Number(value) : value;
+  const options = { json: { ...action.body }, headers: action.headers };
+  const parameters = new URLSearchParams(query);
+  for (const field of fields) {
+    const value = field.read();
+    // A PATCH must not undo what someone else has changed in other fields meanwhile.
+    if (value === undefined || (method === "PATCH" && !field.isChanged())) continue;
+    if (field.kind === "file") Object.assign(options, { json: null, body: value });
+    if (path.includes(`{${field.name}}`)) path = path.replace(`{${field.name}}`, pathSegment(value.name ?? value));
+    else if (field.location === "query") parameters.append(field.name, value);
+    else if (options.json) options.json[field.name] = value;
   }
-  const response = await api(method, path, { json, headers: action.headers });
-  const reply = response.status === 204 ? {} : await response.json();
-  if (reply.ticket) return ["On the new host, run totemctl cluster join and paste this ticket:", reply.ticket];
-  const notes = [
-    reply.advice,
-    ...Object.entries(reply.refused ?? {}).map(([node, reason]) => `Node ${node} refused: ${reason}`),
-    ...(reply.silent ?? []).map((node) => `Node ${node} did not reply.`),
-    ...(reply.after_restart ?? []).map((key) => `${key} takes effect after a restart.`),
-  ];
-  return ["Done.", notes.filter(Boolean).join("\n")];
+  if (method === "GET") options.json = null;
+  return api(method, [path, `${parameters}`].filter(Boolean).join(path.includes("?") ? "&" : "?"), options);
 }
 
-// `action` has a title, a risk, a request ("METHOD PATH") and optionally: body, headers, fields, `confirm` (the text
-// that the user must type) and `then` (the page to open afterwards). `agent` names a command for `web login --act`.
+// Carries out the action. Returns a `message`, and optionally `nodes` to show and `text` for the user to copy.
+async function carryOut(action, fields, query) {
+  if (action.run) {
+    const response = await request("POST", "/run", { json: action.run });
+    return { message: "The command has ended.", text: await response.text() };
+  }
+  const response = await send(action, fields, query);
+  if (response.headers.has("Content-Disposition")) return { message: `Downloaded ${await save(response)}.` };
+  const reply = response.status === 204 ? {} : await response.json();
+  if (action.shows) return DISPLAYS[action.shows](reply, action);
+  const [key, message] = action.reveals ?? [];
+  return { message: message ?? "Done.", nodes: remarks(reply, response.headers), text: reply[key] };
+}
+
+// `action` has a title, a request ("METHOD PATH") or a command for `web login --act` to `run`, and optionally:
+// summary, risk, body, headers, fields, verb (the label of the button), confirm (the text that the user must type),
+// previews (a service's dry run comes first), reveals (the key of a secret in the reply, and a message), shows (one
+// of DISPLAYS), and `then` (the page to open afterwards).
 // Resolves when the dialog is closed, to whether the request succeeded.
-export function confirmAction(action, agent = {}) {
-  let succeeded = false;
+export function confirmAction(action) {
+  let [succeeded, previewed, query] = [false, !action.previews, {}];
+  const fields = showFields(inputs, action.fields ?? []);
+  let typed;
+
+  function offer(verb, word) {
+    const label = `To confirm, type: ${word}`;
+    [typed] = showFields(confirmation, word ? [{ name: "confirmation", kind: "text", label, word }] : []);
+    Object.assign(run, { textContent: verb, className: word ? "danger" : "primary", hidden: false });
+    updateButton();
+  }
+  function updateButton() {
+    run.disabled = close.disabled || Boolean(typed && typed.read() !== typed.word.trim());
+  }
+  function begin() {
+    details.replaceChildren();
+    result.textContent = "";
+    previewed = !action.previews;
+    offer(previewed ? (action.verb ?? "Confirm") : "Preview", previewed && action.confirm);
+  }
+  async function preview() {
+    const reply = await (await send(action, fields, { dry_run: true, force: true })).json();
+    const force = Boolean(reply.preview?.refusals.length);
+    details.replaceChildren(...servicePreview(reply).filter(Boolean));
+    result.textContent = "Nothing has been changed yet.";
+    [previewed, query] = [reply.changed, force ? { force } : {}];
+    if (previewed) offer(force ? `${action.verb} anyway` : action.verb, force && "force");
+  }
+  async function finish() {
+    const { message = "", nodes = [], text } = await carryOut(action, fields, query);
+    result.textContent = message;
+    details.replaceChildren(...nodes.filter(Boolean));
+    output.textContent = copy.dataset.copy = text ?? "";
+    output.hidden = copy.hidden = !text;
+    succeeded = run.hidden = risk.hidden = summary.hidden = true;
+    inputs.replaceChildren();
+    confirmation.replaceChildren();
+    close.textContent = "Close";
+  }
+
   title.textContent = action.title;
-  risk.textContent = action.risk ?? "";
-  risk.hidden = !action.risk;
-  result.textContent = output.textContent = copy.dataset.copy = "";
+  show(summary, action.summary);
+  show(risk, action.risk);
   output.hidden = copy.hidden = true;
   close.textContent = "Cancel";
-  Object.assign(run, { textContent: "Confirm", className: action.confirm ? "danger" : "primary", hidden: false });
-  fields.replaceChildren();
-  const inputs = (action.fields ?? []).map((field) => addField(...field));
-  const typed = action.confirm && addField("confirmation", `To confirm, type: ${action.confirm}`, "");
-  form.oninput = () => {
-    run.disabled = close.disabled || Boolean(typed && typed.value.trim() !== action.confirm.trim());
-  };
-  form.oninput();
+  dialog.classList.toggle("wide", Boolean(action.previews ?? action.shows));
+  begin();
+  inputs.oninput = action.previews ? begin : null;
+  form.oninput = updateButton;
   form.onsubmit = async (event) => {
     event.preventDefault();
-    run.disabled = close.disabled = true;
-    Object.assign(result, { textContent: "Working…", className: "" });
+    // The fields are frozen too: a preview must describe the values that are then sent.
+    run.disabled = close.disabled = inputs.inert = true;
+    Object.assign(result, { textContent: previewed ? "Working…" : "Asking the nodes…", className: "" });
     try {
-      [result.textContent, output.textContent] = await send(action, inputs, agent);
-      copy.dataset.copy = output.textContent;
-      output.hidden = copy.hidden = !output.textContent;
-      succeeded = run.hidden = risk.hidden = true;
-      fields.replaceChildren();
-      close.textContent = "Close";
+      await (previewed ? finish() : preview());
     } catch (error) {
-      Object.assign(result, { textContent: error.message, className: "bad" });
+      const exists = error.status === 412 && action.headers?.["If-None-Match"];
+      result.replaceChildren(...prose(exists ? "This name is already in use." : error.message));
+      result.className = "bad";
     }
-    close.disabled = false;
-    form.oninput();
-    close.focus();
+    close.disabled = inputs.inert = false;
+    updateButton();
+    (succeeded ? close : run.disabled ? confirmation.querySelector("input") : run).focus();
   };
   dialog.showModal();
+  if (action.shows && !fields.length && !action.risk) form.requestSubmit();
   return new Promise((resolve) => {
     dialog.onclose = () => {
+      // A token or ticket does not stay in the page.
+      output.textContent = copy.dataset.copy = "";
       if (succeeded && action.then) location.assign(action.then);
       resolve(succeeded);
     };
   });
 }
 
-export async function download(path, name) {
-  const response = await api("GET", path);
+// Saves the body of a response as a file, and returns the file's name.
+export async function save(response, name) {
   const link = document.createElement("a");
   link.download = name ?? /filename="(.*)"/.exec(response.headers.get("Content-Disposition"))[1];
   link.href = URL.createObjectURL(await response.blob());
   link.click();
   setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+  return link.download;
 }

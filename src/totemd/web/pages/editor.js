@@ -2,12 +2,12 @@
 
 import { confirmAction } from "/actions.js";
 import { api, pathSegment } from "/api.js";
+import { diffLines } from "/elements.js";
 
 const dialog = document.getElementById("editor");
 const [title, nameField, name, text, diff, result, close, check, save] = [
   "title", "name-field", "name", "text", "diff", "result", "close", "check", "save",
 ].map((part) => document.getElementById(`editor-${part}`));
-const LINE_STYLES = { "+": "added", "-": "removed", "@": "faint" };
 let original = "";
 
 const isModified = () => dialog.open && text.value !== original;
@@ -32,11 +32,7 @@ function load(content) {
 
 function showDiff(unified) {
   diff.hidden = !unified;
-  diff.replaceChildren();
-  for (const line of unified.trimEnd().split("\n")) {
-    const className = LINE_STYLES[line[0]] ?? "";
-    diff.append(Object.assign(document.createElement("span"), { textContent: line, className }), "\n");
-  }
+  diff.replaceChildren(...diffLines(unified));
 }
 
 async function editConfiguration() {
@@ -59,7 +55,8 @@ async function editConfiguration() {
     }
     if (!checked.valid) throw new Error(checked.problem);
     const later = checked.after_restart.length ? ` Takes effect after a restart: ${checked.after_restart.join(", ")}.` : "";
-    report(checked.diff ? `Valid on all members.${later}` : "Nothing has changed.");
+    const warnings = checked.warnings.map((warning) => ` Warning: ${warning}.`).join("");
+    report(checked.diff ? `Valid on all members.${later}${warnings}` : "Nothing has changed.", warnings ? "care" : "");
     save.disabled = !checked.diff;
   });
   save.onclick = async () => {
@@ -69,7 +66,7 @@ async function editConfiguration() {
       request: "PUT /configuration",
       headers: { "If-Match": `"${active.version}"` },
       body: { text: read() },
-      fields: [["comment", "Comment for the history", ""]],
+      fields: [{ name: "comment", kind: "text", label: "Comment for the history" }],
       confirm: "apply",
     });
     if (applied) dialog.close();

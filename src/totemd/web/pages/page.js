@@ -1,7 +1,7 @@
 // Logs in, loads the view for the current URL, refreshes it, and dispatches clicks on its buttons.
 
-import { confirmAction, download } from "/actions.js";
-import { logIn, logOut, request } from "/api.js";
+import { confirmAction, save } from "/actions.js";
+import { api, logIn, logOut, request } from "/api.js";
 import { openEditor } from "/editor.js";
 import { patchChildren } from "/patch.js";
 
@@ -50,7 +50,10 @@ async function refresh() {
   try {
     const response = await request("GET", `/view${location.pathname}${location.search}`);
     const view = new DOMParser().parseFromString(await response.text(), "text/html").body.firstElementChild;
+    const isFirst = session.hidden;
     patchChildren(main, view);
+    // The browser looked for the fragment's target before the view was there.
+    if (isFirst) document.getElementById(location.hash.slice(1))?.scrollIntoView();
     document.title = view.dataset.title;
     user.textContent = view.dataset.user;
     intervalS = Number(view.dataset.refresh);
@@ -76,24 +79,27 @@ async function copy(button) {
 document.addEventListener("click", async (event) => {
   const button = event.target.closest("button");
   if (!button) return;
+  const section = button.closest("main [id]");
   try {
     if (button.dataset.copy) return await copy(button);
-    if (button.dataset.download) return await download(button.dataset.download, button.dataset.name);
-    if (button.dataset.action) await confirmAction(JSON.parse(button.dataset.action), button.dataset);
+    if (button.dataset.download) return await save(await api("GET", button.dataset.download), button.dataset.name);
+    if (button.dataset.action) await confirmAction(JSON.parse(button.dataset.action));
     else if (button.dataset.edit) await openEditor(JSON.parse(button.dataset.edit));
     else if (button.id === "logout") await logOut();
     else return;
     await refresh();
+    // If the action has made its own button disappear, the keyboard continues nearby.
+    if (document.activeElement === document.body) (section?.isConnected && section.querySelector("button, a") || main).focus();
   } catch (error) {
     showError(error.message);
   }
 });
 
 for (const link of document.querySelectorAll("nav a")) {
-  if (link.pathname === location.pathname) link.setAttribute("aria-current", "page");
+  if ([location.pathname, `${location.pathname}s`].includes(link.pathname)) link.setAttribute("aria-current", "page");
 }
 
 document.addEventListener("visibilitychange", () => document.hidden || refresh());
 // Opening another login link in this tab changes only the fragment, which does not reload the page.
-addEventListener("hashchange", startFromLink);
+addEventListener("hashchange", () => location.hash.startsWith("#login=") && startFromLink());
 startFromLink();

@@ -1,0 +1,39 @@
+"""A host's use of CPU, memory and disks, as the web UI shows it."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from jinja2.filters import do_filesizeformat
+
+from totemd.client.records import HostFacts
+from totemd.diagnosis.names import counted
+from totemd.record import record
+
+HIGH_PERCENT: Final = 90
+
+
+@record
+class Gauge:
+    """The use of one resource. `kind` is "CPU", "Memory" or "Disk"."""
+
+    kind: str
+    percent: float
+    detail: str
+
+    @property
+    def is_high(self) -> bool:
+        """Whether the figure is highlighted."""
+        return self.percent >= HIGH_PERCENT
+
+
+def gauges(host: HostFacts | None) -> Iterator[Gauge]:
+    """Yield a gauge for each figure that the host has reported."""
+    if host is None:
+        return
+    yield Gauge("CPU", host.cpu_percent, f"of {counted(host.cpus, 'CPU')}")
+    sizes = [("Memory", host.memory_bytes, host.memory_available_bytes, "")]
+    sizes += [("Disk", disk.total_bytes, disk.free_bytes, f" for {disk.path}") for disk in host.disks]
+    for kind, total, free, place in sizes:
+        if total and free is not None:
+            detail = f"{do_filesizeformat(free, binary=True)} of {do_filesizeformat(total, binary=True)} free{place}"
+            yield Gauge(kind, 100 * (1 - free / total), detail)

@@ -1,0 +1,65 @@
+// Renders the replies of the API in a dialog.
+
+import { diffLines, element, notice, prose } from "/elements.js";
+
+// Turns the texts of several nodes into one "NODES: TEXT" for each different text.
+function byText(nodes, textsOf) {
+  const names = new Map();
+  for (const node of nodes) {
+    for (const text of [textsOf(node)].flat().filter(Boolean)) names.set(text, [...(names.get(text) ?? []), node.name]);
+  }
+  return [...names].map(([text, those]) => `${those.join(", ")}: ${text}`);
+}
+
+// What `totemctl service add --dry-run` prints.
+export function servicePreview({ changed, preview, warnings }) {
+  if (!changed) return [notice("", "Nothing would change", ["The service already has these settings."])];
+  if (!preview) return [notice("good", "What will happen", ["The settings change without a restart."])];
+  const unitText = (unit) => (unit.origin ? `${unit.name} (${unit.origin})` : unit.name);
+  const effects = [
+    ...byText(preview.nodes, (node) => node.units.map(unitText).join(", ")).map((line) => `Manages on ${line}`),
+    ...preview.addresses.map((address) => `Adds on the owner: ${address}`),
+    ...preview.nodes.filter((node) => node.nodeid === preview.adopt).map((node) => `Keeps running on ${node.name}, without a restart`),
+    ...byText(preview.nodes, (node) => node.stops.join(", ")).map((line) => `Stops on ${line}`),
+  ];
+  return [
+    notice("critical", "The nodes object", preview.refusals),
+    notice("good", "What will happen", effects),
+    notice("warning", "Warnings", warnings.filter((text) => !preview.refusals.some((one) => text.endsWith(one)))),
+  ];
+}
+
+const log = (lines) => ({ message: lines.length ? "" : "There are no log lines.", text: lines.join("\n") });
+
+// For actions that only read: each turns the reply into a `message`, `nodes` to show, or `text` that can be copied.
+export const DISPLAYS = {
+  failureLog: (service, { nodeid }) => log(service.nodes.find((node) => node.nodeid === nodeid)?.log ?? []),
+  unitLog: ({ lines }) => log(lines),
+  checks({ findings }) {
+    const lines = (...verdicts) =>
+      findings
+        .filter(({ verdict }) => verdicts.includes(verdict))
+        .map(({ check, text, remedy }) => `${check}: ${text}${remedy && `. To do: ${remedy}`}`);
+    const passed = element("details", {}, element("summary", {}, "Passed checks"), notice("good", "Passed", lines("ok")));
+    const problems = lines("PROBLEM");
+    return {
+      message: problems.length ? "" : "The test found no problem.",
+      nodes: [notice("critical", "Problems", problems), notice("warning", "Advice", lines("advice")), notice("", "Not checked", lines("unknown")), passed],
+    };
+  },
+  diff({ diff, binary, to_author: author }) {
+    const same = binary ? "These are not text files, so their lines cannot be compared." : "The contents are the same.";
+    return { nodes: [author && element("p", {}, `Changed by ${author}.`), diff ? element("pre", { tabIndex: 0 }, diffLines(diff)) : element("p", {}, same)] };
+  },
+};
+
+// What the user must know after an operation has succeeded.
+export function remarks(reply, headers) {
+  const warnings = [
+    ...(reply.warnings ?? JSON.parse(headers.get("Totemd-Warnings") ?? "[]")),
+    ...Object.entries(reply.refused ?? {}).map(([node, reason]) => `Node ${node} refused: ${reason}`),
+    ...(reply.silent ?? []).map((node) => `Node ${node} did not reply.`),
+    ...(reply.after_restart ?? []).map((key) => `${key} takes effect after a restart.`),
+  ];
+  return [notice("warning", "Warnings", warnings), reply.advice && element("p", {}, prose(reply.advice))];
+}
