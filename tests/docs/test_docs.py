@@ -91,11 +91,11 @@ def commands(page: Path) -> Iterator[list[str]]:
             yield words[:end]
 
 
-# The command reference is generated from the parsers, and its synopses have placeholders.
+# The references of commands and operations are generated, and their synopses have placeholders.
 WITH_COMMANDS = [
     ROOT / "README.md",
     ROOT / "SECURITY.md",
-    *sorted(page for page in ROOT.glob("docs/*.md") if page.name != "commands.md"),
+    *sorted(page for page in ROOT.glob("docs/*.md") if page.name not in ("commands.md", "operations.md")),
 ]
 
 

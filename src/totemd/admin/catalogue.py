@@ -8,7 +8,6 @@ from totemd.admin.operation import Declaration, Operation
 
 AREAS: Final[dict[str, tuple[str, ...]]] = {
     "management": ("nodes.tickets", "nodes.nodelist", "nodes.daemons", "nodes.tokens", "hosts", "web_access"),
-    #
     "monitoring": ("monitoring.doctor", "monitoring.report"),
     "configuration": (
         "configuration.versions",
@@ -17,7 +16,6 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
         "configuration.witness",
         "disasters.backup",
     ),
-    #
     "files": (
         "files.changes",
         "files.versions",

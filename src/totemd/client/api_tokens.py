@@ -32,7 +32,7 @@ def check_support(welcome: Welcome) -> None:
 
 
 def token_create(name: str, role: str, ttl_s: int | None = None, *, session: bool = False) -> Request[str]:
-    """Create an API token with the role "viewer", "operator" or "admin", and return its secret. Needs root.
+    """Create an API token with the role "viewer", "operator" or "admin", and return its secret. For admins.
 
     The token is valid on all nodes. With `session` it is valid only on this node, until the daemon restarts.
     """
@@ -45,7 +45,7 @@ def token_create(name: str, role: str, ttl_s: int | None = None, *, session: boo
 
 
 def token_list() -> Request[tuple[ApiToken, ...]]:
-    """List the API tokens, oldest first. Needs root."""
+    """List the API tokens, oldest first. For admins."""
     return Request("token_list", {}, lambda value: decode_list(ApiToken, value, "tokens"))
 
 
