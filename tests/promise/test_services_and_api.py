@@ -170,6 +170,18 @@ def test_released_tokens_and_requests_get_the_same_replies(said: Said, pair: str
     assert not broken, "\n".join(broken)
 
 
+def by_id(value: Any) -> Any:
+    """Remove the later alternative of a name wherever a request's schema takes a node id."""
+    if isinstance(value, list):
+        return [by_id(each) for each in value]
+    if not isinstance(value, dict):
+        return value
+    if {"type": "integer", "minimum": 1, "maximum": 2**32 - 1} in value.get("anyOf", ()):
+        forms = [form for form in value["anyOf"] if form["type"] != "string"]
+        return forms[0] if len(forms) == 1 else value | {"anyOf": forms}
+    return {key: by_id(each) for key, each in value.items()}
+
+
 def operations(document: dict[str, Any]) -> dict[str, Any]:
     """Return the role, mandatory input and schemas of each operation in an OpenAPI document."""
 
@@ -194,9 +206,7 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
             for each in one.get("parameters", ()):
                 if each["name"] in ("If-Match", "If-None-Match"):
                     each["schema"] = {"type": each["schema"]["type"]}
-            # A parameter may gain further forms, as a node's name beside its id.
-            for each in [each for each in one.get("parameters", ()) if "anyOf" in each["schema"]]:
-                one["parameters"] += [each | {"schema": form} for form in each["schema"]["anyOf"]]
+            one |= {part: by_id(one[part]) for part in ("parameters", "requestBody") if part in one}
             found[f"{method} {path}"] = one | {
                 "role": described.get("description", "").rpartition("Role: ")[2],
                 "mandatory": sorted(mandatory + body.get("required", [])),

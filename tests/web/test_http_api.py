@@ -16,6 +16,7 @@ from urllib.parse import quote
 import pytest
 from web_cluster import service_runners, web_cluster
 
+from totemd.admin.session import Session
 from totemd.cli import ctl
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
@@ -24,7 +25,6 @@ from totemd.ha.core.model import DEFINITIONS, LOGS, ROOT
 from totemd.limits import API_ROLES
 from totemd.web.api import limits
 from totemd.web.api.server import OPERATIONS
-from totemd.web.callers import Caller, blocking_store_as
 from totemd_lab.machines import wait_until
 
 BODIES = {
@@ -367,7 +367,7 @@ def test_a_token_cannot_change_a_check_command(cluster, api, monkeypatch):
         service_runners(cluster),
         blocking.connect(cluster.nodes[0].socket) as daemon,
         open_files() as files,
-        closing(blocking_store_as(Caller("the-admin", "admin", cluster.tokens["admin"]))) as as_token,
+        closing(Session(token=cluster.tokens["admin"]).store) as as_token,
     ):
         admin = Admin(daemon, files)
         admin.define(Proposal("db", {"units": ("db.service",), "check_command": "false", "check_failures": 9}))
@@ -401,7 +401,7 @@ def test_a_token_cannot_change_a_check_command(cluster, api, monkeypatch):
 
 def test_a_reconnected_store_client_keeps_the_tokens_rights(cluster, monkeypatch):
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
-    files = blocking_store_as(Caller("the-viewer", "viewer", cluster.tokens["viewer"]))
+    files = Session(token=cluster.tokens["viewer"]).store
     for _ in range(2):
         with closing(files), pytest.raises(Refused, match="requires operator or admin"):
             files.put("/by-viewer", b"")

@@ -94,6 +94,9 @@ def check(cluster, row, values, got, *, is_api):
 def test_every_operation_has_a_row_and_an_endpoint():
     assert {row.operation: row.role for row in ROWS} == {name: declared.role for name, declared in REMOTE.items()}
     served = {f"{each.method} {each.path}": each.role for each in OPERATIONS}
+    # Locks are a client's tool, and reads for everyone need no declaration.
+    undeclared = served.keys() - {declared.route for declared in REMOTE.values()}
+    assert {served[route] for route in undeclared if "/locks/" not in route} == {"viewer"}
     for row in ROWS:
         route = REMOTE[row.operation].route
         assert served[route] == row.role

@@ -1,18 +1,17 @@
 """Identifies the sender of an HTTP request, and connects to the daemon and the file store with the sender's rights."""
 
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Final
 
 import trio
 
-from totemd.client import AsyncFiles, Client, Files, blocking, open_client
+from totemd.client import AsyncFiles, Client, open_client
 from totemd.client._async import connected
-from totemd.client._blocking_connection import BlockingConnection
 from totemd.client.api_tokens import TOKEN_PREFIX, authenticate, check_support
 from totemd.client.errors import ConnectionLost, Refused
 from totemd.client.files import TOTEMD_FILES
-from totemd.client.protocol import ClientProtocol, socket_path
+from totemd.client.protocol import socket_path
 from totemd.record import record
 from totemd.services.api_roles import role_denial
 from totemd.web.logins import Logins
@@ -110,29 +109,3 @@ async def store_as(caller: Caller) -> AsyncIterator[AsyncFiles]:
     async with connected(AsyncFiles(socket_path(None, TOTEMD_FILES), CLIENT_NAME, reconnect=False)) as store:
         await store.call(authenticate(secret))
         yield store
-
-
-@contextmanager
-def blocking_daemon_as(caller: Caller, daemon_socket: str | None) -> Iterator[blocking.BlockingClient]:
-    """Connect to the daemon from a thread, with the role of the caller's API token."""
-    secret = caller.secret()
-    with blocking.connect(daemon_socket, name=CLIENT_NAME) as client:
-        client.call(authenticate(secret))
-        yield client
-
-
-def blocking_store_as(caller: Caller) -> Files:
-    """Return a blocking totemd-files client with the rights of the HTTP caller's API token.
-
-    The client authenticates again whenever it reconnects.
-    """
-
-    def connect(within_s: float = REPLY_TIMEOUT_S) -> BlockingConnection:
-        with ExitStack() as on_error:
-            connection = BlockingConnection.connected(None, ClientProtocol(CLIENT_NAME, TOTEMD_FILES), within_s)
-            on_error.callback(connection.close)
-            connection.call(authenticate(caller.secret()), timeout_s=within_s)
-            on_error.pop_all()
-        return connection
-
-    return Files(connect, REPLY_TIMEOUT_S)

@@ -21,6 +21,7 @@ from totemd.diagnosis.health.model import StoreStatus
 from totemd.files.core.entry import PATH_BYTES_MAX
 from totemd.files.core.locks import LEASE_MS
 from totemd.record import record
+from totemd.services.api_roles import RIGHTS
 from totemd.web.api.configuration import backup_file
 from totemd.web.api.derived import perform
 from totemd.web.api.limits import BACKUP_S
@@ -288,7 +289,7 @@ OPERATIONS: Final = (
     Operation("POST", "/file-versions/{path*}", versions.restore_file.declared.role, restore_file),
     Operation("GET", "/file-changes", "viewer", watch_files),
     Operation("GET", "/locks", "viewer", list_locks),
-    Operation("POST", "/locks/{name*}", "operator", acquire_lock, waits=True),
-    Operation("PUT", "/locks/{name*}", "operator", renew_lock),
-    Operation("DELETE", "/locks/{name*}", "operator", release_lock),
+    Operation("POST", "/locks/{name*}", RIGHTS["lock_acquire"].role, acquire_lock, waits=True),
+    Operation("PUT", "/locks/{name*}", RIGHTS["lock_renew"].role, renew_lock),
+    Operation("DELETE", "/locks/{name*}", RIGHTS["lock_release"].role, release_lock),
 )
