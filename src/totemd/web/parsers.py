@@ -1,11 +1,20 @@
 """Parsers and help of `totemctl web`, imported only when that command is used."""
 
+import argparse
 from pathlib import Path
 
 from totemd.host.web.settings import PORT, PORT_MIN
 from totemd.limits import API_ROLES
 from totemd.presentation.terminal.command_line import Commands, common_options, number, time_up_to
 from totemd.web.paths import LOGIN_SOCKET, RUN, SOCKET_VARIABLE, STATE
+
+
+class _Override(argparse.Action):
+    """Stores an option, and notes that it was given, because it then overrides the cluster's setting."""
+
+    def __call__(self, parser: object, namespace: argparse.Namespace, values: object, option: object = None) -> None:
+        setattr(namespace, self.dest, values)
+        namespace.overrides = (*namespace.overrides, self.dest)
 
 
 def add_commands(commands: Commands) -> None:
@@ -146,15 +155,20 @@ examples:
   # Use a certificate of your own. It is reloaded when its files change.
   totemctl web serve --listen 0.0.0.0 --certificate web.crt --key web.key""",
     )
+    serve.set_defaults(overrides=())
     serve.add_argument(
         "--listen",
         metavar="ADDRESS",
+        default="127.0.0.1",
+        action=_Override,
         help="IP address to listen on (default: 127.0.0.1, or all after totemctl web enable)",
     )
     serve.add_argument(
         "--port",
         metavar="P",
         type=number(0, "port", 65535),
+        default=PORT,
+        action=_Override,
         help=f"TCP port (default: {PORT}, or that of totemctl web enable)",
     )
     serve.add_argument(

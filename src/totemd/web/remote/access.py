@@ -17,11 +17,10 @@ from totemd.admin.errors import CommandError
 from totemd.errors import MachineError
 from totemd.host.addresses import machine_addresses
 from totemd.host.certificates import own_certificate
-from totemd.host.web.settings import PORT, as_hosts, link_to
+from totemd.host.web.settings import as_hosts, link_to
 from totemd.web.remote.cluster import ClusterAccess
 from totemd.web.remote.pem import Certificate, read_files
 
-LOOPBACK: Final = "127.0.0.1"
 EVERYWHERE: Final = ""
 """The address that stands for all IPv4 and IPv6 addresses."""
 
@@ -34,7 +33,7 @@ class Access:
         self._options = options
         self._log = log
         try:
-            self._listen = ip_address(options.listen or LOOPBACK)
+            self._listen = ip_address(options.listen)
         except ValueError:
             raise CommandError(
                 f"invalid --listen {options.listen}: expected an IP address, such as 127.0.0.1, or 0.0.0.0 for all "
@@ -76,18 +75,18 @@ class Access:
     def binding(self) -> tuple[str, int]:
         """The address and port to listen on."""
         issued, options = self.cluster.issued, self._options
-        address = EVERYWHERE if issued and not options.listen else self.own_address
-        return address, (issued.settings.port if issued else PORT) if options.port is None else options.port
+        address = EVERYWHERE if issued and "listen" not in options.overrides else options.listen
+        return address, issued.settings.port if issued and "port" not in options.overrides else options.port
 
     @property
     def own_address(self) -> str:
         """The address to listen on while remote access is disabled."""
-        return self._options.listen or LOOPBACK
+        return str(self._options.listen)
 
     def is_local(self, own: str, peer: str) -> bool:
         """Return whether a connection between these addresses may use plain HTTP."""
         # "localhost" may resolve to ::1, which refuses connections only while remote access is disabled.
-        allowed = (str(self._listen),) if self._options.listen else (LOOPBACK, "::1")
+        allowed = (str(self._listen),) if "listen" in self._options.overrides else (str(self._listen), "::1")
         return self._listen.is_loopback and own in allowed and ip_address(peer).is_loopback
 
     def certificate(self, host: str = "") -> Certificate | None:
@@ -116,7 +115,7 @@ class Access:
         if self._options.name:
             host = self._options.name[-1]
         else:
-            is_bound = self._options.listen and not self._listen.is_unspecified
+            is_bound = "listen" in self._options.overrides and not self._listen.is_unspecified
             hosts = (
                 [str(self._listen)] if is_bound else [*(issued.node if issued else ()), socket.gethostname().lower()]
             )
