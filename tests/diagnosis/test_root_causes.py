@@ -14,6 +14,7 @@ from totemd.diagnosis.health.registry import diagnose, evaluate
 from totemd.ha.core.model import Definition, Resources
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus
 from totemd.presentation.findings import explanation_lines, health_report
+from totemd.presentation.health_summary import verdict_facts
 from totemd.web.dashboard import problem_cards
 from worlds.noting import Cluster
 
@@ -65,6 +66,9 @@ def test_lost_quorum_is_told_with_its_cause():
     state = state_of(without(2, 3), (2, 3), writable=False, reason="no_quorum")
     assert cards_of(state) == [("critical", "quorum", {"files_writable", "files_replicas", "service_failover"})]
     assert diagnose(state, evaluate(state))[0].cause == "crash"
+    assert {"quorum", "members"} <= {each["id"] for each in verdict_facts(evaluate(state))["checks"]}
+    # A consequence alerts if its cause does not, as while the ring synchronizes.
+    assert not inhibited([each for each in evaluate(state) if each.check == "files_writable"], is_paused=False)
 
 
 def test_a_critical_consequence_of_a_warning_still_alerts():

@@ -79,7 +79,7 @@ def inhibited(results: Sequence[Finding], *, is_paused: bool) -> list[Finding]:
     expected = {"files_writable", "files_replicas"} if is_paused else set()
     if is_paused or any(each.check == "quorum" for each in failed):
         expected |= {"ring_progress", "quorum_device", "witness"}
-    return [each for each in failed if each.check in expected or _is_covered(each)]
+    return [each for each in failed if each.check in expected or (each.caused_by in failed and _is_covered(each))]
 
 
 def _is_covered(finding: Finding) -> bool:

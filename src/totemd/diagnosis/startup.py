@@ -170,8 +170,13 @@ def missing_address(path: str, state_dir_option: Path | str | None) -> Finding |
             local = known.local
             if known.allows_address_changes and not any(map(may_bind, local.bind_addresses.values())):
                 for other in (node for node in known.nodes if node != local and may_bind(node.address)):
-                    facts = {"owner": other.nodeid, "present": other.address, "local": local.nodeid}
-                    return found("file.other_address", (), (), "", address=local.address, **facts)
+                    return found(
+                        "file.other_address",
+                        address=local.address,
+                        present=other.address,
+                        owner=other.nodeid,
+                        local=local.nodeid,
+                    )
                 return found("file.no_address", address=local.address, advice=address_advice(local))
     return None
 

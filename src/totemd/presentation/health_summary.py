@@ -12,13 +12,19 @@ from totemd.diagnosis.health.registry import SERVICES, Verdict, concerns, furthe
 _ADVICE: Final = "see totemctl health"
 
 
+def _all_concerns(results: Sequence[Finding]) -> list[Finding]:
+    # `concerns` leaves out a failure that another one's sentence includes.
+    found = concerns(results)
+    return [*found, *(each for each in results if each.failed and each not in found)]
+
+
 def verdict_text(results: Sequence[Finding]) -> str:
     """Return one line with the overall health (such as WARNING) and the checks that failed or could not be run."""
     overall = verdict(results)
     if overall is Verdict.OK:
         return "OK: all applicable checks passed"
     ending = "could not be evaluated" if overall is Verdict.UNKNOWN else "failed"
-    found = concerns(results)
+    found = _all_concerns(results)
     roots = dict.fromkeys(each.check for each in found if not is_consequence(each))
     others = ", ".join(dict.fromkeys(each.check for each in found if each.check not in roots))
     return f"{overall.name}: {', '.join(roots)} {ending}{others and f', and as a result {others}'}; {_ADVICE}"
@@ -35,7 +41,7 @@ def service_texts(results: Sequence[Finding]) -> list[str]:
 
 def verdict_facts(results: Sequence[Finding]) -> dict[str, object]:
     """Return the overall health for `--json`, with details of the checks that failed or could not be run."""
-    checks = [{"id": each.check, "subject": each.subject, "evidence": each.sentence} for each in concerns(results)]
+    checks = [{"id": each.check, "subject": each.subject, "evidence": each.sentence} for each in _all_concerns(results)]
     return {"verdict": verdict(results).name.lower(), "checks": checks}
 
 

@@ -3,6 +3,7 @@
 from typing import Final
 
 from totemd.diagnosis.rules.rule import Outcome, Rule
+from totemd.record import replace
 
 _NETWORK_FAULTS: Final = ("cut", "nat", "loss", "delay", "firewall", "multicast", "mtu", "flapping")
 MEASURED: Final = (*_NETWORK_FAULTS, "duplicate_id", "duplicate_address", "overload")
@@ -23,6 +24,13 @@ _ALONE: Final = "the other nodes may still be running without {nodes}; check on 
 _EITHER_END: Final = "the fault may be at either end of the link"
 _VOTES: Final = "{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
 _ENOUGH: Final = "there is no quorum although enough votes are present"
+_HELD: Final = Rule(
+    "{nodes} is quarantined: {reason:reported}; {next_attempt}",
+    _CABLE + "{readmit:also}",
+    manual=_QUARANTINE,
+    in_status=True,
+)
+_REPORTED: Final = Rule("{problem:reported}", "{advice:reported}", in_status=True)
 
 
 def _past(text: str, remedy: str = "") -> Rule:
@@ -94,7 +102,7 @@ RULES: Final = {
     ),
     "key.plain": Rule("encryption is enabled here, but disabled on {nodes}", _SAME_CIPHER, root_cause="encryption"),
     "key.encrypted": Rule("encryption is disabled here, but enabled on {nodes}", _SAME_CIPHER, root_cause="encryption"),
-    "file.mismatch": Rule("{problem:reported}", "{advice:reported}", in_status=True),
+    "file.mismatch": _REPORTED,
     "isolated": Rule(
         "{nodes} cannot reach any other node: either its own network is cut, or {others} are down",
         "see whether the other hosts are running; if they are, check this host's cable, switch port and firewall",
@@ -119,25 +127,9 @@ RULES: Final = {
     "quarantined": Rule(
         "{nodes} {nodes:was|were} excluded because the links to {nodes:it|them} were lossy, slow or flapping", _CABLE
     ),
-    "quarantined.held": Rule(
-        "{nodes} is quarantined: {reason:reported}; {next_attempt}",
-        _CABLE + "{readmit:also}",
-        manual=_QUARANTINE,
-        in_status=True,
-    ),
-    "quarantined.slow": Rule(
-        "{nodes} is quarantined: {reason:reported}; {next_attempt}",
-        _CABLE + "{readmit:also}",
-        manual=_QUARANTINE,
-        undecided="the network may be slow, or the node's daemon may be stalling",
-        in_status=True,
-    ),
-    "quarantined.confirmed": Rule(
-        "{nodes} is quarantined: {reason:reported}; {next_attempt}",
-        "{cause:remedy}{readmit:also}",
-        manual=_QUARANTINE,
-        in_status=True,
-    ),
+    "quarantined.held": _HELD,
+    "quarantined.slow": replace(_HELD, undecided="the network may be slow, or the node's daemon may be stalling"),
+    "quarantined.confirmed": replace(_HELD, remedy="{cause:remedy}{readmit:also}"),
     "quarantined.fault": Rule(
         "{nodes} is quarantined: {cause}; {next_attempt}", "{cause:remedy}{readmit:also}", manual=_QUARANTINE
     ),
@@ -206,16 +198,11 @@ RULES: Final = {
         "check that node's cable, bonding and spanning tree, and its kernel log: journalctl -k",
     ),
     # What the daemons report
-    "warning": Rule("{problem:reported}", "{advice:reported}", in_status=True),
-    "warning.waiting": Rule("{problem:reported}", "{advice:reported}", follows=("members",), in_status=True),
-    "unicast": Rule("{problem:reported}", "{advice:reported}"),
-    "loss.node": Rule("{problem:reported}", "{advice:reported}", in_status=True),
-    "loss.path": Rule(
-        "{problem:reported}",
-        "{advice:reported}",
-        undecided="either end of the link may be losing the packets",
-        in_status=True,
-    ),
+    "warning": _REPORTED,
+    "warning.waiting": replace(_REPORTED, follows=("members",)),
+    "unicast": replace(_REPORTED, in_status=False),
+    "loss.node": _REPORTED,
+    "loss.path": replace(_REPORTED, undecided="either end of the link may be losing the packets"),
     "link_down": Rule("{problem:reported}", _CABLE, in_status=True),
     "link_down.path": Rule("{problem:reported}", _CABLE, undecided=_EITHER_END, in_status=True),
     "link_down.remote": Rule("{event}", _CABLE, undecided=_EITHER_END),
