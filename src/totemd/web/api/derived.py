@@ -88,7 +88,7 @@ def endpoint(
         return {**jsonable(result), "warnings": warnings} if is_dataclass(result) else result
 
     empty = inspect.Parameter.empty
-    parameters = {name: (_type(each), each.default) for name, each in arguments.items()}
+    parameters = {name: (_type(each, in_path=f"{{{name}" in path), each.default) for name, each in arguments.items()}
     if in_body:
         body: list[Any] = [(name, *(part for part in parameters.pop(name) if part is not empty)) for name in in_body]
         title = operation.name.title().replace("_", "")
@@ -104,7 +104,7 @@ def endpoint(
     return Operation(method, path, declared.role, handle)
 
 
-def _type(argument: admin.Argument) -> Any:
+def _type(argument: admin.Argument, *, in_path: bool) -> Any:
     """Return the argument's type with the limits of its `Field`, as msgspec checks them. A node may be a number."""
     field = argument.field
 
@@ -114,6 +114,7 @@ def _type(argument: admin.Argument) -> Any:
         return Annotated[kind, msgspec.Meta(ge=field.least, le=field.most)] if kind in (int, float) else kind
 
     kinds = get_args(argument.type) if isinstance(argument.type, UnionType) else (argument.type,)
+    kinds = tuple(kind for kind in kinds if not (in_path and kind is NoneType))
     return reduce(or_, [*([NodeNumber] if field.api_name == "nodeid" and str in kinds else []), *map(limited, kinds)])
 
 
