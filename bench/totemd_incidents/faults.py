@@ -23,7 +23,7 @@ from totemd_lab.places import PYTHON, LabError, Namespace, Place, run
 def inject(stage: Stage, incident: Incident) -> None:
     """Start the incident. For a healed one, return when the node has rejoined."""
     node = stage.nodes[incident.nodes[0] if incident.nodes else stage.plan.observer]
-    if not any(group(stage, incident, node) for group in (_cable, _packet_filter, _daemon, _service, _healed)):
+    if not any(group(stage, incident, node) for group in (_cable, _packet_filter, _daemon, _service, _latent, _healed)):
         raise ValueError(f"unknown kind of incident: {incident.kind}")
 
 
@@ -119,6 +119,25 @@ def _service(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
             shown = float(run(node.place, [PYTHON, "-S", "-c", "import time; print(time.time())"]).stdout)
             if abs(shown - time.time() - incident.value) > abs(incident.value) / 2:
                 raise LabError("the clock did not jump")
+        case _:
+            return False
+    return True
+
+
+def _latent(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
+    match incident.kind:
+        case "broken_file":
+            node.conf.write_text(node.conf.read_text().rpartition("nodelist")[0] + "nodelist {\n")
+        case "changed_key":
+            # The nodes share one key file, so this node gets its own first.
+            own = shutil.copy(stage.directory / "key", node.directory)
+            restart_with(node, r"keyfile: .*", f"keyfile: {own}")
+            stage.lab.wait_formed()
+            Path(own).write_bytes(os.urandom(128))
+        case "lost_identity":
+            (node.state / "identity").unlink()
+        case "lost_replica":
+            (node.directory / "files" / "files.sqlite").unlink()
         case _:
             return False
     return True

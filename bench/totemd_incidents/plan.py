@@ -16,6 +16,8 @@ class Scope(Enum):
     """The observer's view of several nodes, which would hide a PEER incident."""
     SERVICE = auto()
     """A store, quorum device or clock on any node. The membership stays intact."""
+    LATENT = auto()
+    """A file of any node, whose damage would show at the next start. Such kinds run only if they are named."""
     PAST = auto()
     """A node that has recovered before the other incident begins."""
 
@@ -60,10 +62,16 @@ KINDS: Final = {
     "qnetd": Kind("qnetd is unreachable", Scope.SERVICE, ("udpu", "knet")),
     "qdevice": Kind("corosync-qdevice is stopped on node {nodes}", Scope.SERVICE, ("udpu", "knet")),
     "clock": Kind("the clock of node {nodes} jumps by {value} s", Scope.SERVICE, values=(-86400, -300, 300, 86400)),
+    "broken_file": Kind("the configuration file of node {nodes} is cut short", Scope.LATENT),
+    "changed_key": Kind("the key file of node {nodes} is overwritten", Scope.LATENT, ("udpu", "knet")),
+    "lost_identity": Kind("the identity of node {nodes} is deleted", Scope.LATENT, ("managed",)),
+    "lost_replica": Kind("the replica's database on node {nodes} is deleted", Scope.LATENT, ("managed",)),
     "healed_crash": Kind("earlier, node {nodes} crashed and rejoined", Scope.PAST),
     "healed_cut": Kind("earlier, node {nodes} lost its network and rejoined", Scope.PAST),
     "healed_reboot": Kind("earlier, node {nodes} rebooted and rejoined", Scope.PAST),
 }
+
+DRAWN: Final = tuple(name for name, kind in KINDS.items() if kind.scope is not Scope.LATENT)
 
 DEVICE_KINDS: Final = frozenset({"qnetd", "qdevice"})
 
@@ -100,13 +108,13 @@ def draw_runs(seed: int, count: int, only: Sequence[str] = ()) -> list[Run]:
 
     A healed incident is always followed by another one.
     """
-    kinds = list(only) or random.Random(seed).sample(list(KINDS), len(KINDS))
+    kinds = list(only) or random.Random(seed).sample(DRAWN, len(DRAWN))
     runs = []
     for index in range(count):
         source, first = random.Random(f"{seed}/{index}"), kinds[index % len(kinds)]
         chosen = [first]
         if KINDS[first].scope is Scope.PAST or (not only and source.random() < 0.5):
-            chosen.append(source.choice([kind for kind in KINDS if _can_combine(first, kind)]))
+            chosen.append(source.choice([kind for kind in DRAWN if _can_combine(first, kind)]))
         runs.append(_draw_run(index + 1, chosen, source))
     return runs
 
@@ -144,7 +152,7 @@ def _draw_run(number: int, kinds: list[str], source: random.Random) -> Run:
                 return source.sample([unharmed.pop(), source.choice([observer, unharmed[0]])], 2)
             case "stores_dead", _:
                 return sorted(source.sample(everyone, source.randint(1, size)))
-            case _, Scope.SERVICE:
+            case _, Scope.SERVICE | Scope.LATENT:
                 return [source.choice([observer, unharmed[0]])]
             case _, Scope.PAST:
                 return [source.choice(unharmed)]
@@ -152,7 +160,7 @@ def _draw_run(number: int, kinds: list[str], source: random.Random) -> Run:
                 return [unharmed.pop()]
 
     # Services fail before the ring does: a slow disk needs a write, and a wrong clock is meant to misdate later events.
-    order = (Scope.PAST, Scope.SERVICE, Scope.PEER, Scope.NETWORK)
+    order = (Scope.PAST, Scope.LATENT, Scope.SERVICE, Scope.PEER, Scope.NETWORK)
     ordered = sorted(kinds, key=lambda kind: (order.index(KINDS[kind].scope), kind != "slow_disk"))
     incidents = tuple(Incident(kind, tuple(victims(kind)), source.choice(KINDS[kind].values)) for kind in ordered)
     # The failure timeouts are the defaults of physical and virtual machines.

@@ -47,6 +47,10 @@ ACCEPTED: Final = {
     "qnetd": {"quorum_device"},
     "qdevice": {"quorum_device"},
     "clock": {"clock_skew"},
+    "broken_file": {"restart"},
+    "changed_key": {"restart"},
+    "lost_identity": {"restart"},
+    "lost_replica": {"files_disk"},
 }
 """The causes that count as right. An incident has several only if the comment gives a reason."""
 
@@ -54,6 +58,10 @@ REQUIRED_WORDS: Final = {
     "qnetd": r"qnetd",
     "qdevice": r"qdevice",
     "slow_disk": r"slow",
+    "broken_file": r"\.conf",
+    "changed_key": r"key",
+    "lost_identity": r"identity",
+    "lost_replica": r"removed",
     "reboot": r"reboot|host",
 }
 """Patterns that the sentence must match where the cause also covers other faults, such as a daemon left stopped."""

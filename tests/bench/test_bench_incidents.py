@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd_incidents.plan import KINDS, Incident, Run, Scope, draw_runs
+from totemd_incidents.plan import DRAWN, KINDS, Incident, Run, Scope, draw_runs
 from totemd_incidents.scoring import ACCEPTED, false_healthy, longest_outage_s, passes, score
 
 
@@ -12,7 +12,7 @@ def test_a_run_depends_only_on_its_seed_and_number():
 
 def test_forty_runs_cover_every_kind_singly_or_in_pairs():
     runs = draw_runs(1, 40)
-    assert {incident.kind for run in runs for incident in run.incidents} == set(KINDS)
+    assert {incident.kind for run in runs for incident in run.incidents} == set(DRAWN)
     assert {len(run.incidents) for run in runs} == {1, 2}
 
 
@@ -22,7 +22,7 @@ def test_only_draws_single_incidents_of_the_named_kinds():
 
 
 def test_every_run_can_be_staged_and_has_a_right_answer():
-    for run in draw_runs(2, 1000):
+    for run in [*draw_runs(2, 1000), *draw_runs(2, 100, sorted(KINDS.keys() - DRAWN))]:
         assert run.incidents[-1].kind in ACCEPTED
         for incident in run.incidents:
             assert run.ring in KINDS[incident.kind].rings
