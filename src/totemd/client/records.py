@@ -391,8 +391,8 @@ class FileFault:
     """A file that the daemon needs at its next start or change, and that is not as it should be.
 
     `kind` is one of "configuration_invalid", "configuration_not_loaded", "configuration_edited",
-    "configuration_unwritable", "key_unusable", "key_changed", "identity", "versions_damaged", "state_unwritable" and
-    "state_missing". More may be added.
+    "configuration_unwritable", "key_unusable", "key_changed", "identity", "versions_damaged", "state_unwritable",
+    "state_read_only" and "state_missing". More may be added.
     """
 
     kind: str

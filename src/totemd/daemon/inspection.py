@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 ERROR_CHARS_MAX: Final = 300
 PATH_CHARS_MAX: Final = 255
 
+_STATE_FILES: Final = ("ringid_*", "changes", "changes/*")
+
 
 @record
 class Running:
@@ -57,7 +59,7 @@ class Inspection:
             "cpus": os.cpu_count() or 1,
             "memory_bytes": total,
             "memory_available_bytes": available,
-            "disks": usage.disks([Path("/"), self._state_dir, Path("/var/log"), Path("/run")]),
+            "disks": usage.disks([_system_disk(), self._state_dir, Path("/var/log"), Path("/run")]),
             "units": own_units(),
             "faults": faults,
         }
@@ -72,13 +74,15 @@ class Inspection:
 
     def _faults(self, running: Running) -> Iterator[dict[str, object]]:
         configuration = running.configuration
-        if self._managed is not None:
-            yield from self._managed.state_faults()
-        state = [self._state_dir, *self._state_dir.glob("ringid_*"), *self._state_dir.glob("changes")]
-        if locked := [path for path in (*state, *self._state_dir.glob("changes/*")) if _is_locked(path)]:
-            yield fault("state_unwritable", self._state_dir, f"{locked[0]} is not writable")
-        elif not self._state_dir.is_dir():
+        state = [path for pattern in _STATE_FILES for path in self._state_dir.glob(pattern)]
+        if not self._state_dir.is_dir():
             yield fault("state_missing", self._state_dir)
+        elif os.statvfs(self._state_dir).f_flag & os.ST_RDONLY:
+            yield fault("state_read_only", self._state_dir)
+        elif locked := [path for path in (self._state_dir, *state) if _is_locked(path)]:
+            yield fault("state_unwritable", self._state_dir, f"{locked[0]} is not writable")
+        elif self._managed is not None:
+            yield from self._managed.state_faults()
         if key_fault := _key_fault(running):
             yield key_fault
         elif self._managed is None:
@@ -87,6 +91,11 @@ class Inspection:
                     yield fault("configuration_not_loaded", configuration.file)
             except (TotemdError, OSError) as error:
                 yield fault("configuration_invalid", configuration.file, error)
+
+
+def _system_disk() -> Path:
+    # A root file system without /etc is an image, which is always full.
+    return Path("/etc" if os.path.ismount("/etc") else "/")
 
 
 def _is_locked(path: Path) -> bool:

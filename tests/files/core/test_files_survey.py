@@ -81,7 +81,7 @@ def test_a_malformed_report_is_rejected(fields):
 
 
 def test_the_newer_fields_are_optional():
-    report = Report(1, False, "", 2, 3, "gone", 4, (Mount("/a", "failed", True, "why"),))
+    report = Report(1, False, "", 2, 3, "missing", "/d", 4, (Mount("/a", "failed", True, "why"),))
     data = encode_report(report, asks=False)
     assert decode_report(data) == (report, False)
     assert decode_report(msgpack.packb(msgpack.unpackb(data)[:6])) == (Report(1, False, "", 2, 3), False)

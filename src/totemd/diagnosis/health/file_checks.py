@@ -7,6 +7,8 @@ from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.finding import Finding, Outcome, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.model import Measured, StoreReport, StoreStatus
 from totemd.diagnosis.older import unwritable_database
+from totemd.diagnosis.rules import RULES
+from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.services.history.event_texts import listed
 
@@ -139,6 +141,8 @@ def _disk_fault(report: StoreReport) -> Finding | None:
         directory = unwritable_database(report.disk_error)
         immutable = found("step.immutable_replica", who, directory=directory) if directory else None
         return found("files_disk.error", who, error=report.disk_error, immutable=immutable)
+    if f"files_disk.{report.disk_fault}" in RULES:
+        return found(f"files_disk.{report.disk_fault}", who, path=printable(report.directory))
     if report.disk_free_bytes is not None and report.disk_free_bytes < DISK_LOW_BYTES:
         return found("files_disk.full", who, free_mib=report.disk_free_bytes // 2**20)
     is_slow = (report.disk_write_s or 0.0) >= SLOW_WRITE_S

@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain, pairwise
 from typing import Final
@@ -11,13 +11,15 @@ from totemd.client import blocking
 from totemd.client._decoding import decode
 from totemd.client._files import Files, open_files
 from totemd.client.errors import Refused, TotemdClientError, TryAgain
-from totemd.client.records import HistoryEvent, Node, Status
+from totemd.client.records import HistoryEvent, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
+from totemd.diagnosis.health.host_reports import current_hosts
 from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults
 from totemd.diagnosis.store_startup import store_absence
 from totemd.ha.admin import Admin
 from totemd.ha.core.model import ROOT
 from totemd.ha.status import Overview
+from totemd.measures import SLOW_COUNT, SLOW_S
 from totemd.record import replace
 
 TIMEOUT_S: Final = 3.0
@@ -55,8 +57,10 @@ def measure(
     privileges.
     """
     now = time.time()
+    # Ask first, so that the hosts are inspected during the other waits.
+    _read_hosts(daemon_socket, timeout_s, 0.0)
     try:
-        delivery = _probe_ring(daemon_socket, timeout_s) if probe else None
+        delivery = _timed(lambda: _probe_ring(daemon_socket, timeout_s)) if probe else None
         delivery = delivery or _watch_ring(status, daemon_socket, timeout_s)
     except TotemdClientError as error:
         delivery = unknown(f"cannot test message delivery: {error}")
@@ -69,7 +73,26 @@ def measure(
         )
         delivery = found("symptom", text=text)
     services = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
-    return Measured(now, status, nodes, events, delivery, reply, store, commit, *services)
+    hosts = _read_hosts(daemon_socket, timeout_s, 0.0 if delivery.failed else timeout_s)
+    return Measured(now, status, nodes, events, delivery, reply, store, commit, *services, hosts)
+
+
+def _read_hosts(socket: str | None, timeout_s: float, wait_s: float) -> tuple[HostReport, ...] | None:
+    with suppress(TotemdClientError), blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
+        return current_hosts(client, wait_s)
+    return None
+
+
+def _timed(probe: Callable[[], Finding | None]) -> Finding | None:
+    """Run a probe, and add the fact `seconds` if it passes. A slow one is repeated, to rule out one stall."""
+    times: list[float] = []
+    while True:
+        began = time.monotonic()
+        if (result := probe()) is None or result.failed:
+            return result
+        times.append(time.monotonic() - began)
+        if times[0] < SLOW_S or len(times) == SLOW_COUNT:
+            return replace(result, facts={**result.facts, "seconds": sorted(times)[len(times) // 2]})
 
 
 def _read_services(
@@ -160,7 +183,7 @@ def _measure_store(
             status = _settled_status(files, timeout_s)
             commit = None
             if status.writable:
-                commit = _probe_store(files, timeout_s) if probe else None
+                commit = _timed(lambda: _probe_store(files, timeout_s)) if probe else None
                 commit = commit or _watch_store(files, status, timeout_s)
                 status = _settled_status(files, timeout_s)
             status = replace(status, survey=_survey(files, timeout_s))

@@ -2,8 +2,9 @@
 
 from typing import Final
 
-from totemd.client.records import HistoryEvent, Node, Status
+from totemd.client.records import HistoryEvent, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
+from totemd.files.core.survey import Mount
 from totemd.ha.status import Overview
 from totemd.ids import NodeId
 from totemd.record import record
@@ -34,6 +35,10 @@ class StoreReport:
     disk_error: str = ""
     disk_write_s: float | None = None
     disk_free_bytes: int | None = None
+    disk_fault: str = ""
+    directory: str = ""
+    slow_writes_s: float = 0.0
+    mounts: tuple[Mount, ...] = ()
 
     @property
     def is_unresponsive(self) -> bool:
@@ -142,3 +147,5 @@ class Measured:
     services: Overview | None = None
     """The state of the highly available services. None if they are not in use, or could not be read."""
     services_error: str = ""
+    hosts: tuple[HostReport, ...] | None = ()
+    """The members' reports on their hosts. Empty if the daemon is too old, and None if it could not be asked."""

@@ -8,8 +8,9 @@ from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.absences import absent_nodes
 from totemd.diagnosis.explanation import by_root_cause, with_causes
 from totemd.diagnosis.finding import Finding, Outcome, Severity, passed, unknown
-from totemd.diagnosis.health import checks, file_checks, service_checks
+from totemd.diagnosis.health import checks, file_checks, host_checks, service_checks
 from totemd.diagnosis.health.file_checks import of_store
+from totemd.diagnosis.health.host_checks import of_hosts
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.health.service_checks import of_services
 from totemd.diagnosis.incidents import host_stalls, recent_past
@@ -67,11 +68,16 @@ CHECKS: Final = (
     _ring_check("links", "no link is reported down or lossy"),
     _ring_check("daemon_warnings", "the daemon reports no miscellaneous warnings"),
     _ring_check("ring_stability", "no repeated crashes, and no unexplained token loss"),
+    Check("restart", Severity.WARNING, of_hosts(host_checks.restart, "the files for the next start are intact")),
+    Check("units", Severity.WARNING, of_hosts(host_checks.units, "no unit of totemd is frozen or down")),
+    Check("host_resources", Severity.WARNING, of_hosts(host_checks.resources, "no host is out of space or memory")),
     Check("quorum_device", Severity.WARNING, checks.quorum_device),
     Check("witness", Severity.WARNING, checks.witness),
     Check("quorum_margin", Severity.WARNING, checks.quorum_margin),
     Check("files_disk", Severity.WARNING, of_store(file_checks.disks)),
     Check("files_replicas", Severity.WARNING, of_store(file_checks.replicas)),
+    Check("files_mount", Severity.WARNING, host_checks.mounts),
+    Check("latency", Severity.WARNING, host_checks.latency),
     Check("files_space", Severity.WARNING, of_store(file_checks.space)),
     FAILOVER,
     Check("slow_clients", Severity.WARNING, checks.slow_clients),
@@ -96,7 +102,7 @@ def without_probes(
 ) -> tuple[Finding, ...]:
     """Run the checks on the daemon's status, node list and history alone. Those that need more are unknown."""
     untested = unknown("not measured")
-    return evaluate(Measured(now, status, tuple(nodes), tuple(events), untested, untested))
+    return evaluate(Measured(now, status, tuple(nodes), tuple(events), untested, untested, hosts=None))
 
 
 def without_daemon(reason: Finding) -> tuple[Finding, ...]:

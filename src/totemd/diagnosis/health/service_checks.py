@@ -1,17 +1,22 @@
 """The health checks of the highly available services. They evaluate collected data and do no I/O."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured
 from totemd.ha.admin import summary
-from totemd.ha.status import Overview, ServiceStatus, problems
+from totemd.ha.core.model import ADDRESS_CONFLICT, FROZEN_UNIT, MISSING
+from totemd.ha.status import NodeFitness, Overview, ServiceStatus, problems
 from totemd.record import replace
 
 NAMED_MAX: Final = 5
 """The maximum number of services that a passed health check lists by name. The rest appear as "and N more"."""
+
+# The kinds of warning that have rules of their own. The first affect clients now.
+_HARMS: Final = {FROZEN_UNIT: "services.frozen", ADDRESS_CONFLICT: "services.address_conflict"}
+_LACKS: Final = {MISSING: "service_failover.missing"}
 
 
 def of_services(check: Callable[[Overview], list[Finding]]) -> Callable[[Measured], list[Finding]]:
@@ -48,12 +53,28 @@ def _down(service: ServiceStatus) -> Finding:
     return found(code, service=service.name, state=service.state, summary=summary(service), involves=involves)
 
 
+def _warnings(service: ServiceStatus, node: NodeFitness, codes: Mapping[str, str]) -> Iterator[Finding]:
+    """Yield a node's unacknowledged warnings of the kinds in `codes`."""
+    for warning in node.warnings:
+        kind, _, what = warning.id.partition(":")
+        if kind in codes and not warning.acknowledged:
+            facts = {"text": warning.text, "what": what, "warning": warning.id}
+            yield found(codes[kind], (node.nodeid,), (), service.name, **facts)
+
+
+def _other_warnings(node: NodeFitness) -> str:
+    others = (one for one in node.warnings if one.id.partition(":")[0] not in (*_HARMS, *_LACKS))
+    # Runners of release 0.2.0 report one warning, without an id.
+    return "; ".join(one.text for one in others if not one.acknowledged) if node.warnings else node.warning
+
+
 def running(overview: Overview) -> list[Finding]:
     """Check that every service is running, except those that an administrator has stopped."""
     services = overview.services
     named = [f"{each.name} {each.state}{f' on {each.node}' if each.node else ''}" for each in services[:NAMED_MAX]]
     more = f" and {len(services) - NAMED_MAX} more" if len(services) > NAMED_MAX else ""
     failures = [_down(each) for each in services if is_down(each)]
+    failures += [fault for each in services for node in each.nodes for fault in _warnings(each, node, _HARMS)]
     return failures or [passed(", ".join(named) + more)]
 
 
@@ -84,5 +105,6 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
     for node in usable:
         if node.failures and not node.problem:
             yield found("service_failover.failed", node=node.name, failure=node.last_failure)
-    if warnings := problems(replace(node, problem=node.warning) for node in usable):
+        yield from _warnings(service, node, _LACKS)
+    if warnings := problems(replace(node, problem=_other_warnings(node)) for node in usable):
         yield found("service_failover.warning", warnings=warnings)

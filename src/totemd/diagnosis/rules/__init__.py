@@ -6,8 +6,8 @@ The rules "step.*" are parts of other findings.
 
 from typing import Final
 
-from totemd.diagnosis.rules import doctor, health, ring, start
+from totemd.diagnosis.rules import doctor, health, hosts, ring, start
 
-_PARTS: Final = (ring.RULES, health.RULES, start.RULES, doctor.RULES)
+_PARTS: Final = (ring.RULES, health.RULES, hosts.RULES, start.RULES, doctor.RULES)
 RULES: Final = {code: rule for part in _PARTS for code, rule in part.items()}
 assert len(RULES) == sum(map(len, _PARTS)), "a code has two rules"

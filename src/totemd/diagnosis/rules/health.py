@@ -111,7 +111,7 @@ RULES: Final = {
         "check whether the client is stopped or overloaded (ps -l PID), and resume or restart it",
     ),
     # The shared files
-    "files_store": Rule(_UNAVAILABLE + "{error}", _STORE_LOG, "systemctl restart totemd-files"),
+    "files_store": Rule(_UNAVAILABLE + "{error}", _STORE_LOG, "systemctl restart totemd-files", follows=("units",)),
     "files_store.start": Rule(_UNAVAILABLE + "totemd-files cannot start: {error}", "{advice}"),
     "files_writable": Rule(
         _READ_ONLY, "run `{command}` for the details", "totemctl files status", follows=("quorum", "ring_progress")
@@ -129,20 +129,20 @@ RULES: Final = {
         "writes to the shared files are stalled: totemd-files is hung or cannot write on {nodes}",
         "check `{command}` there",
         "journalctl -u totemd-files",
-        follows=("quorum", "ring_progress", "files_disk"),
+        follows=("quorum", "ring_progress", "files_disk", "units", "delay"),
     ),
     "files_writable.stalled": Rule(
         "writes to the shared files are stalled: {symptom}",
         "run `{command}` to see which replicas lag behind, and check their disks and network",
         "totemctl files status",
-        follows=("quorum", "ring_progress", "files_disk"),
+        follows=("quorum", "ring_progress", "files_disk", "delay"),
     ),
     "files_replicas.hung": Rule(
         _REPLICA + "unresponsive (totemd-files is frozen or hung)",
         *_WHY_THERE,
-        follows=("members", "ring_progress", "files_writable"),
+        follows=("members", "ring_progress", "units", "files_writable", "delay"),
     ),
-    "files_replicas.offline": Rule(_REPLICA + "offline", *_WHY_THERE, follows=("members", "files_writable")),
+    "files_replicas.offline": Rule(_REPLICA + "offline", *_WHY_THERE, follows=("members", "units", "files_writable")),
     "files_replicas.damaged": Rule(_REPLICA + "damaged", *_WHY_THERE),
     "files_replicas.behind": Rule(_REPLICA + "catching up", *_WHY_THERE, follows=("files_disk", "ring_progress")),
     "files_disk.error": Rule(
@@ -187,7 +187,9 @@ RULES: Final = {
         "totemctl service maintenance off {service}",
     ),
     "service_failover.no_takeover": Rule("service {service} has no automatic takeover because {reason}", *_DETAILS),
-    "service_failover.obstacle": Rule("service {service} cannot run on {obstacles}", *_DETAILS, follows=("members",)),
+    "service_failover.obstacle": Rule(
+        "service {service} cannot run on {obstacles}", *_DETAILS, follows=("members", "units")
+    ),
     "service_failover.warning": Rule("service {service} has a warning on {warnings}", *_DETAILS),
     "service_failover.failed": Rule("service {service} failed recently on {node}: {failure}", *_DETAILS, healed=True),
 }

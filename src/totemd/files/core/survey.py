@@ -79,7 +79,9 @@ class Report:
     disk_write_us: int
     disk_free_bytes: int
     disk_fault: str = ""
-    """Why the next write or start would fail, although no write has failed yet."""
+    """Why the next write or start would fail: "read_only", "no_inodes", "unwritable" or "missing"."""
+    directory: str = ""
+    """The replica's directory, if there is such a fault."""
     slow_writes_us: int = 0
     """The time that this node's writes take, if they keep being slow."""
     mounts: tuple[Mount, ...] = ()
@@ -90,7 +92,7 @@ def encode_report(report: Report, *, asks: bool) -> bytes:
     error = report.disk_error[-ERROR_CHARS_MAX:]
     fields = [asks, report.stored, report.behind, error, report.disk_write_us, report.disk_free_bytes]
     mounts = [[one.path, one.state, one.is_unit, one.error] for one in report.mounts]
-    fields += [report.disk_fault[-ERROR_CHARS_MAX:], report.slow_writes_us, mounts]
+    fields += [report.disk_fault, report.directory, report.slow_writes_us, mounts]
     return bytes(msgpack.packb(fields, unicode_errors="replace"))
 
 
@@ -107,12 +109,12 @@ def decode_report(data: bytes) -> tuple[Report, bool]:
     raise _malformed()
 
 
-def _decode_more(fields: list[object]) -> tuple[str, int, tuple[Mount, ...]]:
+def _decode_more(fields: list[object]) -> tuple[str, str, int, tuple[Mount, ...]]:
     """Decode the fields that release 0.2.0 does not send. Ignore any others."""
     match fields:
-        case [str(fault), int(slow_us), list(mounts) | tuple(mounts), *_] if len(mounts) <= MOUNTS_MAX:
-            return fault[-ERROR_CHARS_MAX:], max(0, slow_us), tuple(map(_decode_mount, mounts))
-    return "", 0, ()
+        case [str(fault), str(directory), int(slow_us), list(mounts) | tuple(mounts), *_] if len(mounts) <= MOUNTS_MAX:
+            return fault, directory, max(0, slow_us), tuple(map(_decode_mount, mounts))
+    return "", "", 0, ()
 
 
 def _decode_mount(fields: object) -> Mount:
@@ -206,6 +208,7 @@ class Survey:
             "disk_write_s": report.disk_write_us / 1e6,
             "disk_free_bytes": report.disk_free_bytes,
             "disk_fault": report.disk_fault,
+            "directory": report.directory,
             "slow_writes_s": report.slow_writes_us / 1e6,
             "mounts": [asdict(mount) for mount in report.mounts],
         }

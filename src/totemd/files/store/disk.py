@@ -177,16 +177,17 @@ class Disk:
             # Some file systems, such as ramfs, report no size.
             free_bytes = found.f_bavail * found.f_frsize if found.f_blocks else sys.maxsize
             if found.f_flag & os.ST_RDONLY:
-                fault = f"{self.path.parent} is on a read-only file system"
+                fault = "read_only"
             elif found.f_files and not found.f_favail:
-                fault = f"no inodes are left on the disk of {self.path.parent}"
+                fault = "no_inodes"
         except OSError as failure:
             error = error or str(failure)
         # The open files go on working after they have been removed or protected.
         for path in (self.path.parent, self.path, *self._journal.paths):
             if not fault and not os.access(path, os.R_OK | os.W_OK):
-                fault = f"{path} is not writable" if os.path.exists(path) else f"{path} is missing"
-        return Report(self._version, behind, error, round(self.write_s * 1e6), free_bytes, fault)
+                fault = "unwritable" if os.path.exists(path) else "missing"
+        directory = fault and str(self.path.absolute().parent)
+        return Report(self._version, behind, error, round(self.write_s * 1e6), free_bytes, fault, directory)
 
     def preallocate_journal(self) -> None:
         """Preallocate the journal. Call this before `run`."""

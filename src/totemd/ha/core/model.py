@@ -47,9 +47,10 @@ RUNNER_LEVEL: Final = 1
 """Rises when runners learn settings that older ones would ignore. Runners of release 0.2.0 have level 0."""
 ESCAPES: Final = "escapes"
 """The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
-# The kinds of warning about a unit that does not run although it is active, and about what a unit needs to start.
+# The kinds of warning about an active unit that does not run, what a unit needs to start, and an address in use.
 FROZEN_UNIT: Final = "frozen"
 MISSING: Final = "missing"
+ADDRESS_CONFLICT: Final = "address-conflict"
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+(?!\.mount$))?\.(service|mount|socket|timer|path)", re.ASCII)

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from totemd.ha.core.model import Assessment, Caveat
+from totemd.ha.core.model import ADDRESS_CONFLICT, Assessment, Caveat
 from totemd.ha.runner.address_removal import read_marker, remove_floating
 from totemd.ha.runner.floating import FloatingAddress
 from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, gateways
@@ -399,7 +399,7 @@ class AddressGroup:
 
     def _update_warnings(self) -> None:
         conflicts = [
-            Caveat(f"address-conflict:{ip}", f"{ip} is also in use by the host with MAC address {mac.hex(':')}")
+            Caveat(f"{ADDRESS_CONFLICT}:{ip}", f"{ip} is also in use by the host with MAC address {mac.hex(':')}")
             for ip, (mac, _) in self._conflicts.items()
         ]
         self.warnings = (*conflicts, *self._link_warnings)

@@ -1,0 +1,153 @@
+"""The health checks of what users depend on: mounts, latency, and each host's files, units and resources."""
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from totemd.client.records import DiskUsage, HostFacts, HostReport, UnitFacts
+from totemd.diagnosis.absences import is_managed
+from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
+from totemd.diagnosis.health.file_checks import DISK_LOW_BYTES, without_store
+from totemd.diagnosis.health.model import Measured
+from totemd.diagnosis.rules import RULES
+from totemd.errors import printable
+from totemd.files.core.survey import Mount
+from totemd.ids import NodeId
+from totemd.measures import SLOW_S
+
+RECENT_S: Final = 10.0
+"""A report this young counts even though a newer one is due."""
+DISK_LOW_SHARE: Final = 0.05
+MEMORY_LOW_BYTES: Final = 256 * 2**20
+MEMORY_LOW_SHARE: Final = 0.02
+SUSPECT_LINK_MS: Final = 50.0
+"""A round trip this long explains slow messages and writes."""
+SLOW_LINK_MS: Final = 500.0
+"""A round trip this long makes them slow, so it is a fault even in an idle cluster."""
+
+FILES_UNIT: Final = "totemd-files.service"
+MOUNT_UNIT: Final = "totemd-files-mount.service"
+_ALWAYS_ON: Final = ("totemd-web.service", "totemd-alerts.service")
+"""The units that must run if they are enabled. Other checks judge the rest."""
+
+HostCheck = Callable[[Measured, NodeId, HostFacts], Iterator[Finding]]
+
+
+def _facts(report: HostReport) -> HostFacts | None:
+    return report.host if report.silent_s is None or (report.age_s or 0.0) < RECENT_S else None
+
+
+def of_hosts(check: HostCheck, evidence: str) -> Callable[[Measured], list[Finding]]:
+    """Wrap a check of one host, so that it runs for each member that reports."""
+
+    def condition(state: Measured) -> list[Finding]:
+        if state.hosts is None:
+            return [unknown("the hosts were not inspected")]
+        if not state.hosts:
+            return [not_applicable("the daemon is too old to report on the hosts")]
+        known = {each.nodeid: facts for each in state.hosts if (facts := _facts(each))}
+        if failures := [each for nodeid, facts in known.items() for each in check(state, nodeid, facts)]:
+            return failures
+        if silent := tuple(each.nodeid for each in state.hosts if each.nodeid not in known):
+            return [found("unknown.host", silent)]
+        return [passed(f"{evidence} ({len(known)} of {len(state.status.members)} members report)")]
+
+    return condition
+
+
+def restart(state: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
+    """Check that the node would come back after a restart or a reboot."""
+    for fault in host.faults:
+        code = f"restart.{fault.kind}"
+        if fault.kind.startswith("key") and len(state.nodes) == 1:
+            code = "restart.only_key"
+        elif fault.kind == "state_missing" and is_managed(state.status):
+            code = "restart.identity"
+        error = printable(fault.error or f"{fault.path} is missing")
+        yield found(code if code in RULES else "restart", (nodeid,), path=printable(fault.path), error=error)
+    for unit in host.units:
+        # With corosync, many administrators start a node by hand after a reboot.
+        is_needed = (unit is host.units[0] or unit.name == FILES_UNIT) and is_managed(state.status)
+        if unit.state != "stopped" and (unit.startup == "masked" or (unit.startup == "disabled" and is_needed)):
+            yield found(f"restart.{unit.startup}", (nodeid,), unit=printable(unit.name))
+
+
+def units(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
+    """Check that totemd's own units run. A frozen daemon could not have reported."""
+    for unit in host.units[1:]:
+        if unit.state == "frozen" or (unit.name in _ALWAYS_ON and (unit.startup, unit.state) == ("enabled", "stopped")):
+            yield found(f"units.{unit.state}", (nodeid,), unit=printable(unit.name))
+
+
+def resources(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
+    """Check that the host has not run out of disk space or memory."""
+    for disk in filter(_is_full, host.disks):
+        code = "host_resources.inodes" if disk.free_inodes == 0 else "host_resources.disk"
+        yield found(code, (nodeid,), path=printable(disk.path), free_mib=disk.free_bytes // 2**20)
+    available = host.memory_available_bytes
+    if available is not None and available < min(MEMORY_LOW_BYTES, MEMORY_LOW_SHARE * host.memory_bytes):
+        yield found("host_resources.memory", (nodeid,), free_mib=available // 2**20)
+
+
+def _is_full(disk: DiskUsage) -> bool:
+    return disk.free_inodes == 0 or disk.free_bytes < min(DISK_LOW_BYTES, DISK_LOW_SHARE * disk.total_bytes)
+
+
+def mounts(state: Measured) -> list[Finding]:
+    """Check that the mounts of the shared files answer, on all nodes."""
+    if state.store is None:
+        return [without_store(state)]
+    known = [(each.nodeid, mount) for each in state.store.reports if not each.is_unresponsive for mount in each.mounts]
+    if failures := [fault for nodeid, mount in known if (fault := _mount_fault(state, nodeid, mount))]:
+        return failures
+    if count := sum(mount.state == "answers" for _, mount in known):
+        return [passed(f"all mounts of the shared files answer ({count} in total)")]
+    return [not_applicable("no node reports a mount of the shared files")]
+
+
+def _mount_unit(state: Measured, nodeid: NodeId) -> UnitFacts | None:
+    hosts = (each.host for each in state.hosts or () if each.nodeid == nodeid and each.host)
+    return next((unit for host in hosts for unit in host.units if unit.name == MOUNT_UNIT), None)
+
+
+def _mount_fault(state: Measured, nodeid: NodeId, mount: Mount) -> Finding | None:
+    unit = _mount_unit(state, nodeid) if mount.is_unit else None
+    is_stopped = mount.state == "stopped" or (unit is not None and unit.state == "stopped")
+    if is_stopped and unit is not None and unit.startup != "enabled":
+        # It has been turned off on purpose.
+        return None
+    if is_stopped:
+        fault = "is not mounted"
+    elif mount.state == "answers":
+        return None
+    else:
+        fault = "does not answer" if mount.state == "silent" else "fails"
+    code = "files_mount" if mount.is_unit else "files_mount.by_hand"
+    error = mount.error and f": {printable(mount.error)}"
+    return found(code, (nodeid,), path=printable(mount.path), fault=fault, error=error)
+
+
+def _seconds(probe: Finding | None) -> float:
+    return 0.0 if probe is None else float(probe.facts.get("seconds", 0.0))
+
+
+def latency(state: Measured) -> Finding:
+    """Check that messages and writes are timely on all nodes, and name the network if it explains a delay."""
+    reports = state.store.reports if state.store else ()
+    message_s = max([_seconds(state.delivery), *(each.host.slow_messages_s for each in state.hosts or () if each.host)])
+    write_s = max([_seconds(state.commit), *(each.slow_writes_s for each in reports)])
+    trips = {each.nodeid: each.hearing.latency_ms or 0.0 for each in state.status.members if each.hearing}
+    longest_ms = max(trips.values(), default=0.0)
+    if write_s >= SLOW_S:
+        symptom = f"writes to the shared files take {write_s:.1f} s"
+    elif message_s >= SLOW_S:
+        symptom = f"messages take {message_s:.1f} s"
+    elif longest_ms >= SLOW_LINK_MS:
+        symptom = "messages are delayed"
+    else:
+        return passed(f"neither messages nor writes keep taking {SLOW_S:g} s or more")
+    if longest_ms < SUSPECT_LINK_MS:
+        return found("latency", symptom=symptom)
+    # Other links may be somewhat slow too, because they share a queue.
+    slow = tuple(sorted(nodeid for nodeid, trip_ms in trips.items() if trip_ms >= longest_ms / 4))
+    suspects = (state.status.nodeid,) if len(slow) == len(trips) > 1 else slow
+    return found("latency.network", suspects, symptom=symptom, round_trip_ms=longest_ms)

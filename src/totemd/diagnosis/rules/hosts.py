@@ -1,0 +1,167 @@
+"""The rules for mounts, latency, and each host's files, units and resources."""
+
+from typing import Final
+
+from totemd.diagnosis.rules.ring import DOCTOR
+from totemd.diagnosis.rules.rule import Outcome, Rule
+
+_RUN: Final = "run `{command}` on {nodes}"
+_NO_RESTART: Final = "the daemon of {nodes} would not start again: {error}"
+_COPY_KEY: Final = "copy {path} from another node to {nodes}, with its owner and mode"
+_WRITABLE: Final = (
+    "chattr -R -i {path:quoted}; chown -R --reference={path:quoted} {path:quoted}; chmod -R u+rwX {path:quoted}"
+)
+_REMOUNT: Final = (
+    "check `dmesg` for disk errors, then " + _RUN,
+    'mount -o remount,rw "$(findmnt -no TARGET -T {path:quoted})"',
+)
+_FREE_INODES: Final = "delete some files on {nodes}; `{command}` shows the usage", "df -i {path:quoted}"
+_MOUNT: Final = "the mount point {path} of the shared files on {nodes} {fault}{error}"
+_STORE_FAULTS: Final = ("members", "files_store", "files_replicas", "units")
+_DISK_FAULTS: Final = ("state_disk", "files_disk")
+_DELAYS: Final = ("files_disk", "links", "members", "daemon_warnings", "ring_stability")
+
+RULES: Final = {
+    "unknown.host": Rule(
+        "{nodes} {nodes:has|have} not finished inspecting {nodes:its host|their hosts}",
+        "run the check again; if this lasts, look there for a hung disk or name lookup with `{command}`",
+        "dmesg",
+        outcome=Outcome.UNKNOWN,
+    ),
+    "files_mount": Rule(_MOUNT, _RUN, "systemctl restart totemd-files-mount", follows=_STORE_FAULTS),
+    "files_mount.by_hand": Rule(
+        _MOUNT,
+        "stop that mount's processes, then " + _RUN,
+        "totemd-files mount {path:quoted}",
+        follows=_STORE_FAULTS,
+    ),
+    "latency": Rule(
+        "{symptom}, although round trips in the network are quick",
+        "look for an overloaded host with `{command}`, and for a slow link with `" + DOCTOR + "` on two nodes at once",
+        "totemctl cluster node usage",
+        follows=(*_DELAYS, "ring_progress", "files_writable", "host_resources"),
+    ),
+    "latency.network": Rule(
+        "the network of {nodes} is congested or slow: a round trip takes {round_trip_ms:.0f} ms, and {symptom}",
+        "stop the other traffic on that link, or move the cluster to a network of its own; `{command}` there shows "
+        "the queues",
+        "tc -s qdisc",
+        root_cause="delay",
+        follows=("links",),
+    ),
+    # What the next start needs
+    "restart": Rule("{path} on {nodes} is not as the daemon needs it: {error}", _RUN, "totemctl cluster doctor"),
+    "restart.configuration_invalid": Rule(
+        _NO_RESTART,
+        "correct {path} on {nodes}, or copy it from another node; `{command}` checks it",
+        "totemd -t",
+        follows=("configuration_file",),
+    ),
+    "restart.configuration_not_loaded": Rule(
+        "{path} on {nodes} differs from what the daemon runs with, and would take effect at its next start",
+        "restore the file or, once all nodes have it, " + _RUN,
+        "totemctl reload",
+        "reload",
+    ),
+    "restart.configuration_edited": Rule(
+        "{path} on {nodes} {error}",
+        "to discard the edit, " + _RUN + ", and the daemon writes the file again. "
+        "`totemctl cluster config apply --help` tells how to keep it instead",
+        "mv --backup=numbered {path:quoted} {path:quoted}.edited",
+        follows=("configuration_file",),
+    ),
+    "restart.configuration_unwritable": Rule(
+        "{nodes} could not store a change of the configuration: {error}",
+        _RUN + ", unless its file system is read-only",
+        "chattr -i {path:quoted}; systemd-tmpfiles --create --prefix={path:quoted}",
+        follows=_DISK_FAULTS,
+    ),
+    "restart.key_unusable": Rule(_NO_RESTART, _COPY_KEY),
+    "restart.key_changed": Rule(
+        "{path} on {nodes} no longer holds the key that the daemon uses, so the node could not rejoin after a restart",
+        _COPY_KEY,
+    ),
+    "restart.only_key": Rule(
+        "{path} on {nodes} no longer holds the key that the daemon uses",
+        "as no other node shares the key, " + _RUN + ", then `systemctl restart totemd` there",
+        "rm -f {path:quoted} && totemctl cluster keygen {path:quoted}",
+    ),
+    "restart.identity": Rule(
+        _NO_RESTART,
+        "restore {path} from a copy, or else run `{command}` on {nodes}, then `totemctl why` there",
+        "systemctl restart totemd",
+        manual="troubleshooting.md#damaged-files",
+    ),
+    "restart.versions_damaged": Rule(
+        _NO_RESTART,
+        "make sure that all other nodes are running, then " + _RUN,
+        "systemctl stop totemd && mv --backup=numbered -T {path:quoted} {path:quoted}.damaged~; systemctl start totemd",
+        manual="troubleshooting.md#damaged-files",
+    ),
+    "restart.state_missing": Rule(
+        "the state directory {path} of {nodes} is missing", _RUN, "systemctl restart totemd", follows=_DISK_FAULTS
+    ),
+    "restart.state_read_only": Rule(
+        "{path} on {nodes} is on a read-only file system, so the daemon would stop at the next membership change",
+        *_REMOUNT,
+        follows=_DISK_FAULTS,
+    ),
+    "restart.state_unwritable": Rule(
+        "the daemon of {nodes} cannot store its state: {error}", _RUN, _WRITABLE, follows=_DISK_FAULTS
+    ),
+    "restart.masked": Rule("{unit} is masked on {nodes}, so it would not start again", _RUN, "systemctl unmask {unit}"),
+    "restart.disabled": Rule(
+        "{unit} is not enabled on {nodes}, so it would not start at boot", _RUN, "systemctl enable {unit}"
+    ),
+    "units.stopped": Rule(
+        "{unit} is enabled on {nodes}, but is not running",
+        _RUN + "; if it fails again, `journalctl -u {unit}` there says why",
+        "systemctl restart {unit}",
+    ),
+    "units.frozen": Rule(
+        "{unit} on {nodes} is frozen or suspended",
+        _RUN + "; if it was frozen, run `systemctl thaw {unit}` there",
+        "systemctl kill --signal=CONT {unit}",
+    ),
+    "host_resources.disk": Rule(
+        "the disk of {path} on {nodes} is full: {free_mib} MiB are left",
+        "free some space there; `{command}` shows the usage",
+        "df -h {path:quoted}",
+        follows=_DISK_FAULTS,
+    ),
+    "host_resources.inodes": Rule(
+        "no inodes are left on the disk of {path} on {nodes}", *_FREE_INODES, follows=_DISK_FAULTS
+    ),
+    "host_resources.memory": Rule(
+        "{nodes} is out of memory: {free_mib} MiB are available",
+        "stop or limit the largest process there; `{command}` lists it first",
+        "ps -eo pid,rss,comm --sort=-rss",
+    ),
+    # The replica's directory, before a write has failed
+    "files_disk.read_only": Rule("the replica's directory {path} on {nodes} is on a read-only file system", *_REMOUNT),
+    "files_disk.no_inodes": Rule("no inodes are left for the replica in {path} on {nodes}", *_FREE_INODES),
+    "files_disk.unwritable": Rule(
+        "totemd-files on {nodes} may not write the replica's files in {path}", _RUN, _WRITABLE
+    ),
+    "files_disk.missing": Rule(
+        "the replica's files have been removed from {path} on {nodes}, and last only until totemd-files stops",
+        "if another node has an intact replica, " + _RUN + ". Otherwise make a backup first",
+        "systemctl restart totemd-files",
+    ),
+    # Services
+    "services.frozen": Rule(
+        "service {service} does not work on {nodes}: {text}",
+        _RUN + "; if it was frozen, run `systemctl thaw {what:quoted}` there",
+        "systemctl kill --signal=CONT {what:quoted}",
+    ),
+    "services.address_conflict": Rule(
+        "clients may not reach service {service} on {nodes}: {text}",
+        "remove {what} from that other host, or give the service another address",
+        root_cause="address_conflict",
+    ),
+    "service_failover.missing": Rule(
+        "service {service} could not start on {nodes}: {text}",
+        "restore {what} there; if the service provides it itself, run `{command}`",
+        "totemctl service acknowledge {service} {warning:quoted}",
+    ),
+}

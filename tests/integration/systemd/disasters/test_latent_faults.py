@@ -1,0 +1,166 @@
+"""Faults that leave the ring intact: both the affected node and another one name each, and the advice repairs it."""
+
+import json
+import re
+
+import pytest
+
+from totemd_lab.disasters.site import FLOATING_ADDRESS
+from totemd_lab.network.link_faults import impaired_port
+from totemd_lab.network.relay import Impairment
+from totemd_lab.ring import wait_until
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd]
+
+KEY, CONF, STATE = "/etc/corosync/authkey", "/etc/corosync/corosync.conf", "/var/lib/totemd"
+MOUNT, SHARED = "totemd-files-mount", "/etc/totemd/shared"
+DROP_IN = "/etc/systemd/system/app.service.d/fault.conf"
+FREEZE = "/sys/fs/cgroup/system.slice/app.service/cgroup.freeze"
+BUSY = "short of CPU time"
+"""A true warning on an overloaded test host."""
+FUSE_SERVER = f"$(pgrep -P $(systemctl show -P MainPID {MOUNT}))"
+
+
+def saved(path):
+    return f"cp -a {path} /tmp/saved", f"cp -a /tmp/saved {path}"
+
+
+def with_setting(line):
+    return f"printf '[Service]\\n{line}\\n' >{DROP_IN}", f"rm {DROP_IN}"
+
+
+def damaged(path, command):
+    save, restore = saved(path)
+    return f"{save} && {command} {path}", restore
+
+
+# The check, words of the first problem, the fault, and its repair if the advice cannot be typed as it stands.
+MOUNTS = [
+    ("files_mount", "is not mounted", f"systemctl stop {MOUNT}"),
+    ("files_mount", "is not mounted", f"umount {SHARED}"),
+    ("files_mount", "covers it", f"mount -t tmpfs other {SHARED}", f"umount {SHARED}"),
+    ("units", f"{MOUNT}.service on .*2", f"kill -STOP {FUSE_SERVER}"),
+    ("units", "totemd-files.service on .*2", "systemctl kill --signal=STOP totemd-files"),
+    ("units", "totemd-alerts.service is enabled", "systemctl enable totemd-alerts"),
+]
+FILES = [
+    ("restart", "differs from version", f"echo 'totem {{' >>{CONF}"),
+    ("restart", "no key file", *damaged(KEY, "rm")),
+    ("restart", "no longer holds the key", *damaged(KEY, "head -c 128 /dev/urandom >")),
+    ("restart", "Permission denied", *damaged(KEY, "chmod 0")),
+    ("restart", "identity", *damaged(f"{STATE}/identity", "truncate -s0")),
+    ("restart", "cannot store its state", f"chmod 400 {STATE}/ringid_2"),
+    ("restart", "is damaged", f"truncate -s0 {STATE}/changes/*"),
+    ("restart", "could not store a change", "chmod 555 /etc/corosync"),
+    ("restart", "totemd.service is masked", "systemctl mask totemd"),
+    ("restart", "totemd.service is not enabled", "systemctl disable totemd"),
+    ("files_disk", "may not write", f"chmod 400 {STATE}-files/files.sqlite"),
+    ("files_disk", "have been removed", f"rm {STATE}-files/files.sqlite*"),
+    ("host_resources", "/run on .*2", "mount -o remount,size=40m /run; cat /dev/zero >/run/big; true", "rm /run/big"),
+]
+STANDBY = [
+    ("service_failover", "app.service is masked", "systemctl mask app", "systemctl unmask app"),
+    ("service_failover", "/usr/bin/gone is missing", *with_setting("ExecStart=\\nExecStart=/usr/bin/gone")),
+    ("service_failover", "/etc/gone is missing", *with_setting("EnvironmentFile=/etc/gone")),
+    ("service_failover", "the user gone", *with_setting("User=gone")),
+    ("units", "totemd-services.service on .*2", "systemctl kill --signal=STOP totemd-services"),
+]
+OWNER = [
+    ("services", "app.service is frozen", "systemctl kill --signal=STOP app"),
+    ("services", "app.service is frozen", f"echo 1 >{FREEZE}", f"echo 0 >{FREEZE}"),
+]
+
+
+def report(site, name, command="health"):
+    return json.loads(site.shell(name, f"totemctl {command} --json", check=False))
+
+
+def wait_for(site, name, condition):
+    """Return the output of `totemctl health` once it meets the condition."""
+    outputs = []
+
+    def is_met():
+        outputs.append(site.shell(name, "totemctl health", check=False))
+        print(f"{name}# totemctl health", *re.findall(r"(?m)^(?!passed|not applicable).+", outputs[-1]), sep="\n")
+        return "\npassed " in outputs[-1] and condition(outputs[-1])
+
+    assert wait_until(is_met, 90, 1), outputs[-1]
+    return outputs[-1]
+
+
+def wait_healthy(site):
+    wait_for(site, "n3", lambda output: not re.search(rf"(?m)^(CRITICAL|WARNING|unknown) (?!.*{BUSY})", output))
+
+
+def wait_named(site, victim, check, words):
+    """Wait until the victim and n3 put the fault first. Return the lines of its check on n3."""
+    result = re.compile(rf"(?m)^[A-Z]+ +{check} .*{words}.*\n.*")
+    for name in (victim, "n3"):
+        output = wait_for(site, name, lambda output: re.match(f".*({words}|{BUSY})", output) and result.search(output))
+    return result.search(output)[0]
+
+
+def start_mounts(site):
+    for name in site.members:
+        site.hosts[name].add_fuse()
+        site.shell(name, f"systemctl start {MOUNT} && systemctl stop writer")
+
+
+@pytest.mark.parametrize(
+    ("victim", "faults"),
+    [("n2", MOUNTS), ("n2", FILES), ("n2", STANDBY), ("n1", OWNER)],
+    ids=["mounts", "files", "standby", "owner"],
+)
+def test_every_node_names_the_fault_and_the_advice_repairs_it(make_site, victim, faults):
+    site = make_site(3, failure_timeout_s=5)
+    start_mounts(site)
+    for check, words, fault, *repair in faults:
+        wait_healthy(site)
+        print(f"{victim}# {fault}")
+        site.shell(victim, fault)
+        lines = wait_named(site, victim, check, words)
+        if repair:
+            site.shell(victim, repair[0])
+        else:
+            site.follow(site.steps_in("n3", lines)[:1])
+    wait_healthy(site)
+    site.assert_safe()
+
+
+def test_a_mount_that_is_turned_off_is_no_fault_and_health_leaves_no_trace(make_site):
+    site = make_site(3)
+    start_mounts(site)
+    site.shell("n2", f"systemctl disable --now {MOUNT}")
+    wait_healthy(site)
+    before = site.shell("n1", "totemctl files ls -lR /; totemctl history")
+    for _ in range(5):
+        wait_healthy(site)
+    assert site.shell("n1", "totemctl files ls -lR /; totemctl history") == before
+
+
+def test_a_floating_address_that_another_host_takes(make_site):
+    site = make_site(3)
+    other = site.spare(writes=False)
+    site.shell(other, f"ip address add {FLOATING_ADDRESS}/24 dev eth0")
+    wait_named(site, "n1", "services", "also in use by the host")
+    site.shell(other, f"ip address del {FLOATING_ADDRESS}/24 dev eth0")
+    wait_healthy(site)
+
+
+def test_a_slow_link(make_site, tmp_path):
+    site = make_site(3, failure_timeout_s=15)
+    with impaired_port(site.switch, site.hosts["n2"].port, Impairment(delay_s=0.4), tmp_path / "relay"):
+        wait_named(site, "n2", "latency", "the network of .*2")
+    wait_healthy(site)
+
+
+def test_any_node_shows_the_load_and_the_logs_of_another(make_site):
+    site = make_site(2)
+    hosts = [each["host"] for each in report(site, "n2", "cluster node usage")["hosts"]]
+    assert len(hosts) == 2
+    assert all(0 < each["memory_available_bytes"] < each["memory_bytes"] and each["disks"] for each in hosts)
+    assert "Started app.service" in site.shell("n2", "totemctl cluster node log n1 app.service")
+    assert "belongs neither" in site.shell("n2", "totemctl cluster node log n1 writer.service", check=False)
+    assert "invalid unit" in site.shell("n2", "totemctl cluster node log n1 '*.service'", check=False)
+    command = "setpriv --reuid=65534 --regid=65534 --clear-groups totemctl cluster node log n1 app.service"
+    assert "Started" not in site.shell("n2", command, check=False)
