@@ -193,6 +193,9 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
         if "$ref" in value:
             *_, kind, name = value["$ref"].split("/")
             return resolved(document["components"][kind][name])
+        if "anyOf" in value.get("items", ()):
+            # The items of a list may gain further forms too. The first is the released one.
+            value = value | {"items": value["items"]["anyOf"][0]}
         prose = [key for key in ("description", "summary", "title") if isinstance(value.get(key), str)]
         return {key: resolved(each) for key, each in value.items() if key not in prose}
 
@@ -218,5 +221,5 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
 def test_every_operation_keeps_its_role_parameters_and_schemas(said: Said) -> None:
     before, now = (operations(said(pair).openapi) for pair in ("released on released", "present on present"))
     assert before["put /api/v1/services/{name}"]["role"] == "admin."
-    broken = Kept(growing=("parameters", "required", "enum")).missing(before, now)
+    broken = Kept(growing=("parameters", "required", "enum", "anyOf")).missing(before, now)
     assert not broken, "\n".join(broken)

@@ -19,7 +19,7 @@ from totemd.record import record, replace
 
 WAIT_S: Final = 30.0
 Wait: TypeAlias = Annotated[float, Field("Seconds to wait for the result; 0 means not at all", 0, 60, in_query=True)]
-_Target: TypeAlias = Annotated[int | str | None, Field("Name or id of the node", 1, 2**32 - 1, api_name="nodeid")]
+_Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 255, api_name="nodeid")]
 _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
 
 _OUTAGE: Final = "The service is interrupted until it has started again."
