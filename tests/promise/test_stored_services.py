@@ -82,6 +82,21 @@ def test_a_service_has_one_owner_during_a_rolling_upgrade_and_downgrade(site: Si
             assert site.starts("web") == [*before, node.name]
 
 
+def test_an_upgraded_store_guards_owner_records_but_admits_released_runners_and_commands(
+    site: Site, third_release: Installed
+) -> None:
+    site.restart(0, PRESENT)
+    site.kill_runner(0)
+    site.start_runners(third_release, [0])
+    site.ask(third_release, "service add web --unit nginx --prefer hake --grace 60", "service move web hake")
+    (removal,) = site.run(third_release, "files rm /totemd-services/owners/web")
+    assert removal.status == 1
+    site.ask(third_release, "service move web ling", "service move web hake", "service remove web")
+    assert site.starts("web")[-3:] == ["hake", "ling", "hake"]
+    (verified,) = site.ask(PRESENT, "files verify")
+    assert verified["equal"]
+
+
 @pytest.mark.parametrize("owner", ["released", "present"])
 def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(
     site: Site, third_release: Installed, owner: str
