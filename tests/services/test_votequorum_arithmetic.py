@@ -7,8 +7,10 @@ same order), and the quorum verdicts are compared. Each option's trade-off has i
 """
 
 from collections.abc import Sequence
+from copy import copy
 from dataclasses import replace
 from itertools import combinations
+from random import Random
 
 import pytest
 from hypothesis import HealthCheck, assume, given, settings
@@ -41,6 +43,7 @@ from totemd.wire.votequorum import (
 pytestmark = pytest.mark.slow
 
 DOWN = -1
+UNEVEN_HISTORIES = 300
 VotesByNode = dict[int, int]
 
 
@@ -55,6 +58,8 @@ class History:
         self.place: dict[int, int] = dict.fromkeys(self.votes, DOWN)
         self.left_over: dict[int, list[NodeInfo]] = {}
         """Messages queued in an interrupted round, which are delivered first in the next round."""
+        self.ring: dict[int, object] = {}
+        """The ring that each node installed last."""
 
     def step(self, places: Sequence[int], *, restarted: frozenset[int] = frozenset(), backwards: bool = False) -> None:
         """Move node i+1 to component places[i]. A node restarts if it was down or is in `restarted`."""
@@ -63,6 +68,7 @@ class History:
                 self.nodes.pop(nodeid, None)
             elif nodeid not in self.nodes or nodeid in restarted:
                 self.left_over.pop(nodeid, None)
+                self.ring[nodeid] = object()
                 self.nodes[nodeid] = first_electorate(
                     replace(self.options, votes=self.votes[nodeid]), nodeid, self.disk.get(nodeid, 0)
                 )
@@ -82,6 +88,20 @@ class History:
             for nodeid in list(members)[delivered:]:
                 self.left_over.setdefault(nodeid, []).append(nodeinfo(self.nodes[nodeid]))
         self._write()
+
+    def uneven_step(self, places: Sequence[int], random: Random) -> None:
+        """Form configurations that break when each member has come to a different point of the synchronization."""
+        self.place.update((nodeid, places[nodeid - 1]) for nodeid in self.nodes)
+        for members in self.components():
+            installed = [nodeid for nodeid in members if random.random() < 0.8]
+            self._enter(members, installed)
+            said = [nodeinfo(self.nodes[nodeid]) for nodeid in random.sample(installed, len(installed))]
+            for nodeid in installed:
+                delivered = random.choice([0, random.randint(0, len(said)), len(said)])
+                for info in said[:delivered]:
+                    self.nodes[nodeid] = apply_nodeinfo(self.nodes[nodeid], info.nodeid, info)
+                if delivered == len(members) and random.random() < 0.5:
+                    self.nodes[nodeid] = activate_configuration(self.nodes[nodeid])
 
     def components(self) -> list[tuple[int, ...]]:
         places = {self.place[nodeid] for nodeid in self.nodes}
@@ -114,9 +134,12 @@ class History:
         for nodeid in members:
             self.nodes[nodeid] = activate_configuration(self.nodes[nodeid])
 
-    def _enter(self, members: tuple[int, ...]) -> None:
-        for nodeid in members:
-            self.nodes[nodeid] = enter_configuration(self.nodes[nodeid], members)
+    def _enter(self, members: tuple[int, ...], installed: Sequence[int] | None = None) -> None:
+        before, ring = dict(self.ring), object()
+        for nodeid in members if installed is None else installed:
+            stayed = tuple(other for other in members if before[other] is before[nodeid])
+            self.nodes[nodeid] = enter_configuration(self.nodes[nodeid], members, stayed)
+            self.ring[nodeid] = ring
 
     def _tell(self, members: Sequence[int], senders: Sequence[int]) -> None:
         old = [(n, info) for n in senders for info in self.left_over.pop(n, [])]
@@ -209,6 +232,32 @@ def test_tie_breaker_with_wait_for_all_is_safe_in_any_history(
         expected_votes_tracking=tracking,
     )
     _live_and_check(data, History(options, votes))
+
+
+@pytest.mark.parametrize("breaker", [TieBreaker.LOWEST, TieBreaker.HIGHEST, TieBreaker.LIST])
+@pytest.mark.parametrize("votes", [(1, 1, 1), (1, 1, 1, 1), (1, 1, 1, 1, 1), (1,) * 6, (1, 2, 1, 1), (2, 1, 0, 1)])
+def test_tie_breaker_with_wait_for_all_is_safe_when_rings_break_unevenly(
+    breaker: TieBreaker, votes: tuple[int, ...]
+) -> None:
+    for seed in range(UNEVEN_HISTORIES):
+        random = Random(seed)
+        listed = random.sample(range(1, len(votes) + 1), 3) if breaker is TieBreaker.LIST else []
+        options = QuorumSettings(
+            expected_votes=sum(votes), wait_for_all=True, tie_breaker=breaker, tie_breaker_nodes=tuple(listed)
+        )
+        history = full_cluster(options, votes)
+        for _ in range(4):
+            # Mostly few nodes move, because a node that has lost quorum waits for all.
+            share = random.choice([0.2, 0.2, 0.5])
+            places = [random.randint(1, 2) if random.random() < share else 0 for _ in votes]
+            if random.random() < 0.5:
+                history.uneven_step(places, random)
+            else:
+                history.step(places)
+            split = copy(history)
+            vars(split).update({name: copy(value) for name, value in vars(history).items()})
+            split.step([random.randint(0, 1) for _ in votes])
+            assert len(split.quorate()) <= 1, f"seed {seed}: {split.quorate()}"
 
 
 def _live_and_check(data: st.DataObject, history: History) -> None:

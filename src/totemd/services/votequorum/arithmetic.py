@@ -36,7 +36,7 @@ Eight rules are stricter than in corosync 3.1. Their only visible effect is that
 - two_node is ignored if more than two nodes with votes are listed; corosync counts the nodes present.
 - A clean exit lowers E only in a quorate partition; otherwise two minorities could both shrink until they are quorate.
 - auto_tie_breaker considers how many votes the absent nodes have, not only how many nodes are absent.
-- auto_tie_breaker remembers the membership in which this node was last quorate, not only the previous membership.
+- auto_tie_breaker remembers the membership in which this node was last quorate, and the rings that broke since.
 - Quorum is recalculated when a configuration begins, before NODEINFO is sent (see `rules.enter_configuration`).
 - A quorate peer ends wait_for_all only once synchronization is complete (see `rules.activate_configuration`).
 - If members configure different votes for the quorum device, the highest value applies, not the last one announced.
@@ -150,7 +150,8 @@ def are_we_quorate(electorate: Electorate) -> Electorate:
     if settings.wait_for_all and electorate.waiting_for_all and count.votes != electorate.own.expected_votes:
         return _with_verdict(electorate, False)
     majority = electorate.quorum <= count.votes
-    if majority:
+    # Members of a ring that breaks during synchronization have seen different announcements, or none.
+    if majority and not electorate.synchronizing:
         present = electorate.present()
         lowest, highest = (present[0].nodeid, present[-1].nodeid) if present else (0, 0)
         electorate = replace(electorate, lowest=lowest, highest=highest)
@@ -171,7 +172,8 @@ def with_own_verdict_flags(electorate: Electorate) -> Electorate:
 
     The node announces these flags to its peers.
     """
-    flags = (NODE_QUORATE if electorate.quorate else 0) | (NODE_WAITING_FOR_ALL if electorate.waiting_for_all else 0)
+    waits = electorate.waiting_for_all or electorate.provisional
+    flags = (NODE_QUORATE if electorate.quorate else 0) | (NODE_WAITING_FOR_ALL if waits else 0)
     if electorate.own.flags & (NODE_QUORATE | NODE_WAITING_FOR_ALL) == flags:
         return electorate
     return electorate.with_own_flags(set_=flags, clear=NODE_QUORATE | NODE_WAITING_FOR_ALL)
@@ -202,23 +204,26 @@ def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
 
 def _absent(electorate: Electorate) -> set[NodeId]:
     here = {voter.nodeid for voter in electorate.present()} if electorate.synchronizing else set(electorate.members)
-    return (set(electorate.previous) | set(electorate.last_quorate)) - here
+    return {*electorate.previous, *electorate.last_quorate} - here | electorate.unsettled.difference(electorate.members)
 
 
 def has_tie_breaker(electorate: Electorate) -> bool:
     """Return whether the node that breaks ties (auto_tie_breaker) is in this partition."""
     # If auto_tie_breaker_node lists several nodes, the first of them that was a member before the split breaks ties.
+    # A node that left a ring during its synchronization may have become the tie breaker in the meantime.
+    gone = electorate.unsettled.difference(electorate.members)
     match electorate.tie_breaker:
         case TieBreaker.NONE:
             return False
         case TieBreaker.LOWEST:
-            return _is_present(electorate, electorate.lowest)
+            return _is_present(electorate, electorate.lowest) and all(node > electorate.lowest for node in gone)
         case TieBreaker.HIGHEST:
-            return _is_present(electorate, electorate.highest)
+            return _is_present(electorate, electorate.highest) and all(node < electorate.highest for node in gone)
         case TieBreaker.LIST:
-            absent = _absent(electorate)
+            absent, waits = _absent(electorate), electorate.settings.wait_for_all
             for nodeid in electorate.settings.tie_breaker_nodes:
-                if nodeid in electorate.members:
+                # A listed node that returns must not decide: the absent half does not know that it is back.
+                if nodeid in electorate.members and (nodeid in electorate.previous or not waits):
                     return True
                 if nodeid in absent:
                     return False

@@ -109,6 +109,14 @@ class Electorate:
     # auto_tie_breaker compares them with the current members to find the absent nodes.
     last_quorate: tuple[NodeId, ...] = ()
     """The ring's members when this node last had quorum."""
+    constant: frozenset[NodeId] = frozenset()
+    """The members of `activated` that are members of every ring that this node has installed since."""
+    companions: frozenset[NodeId] = frozenset()
+    """Those in `constant` that are known to have installed the same rings, and no other."""
+    unsettled: frozenset[NodeId] = frozenset()
+    """The members of the rings that broke since `activated`. Another member may have finished synchronizing them."""
+    provisional: bool = False
+    """Whether this node keeps quorum at the end of synchronization only if a majority says that it has quorum, too."""
     lowest: NodeId = 0
     """The lowest member id when this node was last in a majority, for auto_tie_breaker; 0 if it never was."""
     highest: NodeId = 0

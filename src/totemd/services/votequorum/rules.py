@@ -42,27 +42,47 @@ def enter_configuration(
 ) -> Electorate:
     """Return the quorum state at the start of a new ring. Nodes outside `members` are marked as dead.
 
-    `stayed` lists the members that were also in this node's previous ring; None means all members. With
-    auto_tie_breaker, members outside `stayed` also count as dead until they announce their votes, unless the
-    members are a majority.
+    `stayed` lists the members that were also in this node's previous ring; None means all members.
     """
-    here = {electorate.own_nodeid, *members}
-    votes = sum(voter.votes for voter in electorate.present() if voter.nodeid in here)
-    is_majority = votes >= electorate.quorum and 2 * votes > electorate.own.expected_votes
-    if stayed is not None and electorate.settings.tie_breaker is not TieBreaker.NONE and not is_majority:
-        # The other members may come from a ring that has split meanwhile, with the absent half winning the tie. A
-        # majority leaves no such half, and a moment without quorum would make it wait for all nodes.
-        here.intersection_update((electorate.own_nodeid, *stayed))
-    voters = Voters(
-        voter if voter.nodeid in here or voter.state is VoterState.DEAD else replace(voter, state=VoterState.DEAD)
-        for voter in electorate.voters
+    here = frozenset((electorate.own_nodeid, *members))
+    electorate = replace(
+        electorate,
+        constant=electorate.constant & here,
+        companions=electorate.companions.intersection(members if stayed is None else stayed),
+        unsettled=electorate.unsettled.union(electorate.members if electorate.synchronizing else ()),
+        provisional=False,
+        members=members,
+        previous=electorate.activated,
+        synchronizing=True,
     )
-    electorate = replace(electorate, voters=voters, members=members, previous=electorate.activated, synchronizing=True)
     if len(members) > 1:
         electorate = electorate.with_own_flags(clear=NODE_FIRST)
     # Quorum is recalculated at once, so that a node that has lost its majority does not announce itself as quorate to
     # the new ring.
-    return recalculate(electorate)
+    with_all = _counting_only(electorate, here)
+    votes, expected = with_all.voters.votes, electorate.own.expected_votes
+    is_majority = votes >= electorate.quorum and 2 * votes > expected
+    # Of an odd number of votes, even a majority can leave enough outside to win a tie. That needs wait_for_all.
+    leaves_half = electorate.settings.wait_for_all and 0 < expected - votes == expected // 2
+    if electorate.settings.tie_breaker is TieBreaker.NONE or (is_majority and not leaves_half):
+        return with_all
+    # The other members may come from a ring that has split meanwhile, with the absent half winning the tie.
+    with_companions = _counting_only(electorate, electorate.companions)
+    if with_companions.quorate or not is_majority:
+        return with_companions
+    # A moment without quorum would make a healthy majority wait for all nodes, so their announcements decide.
+    with_constant = _counting_only(electorate, electorate.constant)
+    return with_own_verdict_flags(replace(with_constant, provisional=with_constant.quorate))
+
+
+def _counting_only(electorate: Electorate, nodes: frozenset[NodeId]) -> Electorate:
+    voters = Voters(
+        voter
+        if voter.nodeid in nodes or voter.nodeid == electorate.own_nodeid or voter.state is VoterState.DEAD
+        else replace(voter, state=VoterState.DEAD)
+        for voter in electorate.voters
+    )
+    return recalculate(replace(electorate, voters=voters))
 
 
 def activate_configuration(electorate: Electorate) -> Electorate:
@@ -72,10 +92,22 @@ def activate_configuration(electorate: Electorate) -> Electorate:
     """
     # A quorate member ends this node's wait_for_all, but only at this point. Earlier, its "quorate" flag could be left
     # over from an aborted synchronization, when that member was still in a larger partition.
-    electorate = replace(electorate, activated=electorate.members, synchronizing=False)
     others = (voter for voter in electorate.present() if voter.nodeid != electorate.own_nodeid)
-    if any(_needs_no_waiting(voter.flags) for voter in others):
-        electorate = _stop_waiting(electorate)
+    claimed = sum(voter.votes for voter in electorate.present() if voter.flags & NODE_QUORATE)
+    breaks_ties = electorate.settings.tie_breaker is not TieBreaker.NONE
+    confirmed = any(_needs_no_waiting(voter.flags) for voter in others) or (
+        breaks_ties and claimed >= electorate.quorum
+    )
+    electorate = replace(
+        electorate,
+        activated=electorate.members,
+        constant=frozenset(electorate.members),
+        companions=frozenset(electorate.members),
+        unsettled=frozenset(),
+        provisional=False,
+        synchronizing=False,
+        waiting_for_all=(electorate.waiting_for_all or electorate.provisional) and not confirmed,
+    )
     return recalculate(electorate)
 
 
