@@ -75,7 +75,7 @@ RULES: Final = {
         "echo 1 > /sys/class/net/{bridge:quoted}/bridge/multicast_querier",
     ),
     "igmp.too_short": _unknown(
-        "cannot tell whether multicast keeps working, because that takes more than 4 min 20 s: " + _SNOOPING,
+        "it is too early to tell whether multicast keeps working: " + _SNOOPING,
         "run `{command}` on two nodes at once, or check again when the ring has been stable for 5 minutes",
         DOCTOR + " --seconds 300",
     ),
