@@ -799,7 +799,7 @@ The old name of a class member is written as "CurrentClassName.old_name".
 
 MOVED_NAMES = {
     "cli.daemon": {"diagnosis.startup": "missing_address"},
-    "cli.monitoring.why": {"presentation.findings": "sentence"},
+    "cli.monitoring.why": {"admin.monitoring.state": "EVENTS", "presentation.findings": "sentence"},
     "admin.files.tree_upload": {"cli.files.progress": "report_refused"},
     "admin.nodes.nodelist": {"admin.nodes.daemons": "Reloaded", "admin.nodes.tickets": "NewTicket TicketState"},
     "cli.cluster.change": {"admin.configuration.proposals": "CONFIRM_EXTRA_S POLL_S"},
@@ -811,16 +811,29 @@ MOVED_NAMES = {
     "cli.files.command": {"admin.files.paths": "kind_of"},
     "cli.files.paths": {"admin.files.paths": "below parent"},
     "cli.files.progress": {"admin.progress": "INTERVAL_S"},
-    "cli.monitoring.doctor": {"diagnosis.doctor.peers": "check_network probe_port"},
-    "cli.monitoring.report": {"admin.monitoring.report": "daemon_data"},
+    "cli.monitoring.doctor": {
+        "diagnosis.doctor.peers": "CLOCK_ADVICE_S CLOCK_PROBLEM_S MULTICAST_GAP_S check_network probe_port"
+    },
+    "cli.monitoring.report": {"admin.monitoring.report": "COMMAND_S LOG_LINES OUTPUT_MAX PAGE daemon_data"},
     "cli.monitoring.health": {"presentation.findings": "CheckReport HealthReport health_report"},
     "cli.files.restoring": {"admin.files.restoring": "Problem"},
     "cli.files.trees": {"admin.files.paths": "unreadable_directories"},
-    "cli.monitoring.history": {"presentation.events": "reason_text", "presentation.times": "moment"},
+    "cli.monitoring.history": {
+        "diagnosis.names": "with_names",
+        "presentation.events": "reason_text",
+        "presentation.times": "moment",
+    },
     "cli.services.changing": {"cli.services.defining": "add"},
     "client._plans": {"client._locks.acquisition": "Lease TRANSIENT_CODES", "host.clock": "clock"},
     "diagnosis.absences": {"diagnosis.incidents": "CLOCK_SKEW_S OVERLOAD_PERCENT departures"},
-    "diagnosis.explanation": {"diagnosis.incidents": "RECENT_S paused", "presentation.findings": "Explanation"},
+    "diagnosis.doctor.checks": {"diagnosis.doctor.peers": "IGMP_TIMEOUT_S"},
+    "diagnosis.doctor.cluster": {"admin.monitoring.doctor": "check_files", "diagnosis.health.file_checks": "FULL"},
+    "diagnosis.explanation": {
+        "diagnosis.absences": "FAST_ROUND_TRIP_MS TOGETHER_S",
+        "diagnosis.ring": "CRASH_LOOP_MIN LOST_RINGS",
+        "diagnosis.incidents": "LOST_TOKEN_S PAUSE_GRACE_S RECENT_S SHORT_STALL_S STALL_S paused",
+        "presentation.findings": "Explanation",
+    },
     "diagnosis.health.model": {"diagnosis.finding": "Outcome Severity"},
     "files.core.round": {"_retired": "LOST_EPOCHS"},
     "files.core.state": {"_retired": "EPOCH_BITS EPOCH_MAX first_version"},
