@@ -63,7 +63,7 @@ for path, names in sorted(RENAMED.items(), reverse=REVERSE):
 
 for path, homes in MOVED_NAMES.items():
     module = import_module(f"totemd.{path}")
-    assert not hasattr(module, "unknown")
+    assert not hasattr(module, "no_such_name")
     for home, names in homes.items():
         for name in names.split():
             assert getattr(module, name) is getattr(import_module(f"totemd.{home}"), name)
