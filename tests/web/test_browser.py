@@ -60,7 +60,7 @@ def hosts(cluster):
     """Run the service runners, and leave no service and no drained node behind."""
     with service_runners(cluster) as found:
         yield found
-        overview = cluster.api("GET", "/services").body
+        overview = cluster.api("DELETE", "/maintenance").body["overview"]
         for service in overview["services"]:
             cluster.api("POST", f"/services/{service['name']}/stop")
             cluster.api("DELETE", f"/services/{service['name']}")
@@ -143,11 +143,16 @@ class Keyboard(Mouse):
 def test_the_routine_tasks(page, cluster, hosts, device, tmp_path):
     user, name = device(page), device.__name__.lower()
 
+    def look(picture):
+        # The second round would see the same pages.
+        if device is Mouse:
+            check(page, picture)
+
     def finish(button, picture):
-        check(page, picture)
+        look(picture)
         user.press(button)
         page.locator("#action-close", has_text="Close").wait_for()
-        check(page, f"{picture}-done")
+        look(f"{picture}-done")
         output = page.locator("#action-output").inner_text()
         user.press("Close")
         return output
@@ -181,7 +186,7 @@ def test_the_routine_tasks(page, cluster, hosts, device, tmp_path):
     user.press("Nodes", "link")
     user.press("ling (2)", "link")
     page.locator("#services").get_by_role("link", name=name).wait_for()
-    check(page, "node")
+    look("node")
     user.press("Drain ling")
     finish("Drain", "drain")
     assert owner() == ("running", "tope")
@@ -222,7 +227,7 @@ def test_a_service_is_edited_with_a_preview(page, cluster, hosts):
     units = page.get_by_label("Units", exact=True)
     units.fill("<b>")
     press(page, "Preview")
-    page.locator("#action-result", has_text="invalid unit '<b>'").wait_for()
+    page.locator("#action-result", has_text="invalid unit '<b>").wait_for()
     hosts[2].faults.add("harms")
     units.fill("nginx.service, php.service")
     press(page, "Preview")
@@ -282,13 +287,15 @@ def test_advice_leads_to_its_action_and_to_the_manual(page, cluster, hosts):
     cluster.api("PUT", "/maintenance")
     log_in(page, cluster, "/")
     card = page.locator(".problems .card", has_text="totemctl service maintenance off").first
-    card.evaluate("card => card.open = true")
+    # A busy test host adds problems, which fold this one away.
+    unfold = "card => [card, card.closest('#more')].forEach(each => each?.setAttribute('open', ''))"
+    card.evaluate(unfold)
     check(page, "advice")
     card.get_by_role("link", name="Read the manual").click()
     assert 0 <= round(page.locator("#manual-page #service_failover").bounding_box()["y"]) < 900
     check(page, "manual-health")
     page.go_back()
-    card.evaluate("card => card.open = true")
+    card.evaluate(unfold)
     for name in ("End maintenance", "Confirm", "Close"):
         press(page, name)
     assert not cluster.api("GET", "/services").body["maintenance"]
@@ -371,7 +378,7 @@ def test_a_file_is_uploaded_and_its_versions_are_compared(page, cluster, tmp_pat
         press(page, "Close")
         page.locator("#entries", has_text=text).wait_for()
     assert "the-admin" in page.locator("#old").inner_text()
-    press(page, "Changes")
+    press(page, "Compare with next")
     page.locator("#action-details", has_text="Changed by token the-admin").wait_for()
     assert page.locator("#action-details .removed").last.inner_text() == "-one"
     assert page.locator("#action-details .added").last.inner_text() == "+<b>two</b>"
@@ -382,7 +389,7 @@ def test_an_admin_sees_the_log_of_a_failure(page, cluster, hosts):
     hosts[1].faults.add("crashes")
     cluster.api("PUT", "/services/web?wait_s=0", {"units": ["nginx.service"], "prefer": [2]})
     log_in(page, cluster, "/services")
-    press(page, "Log on ling")
+    press(page, "Failure log of ling")
     page.locator("#action-output", has_text="journal line 49").wait_for()
     check(page, "log")
     hosts[1].faults.clear()

@@ -13,7 +13,7 @@ from totemd.admin.operation import Declaration, Operation
 from totemd.client.records import Node, Status
 from totemd.diagnosis.finding import Remedy
 from totemd.diagnosis.names import counted
-from totemd.record import record
+from totemd.record import record, replace
 from totemd.web.agent import ALLOWED_COMMANDS
 from totemd.web.agent import arguments_for as arguments_for  # Its released import path.
 from totemd.web.fields import Field, argument_field
@@ -102,8 +102,14 @@ def _is_plain(name: str) -> bool:
 
 
 def local_commands() -> list[Declaration]:
-    """Return the commands that only root on a host may run."""
-    return [each for each in catalogue.declarations() if each.local]
+    """Return the commands on the cluster, its services and its files that only root may run, the risky ones first."""
+    summaries = {each.declared.command: each.summary for each in catalogue.operations()}
+    found = [
+        replace(each, summary=summaries.get(each.command, each.summary))
+        for each in catalogue.declarations()
+        if each.local and each.command.startswith(("cluster ", "service ", "files "))
+    ]
+    return sorted(found, key=lambda each: not each.risk)
 
 
 def quorum_effect(node: Node, status: Status) -> str:

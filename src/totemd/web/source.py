@@ -13,7 +13,7 @@ from totemd.client import Client, open_client
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.metrics import Metric
 from totemd.client.protocol import socket_path
-from totemd.client.records import DaemonRestarted, HistoryEvent, HostReport, LinkMeasurement, Node, Status
+from totemd.client.records import DaemonRestarted, HistoryEvent, LinkMeasurement, Node, Status
 from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, StoreStatus
@@ -36,9 +36,6 @@ REPLY_TIMEOUT_S: Final = 5.0
 
 CHECK_TIMEOUT_S: Final = 3.0
 """The timeout in seconds for each query that collects data for the health checks."""
-
-HOST_REPORT_S: Final = 0.1
-"""How long a page waits for the members' host figures."""
 
 RECONNECT_S: Final = 2.0
 """The delay before reconnecting to the daemon."""
@@ -107,15 +104,6 @@ async def _link_matrix(client: Client) -> tuple[LinkMeasurement, ...]:
     return await client.link_matrix() if "link_matrix" in client.welcome.features else ()
 
 
-async def _hosts(client: Client) -> tuple[HostReport, ...]:
-    if "hosts" not in client.welcome.features:
-        return ()
-    # A request returns the previous reports, and asks the members for new ones.
-    await client.hosts()
-    await trio.sleep(HOST_REPORT_S)
-    return await client.hosts()
-
-
 class Source:
     """The web server's source of cluster data: a connection to the daemon that reconnects automatically."""
 
@@ -129,7 +117,6 @@ class Source:
         self.last: ClusterSnapshot | None = None
         """The last snapshot of the cluster's state that was fetched successfully from the daemon."""
         self.link_matrix = QueryCache(lambda: self.ask(_link_matrix), CACHE_TTL_S)
-        self.hosts = QueryCache(lambda: self.ask(_hosts), CACHE_TTL_S)
         self.samples = Samples()
         self.starts: dict[int, HistoryEvent] = {}
         """The history event that records the latest start of each node's daemon, by node id."""

@@ -115,17 +115,9 @@ class Views:
             "problem": problem,
             "names": names_of(seen.nodes),
             "nodes": [node_row(node, seen, self._source.starts) for node in seen.nodes],
-            "gauges": await self._gauges(),
+            "gauges": _gauges(seen),
             "tickets": issued["tickets"] if issued else (),
         }
-
-    async def _gauges(self) -> dict[int, list[Gauge]]:
-        """Return the host figures by node id; none if the daemon is down or too old."""
-        try:
-            reports = await self._source.hosts.get()
-        except TotemdClientError:
-            return {}
-        return {report.nodeid: list(gauges(report.host)) for report in reports if report.silent_s is None}
 
     async def _ask_as_admin(self, caller: Caller, question: Callable[[Client], Awaitable[T]]) -> T | None:
         """Query the daemon with the caller's token. Return None for other roles, or if there is no answer."""
@@ -151,7 +143,7 @@ class Views:
             "cards": [card for card in problem_cards(seen) if node.nodeid in card.problem.nodes],
             "events": about[:OF_NODE_SHOWN],
             "seen": seen,
-            "gauges": (await self._gauges()).get(node.nodeid, ()),
+            "gauges": _gauges(seen).get(node.nodeid, ()),
         }
 
     async def services(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
@@ -216,6 +208,11 @@ class Views:
             "lossy_percent": LOSS_PERCENT,
             "slow_ms": SLOW_MS,
         }
+
+
+def _gauges(seen: ClusterSnapshot) -> dict[int, list[Gauge]]:
+    reports = (seen.measured and seen.measured.hosts) or ()
+    return {report.nodeid: list(gauges(report.host)) for report in reports if report.silent_s is None}
 
 
 def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:

@@ -180,11 +180,13 @@ RULES: Final = {
         "maintenance is on, so no highly available service is restarted or moved",
         "to end maintenance, run {command}",
         "totemctl service maintenance off",
+        "end_maintenance",
     ),
     "service_failover.unmanaged": Rule(
         "service {service} is in maintenance, so it is not restarted or moved",
         "to end maintenance, run {command}",
         "totemctl service maintenance off {service}",
+        "end_service_maintenance",
     ),
     "service_failover.no_takeover": Rule("service {service} has no automatic takeover because {reason}", *_DETAILS),
     "service_failover.obstacle": Rule(

@@ -116,8 +116,7 @@ export function confirmAction(action) {
     try {
       await (previewed ? finish() : preview());
     } catch (error) {
-      const exists = error.status === 412 && action.headers?.["If-None-Match"];
-      result.replaceChildren(...prose(exists ? "This name is already in use." : error.message));
+      result.replaceChildren(...prose(error.message));
       result.className = "bad";
     }
     close.disabled = inputs.inert = false;

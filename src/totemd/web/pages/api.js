@@ -2,6 +2,9 @@
 
 const SESSION = "totemd-session";
 
+// A view must soon be marked as out of date. The API answers within 100 s, but a backup can take much longer.
+const timeoutS = (path) => (path.startsWith("/view") ? 20 : path === "/api/v1/backup" ? 3600 : 120);
+
 // Returns the response. Throws an Error with the server's message and `status` if the request fails.
 export async function request(method, path, { body, json, headers } = {}) {
   const response = await fetch(path, {
@@ -9,14 +12,15 @@ export async function request(method, path, { body, json, headers } = {}) {
     credentials: "omit",
     body: json ? JSON.stringify(json) : body,
     headers: { Authorization: `Bearer ${localStorage.getItem(SESSION) ?? ""}`, ...headers },
-    signal: AbortSignal.timeout(method === "GET" ? 20_000 : 120_000),
+    signal: AbortSignal.timeout(1000 * timeoutS(path)),
   }).catch((error) => {
     throw new Error(`${method === "GET" ? "No reply" : "The outcome is unknown"}: ${error.message}`);
   });
   if (response.ok) return response;
   const isJson = response.headers.get("Content-Type") === "application/json";
   const message = isJson ? (await response.json()).error : (await response.text()).trim();
-  throw Object.assign(new Error(message), { status: response.status });
+  const conflict = headers?.["If-None-Match"] ? "This name is already in use." : "Someone else has changed this in the meantime.";
+  throw Object.assign(new Error(response.status === 412 ? conflict : message), { status: response.status });
 }
 
 export const api = (method, path, options) => request(method, `/api/v1${path}`, options);

@@ -72,8 +72,9 @@ async function refresh() {
 
 async function copy(button) {
   await navigator.clipboard.writeText(button.dataset.copy);
+  const label = button.textContent;
+  if (label !== "Copied") setTimeout(() => (button.textContent = label), 2000);
   button.textContent = "Copied";
-  setTimeout(() => (button.textContent = "Copy"), 2000);
 }
 
 document.addEventListener("click", async (event) => {

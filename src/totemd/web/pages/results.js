@@ -23,7 +23,7 @@ export function servicePreview({ changed, preview, warnings }) {
     ...byText(preview.nodes, (node) => node.stops.join(", ")).map((line) => `Stops on ${line}`),
   ];
   return [
-    notice("critical", "The nodes object", preview.refusals),
+    notice("critical", "Objections of the nodes", preview.refusals),
     notice("good", "What will happen", effects),
     notice("warning", "Warnings", warnings.filter((text) => !preview.refusals.some((one) => text.endsWith(one)))),
   ];
@@ -40,7 +40,7 @@ export const DISPLAYS = {
       findings
         .filter(({ verdict }) => verdicts.includes(verdict))
         .map(({ check, text, remedy }) => `${check}: ${text}${remedy && `. To do: ${remedy}`}`);
-    const passed = element("details", {}, element("summary", {}, "Passed checks"), notice("good", "Passed", lines("ok")));
+    const passed = element("details", {}, element("summary", {}, "Passed checks"), element("ul", {}, lines("ok").map((line) => element("li", {}, line))));
     const problems = lines("PROBLEM");
     return {
       message: problems.length ? "" : "The test found no problem.",
