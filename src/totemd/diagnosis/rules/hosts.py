@@ -161,7 +161,7 @@ RULES: Final = {
     ),
     "service_failover.missing": Rule(
         "service {service} could not start on {nodes}: {text}",
-        "restore {what} there; if the service provides it itself, run `{command}`",
+        "restore what is missing there; if the service provides it itself, run `{command}`",
         "totemctl service acknowledge {service} {warning:quoted}",
     ),
 }
