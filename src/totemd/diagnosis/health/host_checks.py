@@ -20,9 +20,7 @@ DISK_LOW_SHARE: Final = 0.05
 MEMORY_LOW_BYTES: Final = 256 * 2**20
 MEMORY_LOW_SHARE: Final = 0.02
 SUSPECT_LINK_MS: Final = 50.0
-"""A round trip this long explains slow messages and writes."""
-SLOW_LINK_MS: Final = 500.0
-"""A round trip this long makes them slow, so it is a fault even in an idle cluster."""
+"""A round trip this long explains slow messages and writes. Alone it is no fault: the average lags by minutes."""
 
 FILES_UNIT: Final = "totemd-files.service"
 MOUNT_UNIT: Final = "totemd-files-mount.service"
@@ -141,8 +139,6 @@ def latency(state: Measured) -> Finding:
         symptom = f"writes to the shared files take {write_s:.1f} s"
     elif message_s >= SLOW_S:
         symptom = f"messages take {message_s:.1f} s"
-    elif longest_ms >= SLOW_LINK_MS:
-        symptom = "messages are delayed"
     else:
         return passed(f"neither messages nor writes keep taking {SLOW_S:g} s or more")
     if longest_ms < SUSPECT_LINK_MS:

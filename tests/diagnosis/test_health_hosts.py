@@ -1,0 +1,65 @@
+"""The health checks of latency, mounts and hosts, on prepared reports."""
+
+from dataclasses import replace
+
+import pytest
+
+from totemd.client.records import DiskUsage, FileFault, Hearing, HostFacts, HostReport, UnitFacts
+from totemd.diagnosis.finding import passed
+from totemd.diagnosis.health.host_checks import MOUNT_UNIT
+from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
+from totemd.diagnosis.health.registry import concerns, evaluate
+from totemd.files.core.survey import Mount
+from worlds.noting import Cluster
+
+GIB = 2**30
+HOST = HostFacts(2, 100.0, GIB, GIB // 2)
+
+
+@pytest.fixture(scope="module")
+def problems():
+    status, nodes = Cluster().seen(1)
+
+    def judge(trips_ms=(1, 1), silent_s=None, age_s=0.0, mounts=(), writes_s=0.0, **facts):
+        hearings = [None, *(Hearing(each, 0, 0, 0, 0) for each in trips_ms)]
+        members = [replace(each, hearing=hearing) for each, hearing in zip(status.members, hearings, strict=True)]
+        survey = SurveyResults((StoreReport(2, disk_write_s=0.0, slow_writes_s=writes_s, mounts=mounts),))
+        store = StoreStatus(True, "", "", False, 1, 1, (ReplicaStatus(2, True),), "", survey=survey)
+        hosts = (HostReport(2, age_s, silent_s, replace(HOST, **facts)),)
+        works = passed("works")
+        state = Measured(0.0, replace(status, members=members), nodes, (), works, works, store, works, hosts=hosts)
+        return list(dict.fromkeys((each.code, each.nodes) for each in concerns(evaluate(state))))
+
+    return judge
+
+
+def mount(state, startup="enabled", unit="running"):
+    units = (UnitFacts("totemd.service", "enabled", "running"), UnitFacts(MOUNT_UNIT, startup, unit))
+    return {"mounts": (Mount("/m", state, True),), "units": units}
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({}, []),
+        ({"trips_ms": (900, 1)}, []),
+        ({"writes_s": 2.0}, [("latency", ())]),
+        ({"writes_s": 2.0, "trips_ms": (20, 400)}, [("latency.network", (3,))]),
+        ({"slow_messages_s": 1.5, "trips_ms": (300, 400)}, [("latency.network", (1,))]),
+        ({"silent_s": 0.2, "age_s": 3.0}, []),
+        ({"silent_s": 3.0, "age_s": 60.0}, [("unknown.host", (2,))]),
+        ({"faults": (FileFault("from_a_later_release", "/x"),)}, [("restart", (2,))]),
+        ({"memory_available_bytes": 2**20}, [("host_resources.memory", (2,))]),
+        ({"memory_available_bytes": None}, []),
+        ({"disks": (DiskUsage("/run", 2**23, 2**22),)}, []),
+        ({"disks": (DiskUsage("/", GIB, 2**22),)}, [("host_resources.disk", (2,))]),
+        ({"disks": (DiskUsage("/", GIB, GIB, 0),)}, [("host_resources.inodes", (2,))]),
+        (mount("answers"), []),
+        (mount("silent"), [("files_mount", (2,))]),
+        (mount("answers", unit="stopped"), [("files_mount", (2,))]),
+        (mount("stopped", "disabled", "stopped"), []),
+        (mount("silent", unit="frozen"), [("units.frozen", (2,)), ("files_mount", (2,))]),
+    ],
+)
+def test_reports(problems, given, expected):
+    assert problems(**given) == expected
