@@ -234,11 +234,12 @@ class Managed:
 
     def state_faults(self) -> Iterator[dict[str, object]]:
         """Yield the damaged state files that would fail the next start. Blocks on the disk."""
+        file = self._state_dir / IDENTITY_FILE
         try:
             if load_identity(self._state_dir) != self.identity:
-                yield fault("identity", self._state_dir / IDENTITY_FILE, "it is missing or has been replaced")
+                yield fault("identity", file, f"{file} is missing or has been replaced")
         except (OperatorError, MachineError) as error:
-            yield fault("identity", self._state_dir / IDENTITY_FILE, error)
+            yield fault("identity", file, error)
         try:
             stored_ledger(self._state_dir)
             committed_change(self._state_dir)
