@@ -115,7 +115,7 @@ def test_a_large_download_needs_little_memory_and_is_read_only_as_far_as_needed(
         call.set_etag(7)
         return Download(files[-1])
 
-    operation = Operation("GET", "/x", "admin", download)
+    operation = Operation("GET", "/x", "status", download)
     for method, headers, status, length in (
         ("HEAD", {}, 200, 0),
         ("GET", {"Range": "bytes=5-14"}, 206, 10),
@@ -140,6 +140,6 @@ def test_a_handler_that_knows_no_preconditions_is_not_called(monkeypatch, header
     async def change(call: Call) -> None:
         calls.append(call)
 
-    operation = Operation("PUT", "/x", "admin", change)
+    operation = Operation("PUT", "/x", "status", change)
     assert (ask(monkeypatch, operation, "PUT", **headers).status in (400, 412), calls) == (True, [])
     assert (ask(monkeypatch, operation, "PUT").status, len(calls)) == (204, 1)

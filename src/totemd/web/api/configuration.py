@@ -1,6 +1,5 @@
 """The endpoints of the configuration and the backup that `derived` cannot make: with an ETag, or as a download."""
 
-import json
 import re
 import tempfile
 import threading
@@ -20,7 +19,7 @@ from totemd.client.errors import Refused
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, ROLLBACK_AFTER_MAX_S, TEXT_MAX_BYTES, WHAT_MAX
 from totemd.record import record
 from totemd.web.api import limits
-from totemd.web.api.derived import perform
+from totemd.web.api.derived import by_hand, perform
 from totemd.web.api.operation import Body, Call, Download, Number, Operation, RequiredConditions
 from totemd.web.http.conditions import Validator
 
@@ -96,9 +95,8 @@ async def back_up_cluster(call: Call, allow_stale: bool = False) -> Download:
     with backup_file(call) as file:
         saved, warnings = await perform(call, backup.back_up_cluster, output)
     name = re.sub(r"[^\w.-]", "_", saved.manifest.cluster_name, flags=re.ASCII)
-    call.headers["Content-Disposition"] = f'attachment; filename="{name}-{time.strftime("%Y%m%d-%H%M%S")}.backup"'
-    if warnings:
-        call.headers["Totemd-Warnings"] = json.dumps(warnings)
+    call.set_filename(f"{name}-{time.strftime('%Y%m%d-%H%M%S')}.backup")
+    call.set_warnings(warnings)
     return Download(file)
 
 
@@ -126,10 +124,8 @@ def _temporary_file() -> Iterator[BinaryIO]:
 
 
 OPERATIONS: Final = (
-    Operation("GET", "/configuration", versions.get_configuration.declared.role, get_configuration),
-    Operation("PUT", "/configuration", versions.put_configuration.declared.role, put_configuration),
-    Operation(
-        "GET", "/configuration/versions/{version}", versions.get_configuration.declared.role, get_configuration_version
-    ),
-    Operation("GET", "/backup", backup.back_up_cluster.declared.role, back_up_cluster, timeout_s=limits.BACKUP_S),
+    by_hand(versions.get_configuration, get_configuration),
+    by_hand(versions.put_configuration, put_configuration),
+    Operation("GET", "/configuration/versions/{version}", "status", get_configuration_version),
+    by_hand(backup.back_up_cluster, back_up_cluster, timeout_s=limits.BACKUP_S),
 )

@@ -1,7 +1,6 @@
 """Derives API endpoints from the declarations of management operations, and runs operations for API callers."""
 
 import inspect
-import json
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import MISSING, fields, is_dataclass
 from functools import reduce
@@ -51,6 +50,16 @@ async def perform(
     return result, session.warnings
 
 
+def by_hand(
+    operation: admin.Operation[..., Any],
+    handle: Callable[..., Awaitable[object]],
+    timeout_s: float = limits.REQUEST_TIMEOUT_S,
+) -> Operation:
+    """Return the endpoint of an operation that needs a handler of its own, as for an ETag or a download."""
+    method, path = operation.declared.route.split()
+    return Operation(method, path, operation.declared.right, handle, timeout_s=timeout_s)
+
+
 def endpoints(written: Sequence[Operation]) -> Iterator[Operation]:
     """Yield an endpoint for each operation of the catalogue whose route is not among the hand-`written` ones."""
     taken = {f"{each.method} {each.path}" for each in written}
@@ -81,8 +90,7 @@ def endpoint(
             given["nodeid"] = str(given["nodeid"])
         given = {arguments[name].name if name in arguments else name: it for name, it in given.items()}
         result, warnings = await (conditionally or perform)(call, operation, **given)
-        if warnings:
-            call.headers["Totemd-Warnings"] = json.dumps(warnings)
+        call.set_warnings(warnings)
         if declared.no_content:
             return None
         return {**jsonable(result), "warnings": warnings} if is_dataclass(result) else result
@@ -101,7 +109,7 @@ def endpoint(
     handle.__annotations__ = {name: kind for name, (kind, _) in parameters.items()} | {"return": result}
     handle.__name__, handle.__module__ = operation.name, area
     handle.__doc__ = f"{inspect.getdoc(operation.function)}\n\n{declared.risk}"
-    return Operation(method, path, declared.role, handle)
+    return Operation(method, path, declared.right, handle)
 
 
 def _type(argument: admin.Argument, *, in_path: bool) -> Any:

@@ -1,6 +1,5 @@
 """HTTP API endpoints for the replicated file system and for cluster-wide locks."""
 
-import json
 import random
 import time
 from contextlib import nullcontext, suppress
@@ -21,9 +20,8 @@ from totemd.diagnosis.health.model import StoreStatus
 from totemd.files.core.entry import PATH_BYTES_MAX
 from totemd.files.core.locks import LEASE_MS
 from totemd.record import record
-from totemd.services.api_roles import RIGHTS
 from totemd.web.api.configuration import backup_file
-from totemd.web.api.derived import perform
+from totemd.web.api.derived import by_hand, perform
 from totemd.web.api.limits import BACKUP_S
 from totemd.web.api.operation import Body, Call, Download, EventStream, Name, Number, Operation
 from totemd.web.http.conditions import Conditions, Validator
@@ -183,9 +181,8 @@ async def backup_files(call: Call, allow_stale: bool = False) -> Download:
         done, warnings = await perform(call, archives.backup_files, lambda _: nullcontext(file))
     if warnings and not done.current and not allow_stale:
         raise Refused("unavailable", f"{warnings[0]}: ask another node, or add ?allow_stale=true")
-    call.headers["Content-Disposition"] = f'attachment; filename="files-{time.strftime("%Y%m%d-%H%M%S")}.tar"'
-    if warnings:
-        call.headers["Totemd-Warnings"] = json.dumps(warnings)
+    call.set_filename(f"files-{time.strftime('%Y%m%d-%H%M%S')}.tar")
+    call.set_warnings(warnings)
     return Download(file)
 
 
@@ -277,19 +274,19 @@ async def _conditionally(
 
 
 OPERATIONS: Final = (
-    Operation("GET", "/replicas", "viewer", get_replicas),
-    Operation("GET", "/files", "viewer", list_files),
-    Operation("GET", "/files/{path*}", "viewer", get_file),
-    Operation("PUT", "/files/{path*}", changes.put_file.declared.role, put_file),
-    Operation("DELETE", "/files/{path*}", changes.delete_file.declared.role, delete_file),
-    Operation("PATCH", "/files/{path*}", changes.set_file_rights.declared.role, set_file_rights),
-    Operation("GET", "/file-backup", archives.backup_files.declared.role, backup_files, timeout_s=BACKUP_S),
-    Operation("GET", "/directories/{path*}", "viewer", get_directory),
-    Operation("PUT", "/directories/{path*}", changes.make_directory.declared.role, make_directory),
-    Operation("POST", "/file-versions/{path*}", versions.restore_file.declared.role, restore_file),
-    Operation("GET", "/file-changes", "viewer", watch_files),
-    Operation("GET", "/locks", "viewer", list_locks),
-    Operation("POST", "/locks/{name*}", RIGHTS["lock_acquire"].role, acquire_lock, waits=True),
-    Operation("PUT", "/locks/{name*}", RIGHTS["lock_renew"].role, renew_lock),
-    Operation("DELETE", "/locks/{name*}", RIGHTS["lock_release"].role, release_lock),
+    Operation("GET", "/replicas", "files_status", get_replicas),
+    Operation("GET", "/files", "files_list", list_files),
+    Operation("GET", "/files/{path*}", "files_get", get_file),
+    by_hand(changes.put_file, put_file),
+    by_hand(changes.delete_file, delete_file),
+    by_hand(changes.set_file_rights, set_file_rights),
+    by_hand(archives.backup_files, backup_files, timeout_s=BACKUP_S),
+    Operation("GET", "/directories/{path*}", "files_stat", get_directory),
+    by_hand(changes.make_directory, make_directory),
+    by_hand(versions.restore_file, restore_file),
+    Operation("GET", "/file-changes", "files_watch", watch_files),
+    Operation("GET", "/locks", "lock_list", list_locks),
+    Operation("POST", "/locks/{name*}", "lock_acquire", acquire_lock, waits=True),
+    Operation("PUT", "/locks/{name*}", "lock_renew", renew_lock),
+    Operation("DELETE", "/locks/{name*}", "lock_release", release_lock),
 )

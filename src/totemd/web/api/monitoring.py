@@ -12,7 +12,7 @@ from totemd.presentation.findings import Explanation, HealthReport, explanations
 from totemd.presentation.report import about, pack, report_name
 from totemd.record import record
 from totemd.services.history.event import TIME_MAX
-from totemd.web.api.derived import perform
+from totemd.web.api.derived import by_hand, perform
 from totemd.web.api.operation import Call, Download, EventStream, NodeNumber, Operation
 from totemd.web.charts import Sample
 from totemd.web.incidents import Incident, group_by_incident
@@ -123,20 +123,20 @@ async def download_report(call: Call) -> Download:
     collected, _ = await perform(call, report.download_report)
     parts = {"why.json": explanations(seen.found), "health.json": health_report(seen.results), "about.txt": about()}
     name = report_name(collected.nodeid)
-    call.headers["Content-Disposition"] = f'attachment; filename="{name}.tar.gz"'
+    call.set_filename(f"{name}.tar.gz")
     return Download(await trio.to_thread.run_sync(pack, name, collected.parts | parts))
 
 
 OPERATIONS: Final = (
-    Operation("GET", "/whoami", "viewer", whoami),
-    Operation("GET", "/status", "viewer", get_status),
-    Operation("GET", "/nodes", "viewer", list_nodes),
-    Operation("GET", "/health", "viewer", get_health),
-    Operation("GET", "/diagnosis", "viewer", get_diagnosis),
-    Operation("GET", "/links", "viewer", list_links),
-    Operation("GET", "/samples", "viewer", list_samples),
-    Operation("GET", "/history", "viewer", list_events),
-    Operation("GET", "/history/incidents", "viewer", list_incidents),
-    Operation("GET", "/history/stream", "viewer", stream_events),
-    Operation("GET", "/report", report.download_report.declared.role, download_report),
+    Operation("GET", "/whoami", "status", whoami),
+    Operation("GET", "/status", "status", get_status),
+    Operation("GET", "/nodes", "status", list_nodes),
+    Operation("GET", "/health", "status", get_health),
+    Operation("GET", "/diagnosis", "status", get_diagnosis),
+    Operation("GET", "/links", "status", list_links),
+    Operation("GET", "/samples", "status", list_samples),
+    Operation("GET", "/history", "status", list_events),
+    Operation("GET", "/history/incidents", "status", list_incidents),
+    Operation("GET", "/history/stream", "status", stream_events),
+    by_hand(report.download_report, download_report),
 )

@@ -1,6 +1,7 @@
 """The building blocks of API operations: their definition, their context, and special parameter and result types."""
 
 import inspect
+import json
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Annotated, Any, BinaryIO, Final, TypeAlias, get_type_hints
@@ -9,6 +10,7 @@ from msgspec import Meta, Struct
 
 from totemd.client import AsyncFiles, Client
 from totemd.record import record
+from totemd.services.api_roles import RIGHTS
 from totemd.web.api.limits import REQUEST_TIMEOUT_S, STREAM_S
 from totemd.web.callers import Caller, daemon_as, store_as
 from totemd.web.http.conditions import Conditions, Validator
@@ -75,6 +77,15 @@ class Call:
             self.connected_store = await self.resources.enter_async_context(store_as(self.caller))
         return self.connected_store
 
+    def set_filename(self, name: str) -> None:
+        """Tell the client under which name to save a download."""
+        self.headers["Content-Disposition"] = f'attachment; filename="{name}"'
+
+    def set_warnings(self, warnings: list[str]) -> None:
+        """Send the warnings in a header, because some responses have no JSON body."""
+        if warnings:
+            self.headers["Totemd-Warnings"] = json.dumps(warnings)
+
     def set_etag(self, version: int) -> None:
         """Send `version` as the response's ETag header."""
         self.set_validator(Validator(version))
@@ -98,8 +109,8 @@ class Parameter:
 class Operation:
     """One endpoint of the HTTP API: its method, path and handler.
 
-    `role` documents the lowest role that may use the endpoint. Roles are enforced by totemd and totemd-files, not by
-    this class.
+    `right` names the row of `RIGHTS` that has the lowest role for the endpoint. Roles are enforced by totemd and
+    totemd-files, not by this class.
 
     A request for a change is refused if it has a precondition, unless the handler has a parameter `conditions`. Such a
     handler calls `conditions.check`, and makes its change depend on the version that it has checked.
@@ -109,7 +120,7 @@ class Operation:
         self,
         method: str,
         path: str,
-        role: str,
+        right: str,
         handle: Callable[..., Awaitable[object]],
         *,
         waits: bool = False,
@@ -119,7 +130,7 @@ class Operation:
         self.timeout_s = timeout_s
         self.method = method
         self.path = path
-        self.role = role
+        self.role = RIGHTS[right].role
         self.handle = handle
         types = get_type_hints(handle, include_extras=True)
         self.result: Any = types["return"]

@@ -20,7 +20,7 @@ from totemd.ha.core.model import DEFINITIONS, Definition, Resources
 from totemd.ha.core.ownership import Terms
 from totemd.ha.status import Overview, ServiceStatus, View
 from totemd.presentation.render import jsonable
-from totemd.web.api.derived import endpoint, perform
+from totemd.web.api.derived import by_hand, endpoint, perform
 from totemd.web.api.operation import Body, Call, Name, NodeNumber, Number, Operation
 from totemd.web.api.plain_errors import explain
 from totemd.web.http.conditions import Conditions, Validator
@@ -228,10 +228,10 @@ async def set_service(
 
 
 OPERATIONS: Final = (
-    Operation("GET", "/services", "viewer", list_services),
-    Operation("GET", "/services/{name}", "viewer", get_service),
-    Operation("PUT", "/services/{name}", services.put_service.declared.role, put_service),
-    Operation("PATCH", "/services/{name}", services.set_service.declared.role, set_service),
+    Operation("GET", "/services", "files_get", list_services),
+    Operation("GET", "/services/{name}", "files_get", get_service),
+    by_hand(services.put_service, put_service),
+    by_hand(services.set_service, set_service),
     *(
         endpoint(each, "services", _conditionally)
         for each in catalogue.operations("services")
