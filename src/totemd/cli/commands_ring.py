@@ -24,6 +24,7 @@ from totemd.presentation.terminal.command import (
     forced_text,
     print_json,
     print_result,
+    print_warning,
 )
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 
@@ -92,7 +93,7 @@ def expected(arguments: Namespace) -> int:
             "force quorum for a limited time instead, use: totemctl cluster expected N --for SECONDS --yes"
         )
         if not arguments.json:
-            print(f"totemctl: warning: {warnings[0]}", file=sys.stderr)
+            print_warning(warnings[0])
     print_result(
         arguments,
         f"All members were told to expect {counted(arguments.votes, 'vote')}.",

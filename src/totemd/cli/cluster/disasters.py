@@ -53,7 +53,6 @@ def backup(arguments: Namespace) -> int:
             f"a backup is not compressed: name the file without {target.suffix}, or pipe - to a compressor"
         )
     with local_session(arguments) as session:
-        session.store_socket = arguments.files_socket
         saved = back_up_cluster(session, partial(_output, target))
     secrets = [
         f"{counted(saved.private_files, 'file')} under /private and all other shared files, unencrypted",

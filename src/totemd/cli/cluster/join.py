@@ -7,7 +7,6 @@ writing files and starting the daemon.
 import os
 import ssl
 import subprocess
-import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterator
@@ -38,7 +37,7 @@ from totemd.managed.join.link_addresses import choose_links
 from totemd.managed.join.messages import FROM_MEMBER_MAX, TEXTS_MAX, Report, decode, encode
 from totemd.managed.join.probe import ProbeOrder, Proofs
 from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
-from totemd.presentation.terminal.command import CommandError, print_result, progress
+from totemd.presentation.terminal.command import CommandError, print_result, print_warning, progress
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.secret_words import read_secret
@@ -310,10 +309,10 @@ class _Attempt:
         except OperatorError as error:
             raise JoinFailed(str(error)) from None
         progress(self._arguments, "testing the network between this host and the members' ring addresses")
-        problems, proofs = cluster_probing.probe(order, address, _warn)
+        problems, proofs = cluster_probing.probe(order, address, print_warning)
         for further, (number, own) in zip(order.further, links, strict=True):
             progress(self._arguments, f"testing link {number} between this host ({own}) and the members")
-            more, proven = cluster_probing.probe(further, own, _warn)
+            more, proven = cluster_probing.probe(further, own, print_warning)
             problems, proofs = problems + more, proofs + proven
         return problems[:TEXTS_MAX], proofs, links
 
@@ -419,7 +418,3 @@ def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:
                 else ""
             )
     return "the configuration no longer lists this node"
-
-
-def _warn(text: str) -> None:
-    print(f"totemctl: warning: {text}", file=sys.stderr)

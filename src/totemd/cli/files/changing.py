@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import BinaryIO
 
 from totemd.admin.files import changes, replicas
-from totemd.admin.session import Session
+from totemd.admin.operation import Operation
 from totemd.cli.files.command import store_session
 from totemd.errors import printable
 from totemd.files.core.tree import Limits
 from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.presentation.terminal.command_line import WrongUsage
-from totemd.presentation.terminal.operations import print_outcome
+from totemd.presentation.terminal.operations import call, print_outcome
 
 
 def put(arguments: Namespace) -> int:
@@ -61,9 +61,7 @@ def _put_directory(arguments: Namespace) -> int:
 
 def rm(arguments: Namespace) -> int:
     """Run `totemctl files rm`."""
-    with store_session(arguments) as session:
-        done = changes.delete_file(session, arguments.paths, arguments.recursive, arguments.if_version)
-    return _print(arguments, session, done, "removed")
+    return _change(arguments, changes.delete_file, "removed")
 
 
 def mv(arguments: Namespace) -> int:
@@ -78,28 +76,22 @@ def mv(arguments: Namespace) -> int:
 
 def mkdir(arguments: Namespace) -> int:
     """Run `totemctl files mkdir`."""
-    parents = arguments.parents
-    with store_session(arguments) as session:
-        done = changes.make_directory(
-            session, arguments.paths, arguments.mode, parents=parents, existing="keep" if parents else "refuse"
-        )
-    return _print(arguments, session, done, "created")
+    return _change(arguments, changes.make_directory, "created", existing="keep" if arguments.parents else "refuse")
 
 
 def chmod(arguments: Namespace) -> int:
     """Run `totemctl files chmod`."""
-    with store_session(arguments) as session:
-        done = changes.set_file_rights(session, arguments.path, arguments.mode, arguments.owner, arguments.group)
-    return _print(arguments, session, done, "changed")
+    return _change(arguments, changes.set_file_rights, "changed")
 
 
 def ln(arguments: Namespace) -> int:
     """Run `totemctl files ln`."""
+    return _change(arguments, changes.make_link, "created")
+
+
+def _change(arguments: Namespace, operation: Operation[..., changes.Written], word: str, **further: object) -> int:
     with store_session(arguments) as session:
-        return _print(arguments, session, changes.make_link(session, arguments.path, arguments.to), "created")
-
-
-def _print(arguments: Namespace, session: Session, done: changes.Written, word: str) -> int:
+        done = call(operation, session, arguments, **further)
     return print_outcome(arguments, session, done, f"{', '.join(map(printable, done.paths))}: {word}.")
 
 

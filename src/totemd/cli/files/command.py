@@ -1,6 +1,5 @@
 """Helpers for the `totemctl files` commands: connecting to totemd-files, and mapping its errors to exit statuses."""
 
-import sys
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,7 +9,7 @@ from totemd.admin.session import Session
 from totemd.client import Files
 from totemd.client._files import files_at
 from totemd.client.errors import Refused, Undecided
-from totemd.presentation.terminal.command import CommandError, NoQuorumError
+from totemd.presentation.terminal.command import CommandError, NoQuorumError, print_warning
 from totemd.presentation.terminal.operations import local_session
 
 
@@ -47,7 +46,7 @@ def store_session(arguments: Namespace) -> Iterator[Session]:
         yield session
     # Scripts that parse the JSON of a backup or an import have always had its warnings on standard error.
     for text in session.warnings if arguments.json else ():
-        print(f"totemctl: warning: {text}", file=sys.stderr)
+        print_warning(text)
 
 
 @contextmanager

@@ -2,9 +2,9 @@
 
 import sys
 from argparse import Namespace
-from collections.abc import Callable
 
 from totemd.admin import services
+from totemd.admin.operation import Operation
 from totemd.admin.services import ServiceChange
 from totemd.cli.services.showing import open_session
 from totemd.ha.admin import find_service, summary
@@ -12,43 +12,13 @@ from totemd.ha.admin.preview import warning_lines
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result
 from totemd.presentation.terminal.command_line import EXIT_OK
+from totemd.presentation.terminal.operations import call
 from totemd.record import replace
 
 
-def start(arguments: Namespace) -> int:
-    """Run `totemctl service start`."""
-    return _run(arguments, services.start_service, arguments.name)
-
-
-def restart(arguments: Namespace) -> int:
-    """Run `totemctl service restart`."""
-    return _run(arguments, services.restart_service, arguments.name)
-
-
-def stop(arguments: Namespace) -> int:
-    """Run `totemctl service stop`."""
-    return _run(arguments, services.stop_service, arguments.name)
-
-
-def move(arguments: Namespace) -> int:
-    """Run `totemctl service move`."""
-    return _run(arguments, services.move_service, arguments.name, arguments.node)
-
-
-def remove(arguments: Namespace) -> int:
-    """Run `totemctl service remove`."""
-    return _run(arguments, services.remove_service, arguments.name, stop=True)
-
-
-def drain(arguments: Namespace) -> int:
-    """Run `totemctl cluster drain`."""
-    return _run(arguments, services.drain_node, arguments.node)
-
-
-def undrain(arguments: Namespace) -> int:
-    """Run `totemctl cluster undrain`."""
-    with open_session(arguments) as session:
-        return print_change(arguments, services.undrain_node(session, arguments.node))
+def change(arguments: Namespace) -> int:
+    """Run a command whose parser names its operation, such as `totemctl service start`."""
+    return _run(arguments, getattr(services, arguments.operation))
 
 
 def maintenance(arguments: Namespace) -> int:
@@ -56,9 +26,7 @@ def maintenance(arguments: Namespace) -> int:
     on = arguments.mode == "on"
     if arguments.name is None:
         return _run(arguments, services.begin_maintenance if on else services.end_maintenance)
-    return _run(
-        arguments, services.begin_service_maintenance if on else services.end_service_maintenance, arguments.name
-    )
+    return _run(arguments, services.begin_service_maintenance if on else services.end_service_maintenance)
 
 
 def acknowledge(arguments: Namespace) -> int:
@@ -81,12 +49,12 @@ def takeover(arguments: Namespace) -> int:
     question = f"Warning: {risk}. Is {service.node} powered off? [y/N] "
     if service.nodeid and not (arguments.yes or ask_yes_no(question)):
         raise CommandError(f"nothing was changed: {risk}. Make sure that {service.node} is off, then add --yes")
-    return _run(arguments, services.take_over_service, service.name, service.nodeid or 0)
+    return _run(arguments, services.take_over_service, nodeid=service.nodeid or 0)
 
 
-def _run(arguments: Namespace, operation: Callable[..., ServiceChange], *given: object, **named: object) -> int:
+def _run(arguments: Namespace, operation: Operation[..., ServiceChange], **further: object) -> int:
     with open_session(arguments) as session:
-        return print_change(arguments, operation(session, *given, wait_s=wait_of(arguments), **named))
+        return print_change(arguments, call(operation, session, arguments, wait_s=wait_of(arguments), **further))
 
 
 def wait_of(arguments: Namespace) -> float:

@@ -29,6 +29,16 @@ Each service has these keys:
                       warnings: [{id, text, acknowledged}],
                       units: [{name, origin}], log}]"""
 
+_OPERATIONS: Final = {
+    "start": "start_service",
+    "stop": "stop_service",
+    "restart": "restart_service",
+    "move": "move_service",
+    "remove": "remove_service",
+    "drain": "drain_node",
+    "undrain": "undrain_node",
+}
+"""The operation in `totemd.admin.services` of each command that needs no handler of its own."""
 _LIST: Final = {"action": "append", "metavar": "UNIT"}
 _TIME: Final = {"metavar": "TIME", "type": seconds}
 
@@ -212,6 +222,7 @@ example:
         action="store_true",
         help="confirm that the service's previous node is powered off, instead of being asked",
     )
+    remove.set_defaults(stop=True)
     for parser in (add, change, start, stop, restart, acknowledge, move, remove, takeover):
         parser.add_argument("name", metavar="NAME", help="the service's name")
     acknowledge.add_argument(
@@ -265,8 +276,10 @@ def _add_change_command(
     If `must_wait` is true, the subcommand has no --no-wait option.
     """
     epilog = f"{_CHANGE_HELP}\n\nexample:\n  totemctl {example}"
-    parser = commands.add(name, "cli.services." + (handler or f"changing:{name}"), brief, text, epilog)
-    parser.set_defaults(no_wait=False)
+    operation = _OPERATIONS.get(name)
+    handler = handler or f"changing:{'change' if operation else name}"
+    parser = commands.add(name, f"cli.services.{handler}", brief, text, epilog)
+    parser.set_defaults(no_wait=False, operation=operation)
     if not must_wait:
         parser.add_argument("--no-wait", action="store_true", help="submit the request without waiting for the result")
     parser.add_argument(

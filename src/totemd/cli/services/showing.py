@@ -1,6 +1,5 @@
 """`totemctl service list` and `status`, and the connections that all service commands use."""
 
-import sys
 from argparse import Namespace
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -9,11 +8,11 @@ from typing import Final
 from totemd.admin.session import Session
 from totemd.cli.files.command import reporting_refusals
 from totemd.diagnosis.names import counted
-from totemd.ha.admin import Admin, find_service, summary
+from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import NodePreview, warning_lines
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
 from totemd.presentation.table import Table
-from totemd.presentation.terminal.command import NOT_QUORATE, Reminder, print_json
+from totemd.presentation.terminal.command import NOT_QUORATE, Reminder, print_json, print_warning
 from totemd.presentation.terminal.command_line import EXIT_OK
 from totemd.presentation.terminal.operations import local_session
 from totemd.record import replace
@@ -28,22 +27,9 @@ _TABLE: Final = Table({"Service": "<16", "State": "<9", "Node": "<12", "Reason":
 def open_session(arguments: Namespace) -> Iterator[Session]:
     """Yield the session of a service command. Requests rejected inside the `with` block raise CommandError."""
     with local_session(arguments) as session, reporting_refusals():
-        session.store_socket = arguments.files_socket
         if not arguments.json:
             session.progress = Reminder()
         yield session
-
-
-@contextmanager
-def open_admin(arguments: Namespace) -> Iterator[Admin]:
-    """Connect to totemd and totemd-files, for a command that only reads."""
-    with open_session(arguments) as session:
-        yield session.services
-
-
-def warn(text: str) -> None:
-    """Print a warning on standard error."""
-    print(f"totemctl: warning: {text}", file=sys.stderr)
 
 
 def unit_lines(nodes: Iterable[NodeFitness | NodePreview]) -> list[str]:
@@ -57,8 +43,8 @@ def unit_lines(nodes: Iterable[NodeFitness | NodePreview]) -> list[str]:
 
 def list_services(arguments: Namespace) -> int:
     """Run `totemctl service list`."""
-    with open_admin(arguments) as admin:
-        view = admin.view()
+    with open_session(arguments) as session:
+        view = session.services.view()
     overview = view.overview()
     rows = [_TABLE.row(one.name, one.state, one.node or "-", one.reason) for one in overview.services]
     _print(arguments, view, overview, "\n".join([_TABLE.header(), *rows]))
@@ -67,8 +53,8 @@ def list_services(arguments: Namespace) -> int:
 
 def status(arguments: Namespace) -> int:
     """Run `totemctl service status`."""
-    with open_admin(arguments) as admin:
-        view = admin.view()
+    with open_session(arguments) as session:
+        view = session.services.view()
         overview, good = view.overview(), {"running", "stopped"}
         if arguments.name is not None:
             overview, good = replace(overview, services=(find_service(view, arguments.name),)), {"running"}
@@ -91,7 +77,7 @@ def _print(arguments: Namespace, view: View, overview: Overview, text: str) -> N
     if overview.drained:
         print(f"\nDrained nodes: {view.label(*overview.drained)}")
     for path, error in overview.invalid.items():
-        warn(f"{path} is ignored: {error}")
+        print_warning(f"{path} is ignored: {error}")
 
 
 def _details(view: View, service: ServiceStatus) -> str:

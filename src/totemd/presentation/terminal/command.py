@@ -39,6 +39,11 @@ def print_result(arguments: Namespace, text: str, **facts: object) -> None:
         print(text, flush=True)
 
 
+def print_warning(text: str) -> None:
+    """Print a warning on standard error."""
+    print(f"totemctl: warning: {text}", file=sys.stderr, flush=True)
+
+
 def progress(arguments: Namespace, text: str) -> None:
     """Report a step of a long operation on standard error, except with --json."""
     if not arguments.json:

@@ -1,14 +1,13 @@
 """Runs a management operation as a command: passes the parsed arguments, and prints progress, warnings and result."""
 
-import sys
 from argparse import Namespace
 from typing import Any
 
-from totemd.admin.operation import Operation
+from totemd.admin.operation import Operation, R
 from totemd.admin.session import Session
 from totemd.errors import printable_lines
 from totemd.presentation.render import jsonable
-from totemd.presentation.terminal.command import print_result, progress
+from totemd.presentation.terminal.command import print_result, print_warning, progress
 from totemd.presentation.terminal.command_line import EXIT_OK
 
 
@@ -17,9 +16,9 @@ def local_session(arguments: Namespace, *, socket_is_store: bool = False) -> Ses
 
     def warn(text: str) -> None:
         if not arguments.json:
-            print(f"totemctl: warning: {printable_lines(text)}", file=sys.stderr, flush=True)
+            print_warning(printable_lines(text))
 
-    sockets = (None, arguments.socket) if socket_is_store else (arguments.socket, None)
+    sockets = (None, arguments.socket) if socket_is_store else (arguments.socket, vars(arguments).get("files_socket"))
     return Session(*sockets, token=None, progress=lambda text: progress(arguments, text), on_warning=warn)
 
 
@@ -30,11 +29,16 @@ def print_outcome(arguments: Namespace, session: Session, result: object, text: 
     return EXIT_OK
 
 
+def call(operation: Operation[..., R], session: Session, arguments: Namespace, **further: object) -> R:
+    """Call an operation. Each of its arguments comes from `further`, or else from the option of the same name."""
+    values = vars(arguments) | further
+    return operation(session, **{each.name: values[each.name] for each in operation.arguments if each.name in values})
+
+
 def run(operation: Operation[..., Any], arguments: Namespace) -> int:
-    """Run an operation that a parser names as its handler. Each argument comes from the option of the same name."""
-    given = {each.name: getattr(arguments, each.name) for each in operation.arguments if each.name in arguments}
+    """Run an operation that a parser names as its handler."""
     with local_session(arguments) as session:
-        result = operation(session, **given)
+        result = call(operation, session, arguments)
     if not operation.declared.route.startswith("GET "):
         return print_outcome(arguments, session, result)
     print_result(arguments, str(result), **jsonable(result), warnings=session.warnings)

@@ -15,7 +15,7 @@ from totemd.presentation.terminal.command import (
 )
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.interrupted import report_pending_change
-from totemd.presentation.terminal.operations import local_session, print_outcome
+from totemd.presentation.terminal.operations import call, local_session, print_outcome
 
 
 def set_node(arguments: Namespace) -> int:
@@ -27,10 +27,9 @@ def set_node(arguments: Namespace) -> int:
         asks = sys.stdin.isatty() and not (arguments.yes or arguments.json)
         return not asks or ask_yes_no("Change the votes anyway? [y/N] ")
 
-    given = {name: getattr(arguments, name) for name in ("node", "name", "address", "link", "votes", "force")}
     try:
         with report_pending_change(arguments), local_session(arguments) as session:
-            found = nodelist.set_node(session, **given, timeout_s=arguments.timeout, confirm=confirm)
+            found = call(nodelist.set_node, session, arguments, timeout_s=arguments.timeout, confirm=confirm)
     except (CannotConnect, CommandError) as error:
         if error.code not in ("cannot_connect", "no_resources") or arguments.address is None:
             raise
