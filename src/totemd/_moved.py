@@ -69,6 +69,7 @@ MOVED_MODULES = {
     "cli.files.arriving": "admin.files.tree_upload",
     "cli.files.checks": "admin.files.checks",
     "cli.files.past": "admin.files.past",
+    "cli.files.progress": "admin.progress",
     "cli.files.sources": "admin.files.sources",
     "cli.files.staging": "admin.files.staging",
     "cli.files.tree_upload": "admin.files.tree_upload",
@@ -446,7 +447,6 @@ RENAMED = {
     "cli.monitoring.watch": {"AGAIN_S": "RECONNECT_S", "Happening": "TrackedEvent"},
     "cli.monitoring.why": {"told": "explanation_lines"},
     "presentation.render": {
-        "Way": "NodeAndLink",
         "kept_out_lines": "exclusion_lines",
         "waiting_lines": "pending_restart_lines",
     },
@@ -800,7 +800,6 @@ The old name of a class member is written as "CurrentClassName.old_name".
 MOVED_NAMES = {
     "cli.daemon": {"diagnosis.startup": "missing_address"},
     "cli.monitoring.why": {"admin.monitoring.state": "EVENTS", "presentation.findings": "sentence"},
-    "admin.files.tree_upload": {"cli.files.progress": "report_refused"},
     "admin.nodes.nodelist": {"admin.nodes.daemons": "Reloaded", "admin.nodes.tickets": "NewTicket TicketState"},
     "cli.cluster.change": {"admin.configuration.proposals": "CONFIRM_EXTRA_S POLL_S"},
     "cli.cluster.join": {"admin.inviter": "ANSWER_TIMEOUT_S CONNECT_TIMEOUT_S EXPIRED_TIMEOUT_S JoinLacksQuorum"},
@@ -810,7 +809,6 @@ MOVED_NAMES = {
     "cli.files.changing": {"admin.files.replicas": "COMPARING_S"},
     "cli.files.command": {"admin.files.paths": "kind_of"},
     "cli.files.paths": {"admin.files.paths": "below parent"},
-    "cli.files.progress": {"admin.progress": "INTERVAL_S"},
     "cli.monitoring.doctor": {
         "diagnosis.doctor.peers": "CLOCK_ADVICE_S CLOCK_PROBLEM_S MULTICAST_GAP_S check_network probe_port"
     },

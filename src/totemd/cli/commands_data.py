@@ -102,10 +102,7 @@ def _wait_for_own(group: BlockingGroup, nodeid: int, data: bytes, deadline: floa
 def cmap_get(arguments: Namespace) -> int:
     with connect(arguments) as client:
         entry = client.cmap_get(arguments.key, map_name=arguments.map)
-    if arguments.json:
-        print_json(entry)
-    else:
-        print(render.cmap_text(entry))
+    print_result(arguments, render.cmap_text(entry), **render.jsonable(entry))
     return 0
 
 
@@ -121,10 +118,7 @@ def cmap_set(arguments: Namespace) -> int:
                 kind = "str"
         client.cmap_set(arguments.key, cmap_value(kind, arguments.value), kind)
         entry = client.cmap_get(arguments.key)
-    if arguments.json:
-        print_json(entry)
-    else:
-        print(render.cmap_text(entry))
+    print_result(arguments, render.cmap_text(entry), **render.jsonable(entry))
     return 0
 
 

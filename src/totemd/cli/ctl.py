@@ -24,6 +24,7 @@ from totemd.presentation.terminal.command_line import (
     Version,
     WrongUsage,
     add_file_options,
+    add_timeout,
     common_options,
     flush_or_discard_output,
     interrupted_status,
@@ -478,7 +479,7 @@ example (on two nodes):
     send.add_argument("group", metavar="GROUP")
     send.add_argument("text", metavar="TEXT")
     send.add_argument("--safe", action="store_true", help="deliver the message only after every node has received it")
-    send.add_argument("--timeout", metavar="SECONDS", type=seconds, default=10.0, help="time limit (default: 10)")
+    add_timeout(send, 10.0)
 
 
 def _add_cmap_commands(commands: Commands, common: argparse.ArgumentParser) -> None:

@@ -7,7 +7,7 @@ scripts parse it. Labels are 18 columns wide. Table cells are 10 wide, right-ali
 import time
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import fields, is_dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from totemd.client.records import (
     CmapValue,
@@ -30,8 +30,6 @@ _LINKS: Final = Table(
     {"Nodeid": ">10", "Link": ">10", "State": ">10", "Latency": ">10", "Loss": ">10", "MTU": ">10", "Address": ""}
 )
 
-NodeAndLink: TypeAlias = tuple[Node, NodeLink]
-"""A node, paired with the state of one network link from the local node to it."""
 
 NOT_CONFIGURED: Final = "Not configured"
 """The text that `totemctl status` shows as "Quorum provider" if none is configured."""
@@ -140,32 +138,6 @@ def latency_text(*latencies_ms: float) -> str:
 def loss_text(loss_percent: float) -> str:
     """Format a loss rate such as `3 %`."""
     return f"{loss_percent:.0f} %"
-
-
-def by_network(ways: Iterable[NodeAndLink]) -> dict[int, list[NodeAndLink]]:
-    """Group the (node, link status) pairs in `ways` by link number. The result is sorted by link number."""
-    found: dict[int, list[NodeAndLink]] = {}
-    for way in sorted(ways, key=lambda way: way[1].number):
-        found.setdefault(way[1].number, []).append(way)
-    return found
-
-
-def network_facts(networks: Mapping[int, Iterable[NodeAndLink]]) -> list[dict[str, object]]:
-    """Return link status for --json output: one entry per link number, with the status of that link to each node."""
-    return [{"number": number, "nodes": [_link_json(*way) for way in there]} for number, there in networks.items()]
-
-
-def _link_json(node: Node, link: NodeLink) -> dict[str, object]:
-    return {
-        "nodeid": node.nodeid,
-        "name": node.name,
-        "address": link.address,
-        "local": node.local,
-        "up": link.up,
-        "reason": link.reason,
-        "latency_ms": link.latency_ms,
-        "loss_percent": link.loss_percent,
-    }
 
 
 def _range(numbers: Collection[str]) -> str:

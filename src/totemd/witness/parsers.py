@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.limits import WITNESS_CLUSTERS_MAX, WITNESS_PORT_DEFAULT
-from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
+from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, add_timeout, number
 
 STATE_DIR: Final = Path("/var/lib/totemd-witness")
 
@@ -85,7 +85,7 @@ example:
         type=_PORT,
         help="TCP port at which the nodes reach this host, for port forwarding (default: the listening port)",
     )
-    _add_timeout(join)
+    add_timeout(join)
 
 
 def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -119,7 +119,7 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
         "To remove the witness, both cluster nodes must be running. The witness itself\nmay be down.\n"
         f"When a third node joins, the witness is removed automatically.\n{CHANGE_EXIT_HELP}",
     )
-    _add_timeout(remove)
+    add_timeout(remove)
     takeover = actions.add(
         "takeover",
         "witness.node_commands:takeover",
@@ -130,11 +130,7 @@ def add_cluster_commands(commands: Commands, common: argparse.ArgumentParser) ->
         "have quorum (split brain).",
     )
     takeover.add_argument("--yes", action="store_true", help="do not ask for confirmation")
-    _add_timeout(takeover)
-
-
-def _add_timeout(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
+    add_timeout(takeover)
 
 
 def _address(text: str) -> str:

@@ -1,6 +1,7 @@
 """The operations on the cluster's links."""
 
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Annotated, Final
 
@@ -59,12 +60,17 @@ class LinkChange:
 @operation(Declaration("Links", "cluster link list", route="GET /configuration/links", right="status"))
 def list_networks(session: Session) -> Links:
     """List the links, the nodes' addresses on them, and whether this node reaches those."""
+    nodes = session.daemon.nodes()
+    return Links(by_number((node, link) for node in nodes for link in node.links or (_only_link(node),)))
+
+
+def by_number(ends: Iterable[tuple[Node, NodeLink]]) -> tuple[Link, ...]:
+    """Group the nodes' links by their number."""
     found: dict[int, list[LinkEnd]] = {}
-    for node in session.daemon.nodes():
-        for link in node.links or (_only_link(node),):
-            state = link.up, link.reason, link.latency_ms, link.loss_percent
-            found.setdefault(link.number, []).append(LinkEnd(node.nodeid, node.name, link.address, node.local, *state))
-    return Links(tuple(Link(number, tuple(found[number])) for number in sorted(found)))
+    for node, link in ends:
+        state = link.up, link.reason, link.latency_ms, link.loss_percent
+        found.setdefault(link.number, []).append(LinkEnd(node.nodeid, node.name, link.address, node.local, *state))
+    return tuple(Link(number, tuple(found[number])) for number in sorted(found))
 
 
 def _only_link(node: Node) -> NodeLink:

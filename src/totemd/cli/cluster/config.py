@@ -3,7 +3,6 @@
 import errno
 import os
 import sys
-import time
 from argparse import Namespace
 from pathlib import Path
 from typing import Final
@@ -17,8 +16,9 @@ from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory
 from totemd.presentation.render import jsonable
 from totemd.presentation.table import Table
-from totemd.presentation.terminal.command import CommandError, print_json
+from totemd.presentation.terminal.command import CommandError, print_json, print_result
 from totemd.presentation.terminal.operations import local_session
+from totemd.presentation.times import moment
 
 SAME: Final = 0
 DIFFERENT: Final = 1
@@ -97,7 +97,7 @@ def history_text(entries: tuple[HistoryEntry, ...], now: ConfigurationVersion) -
     """Format the configuration history as one line per change, oldest first, with the reasons for any rejection."""
     lines = [_HISTORY.header()]
     for entry in entries:
-        when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.when)) if entry.when else ""
+        when = moment(entry.when) if entry.when else ""
         mark = "*" if entry.version == now.version and entry.outcome == "committed" else " "
         what = printable(entry.what) + (f" ({printable(entry.who)})" if entry.who else "")
         lines.append(_HISTORY.row(f"{mark}{entry.version:>6}", when, entry.kind, entry.outcome, what))
@@ -128,10 +128,8 @@ def keygen(arguments: Namespace) -> int:
         ) from None
     except OSError as error:
         raise CommandError(f"cannot write {file}: {error.strerror}") from None
-    if arguments.json:
-        print_json({"file": str(file), "size": KEY_SIZE})
-    else:
-        print(f"Wrote a new {KEY_SIZE}-byte key to {file}. Copy it to all nodes of the ring, readable only by root.")
+    text = f"Wrote a new {KEY_SIZE}-byte key to {file}. Copy it to all nodes of the ring, readable only by root."
+    print_result(arguments, text, file=str(file), size=KEY_SIZE)
     return 0
 
 

@@ -1,13 +1,11 @@
 """`totemctl cluster backup`, `restore` and `recover`."""
 
-import os
 import shlex
-import stat
 import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import IO, Final
@@ -17,11 +15,11 @@ from totemd.admin.disasters.backup import back_up_cluster
 from totemd.admin.disasters.backup_file import Manifest, open_backup
 from totemd.admin.disasters.recover import FORCED_S, Preview, Recovery
 from totemd.admin.disasters.restore import Restore
+from totemd.admin.files.times import format_time
+from totemd.admin.progress import Progress
 from totemd.cli.cluster.files import NodeFiles, given_addresses
-from totemd.cli.files.backup import COMPRESSIONS, fsync_directory
+from totemd.cli.files.backup import COMPRESSIONS, backup_output
 from totemd.cli.files.command import connected
-from totemd.cli.files.progress import Progress
-from totemd.cli.files.trees import replacing
 from totemd.client import Files
 from totemd.diagnosis.names import counted
 from totemd.errors import printable
@@ -82,21 +80,14 @@ def backup(arguments: Namespace) -> int:
     return 0
 
 
-@contextmanager
-def _output(target: Path | None, manifest: Manifest) -> Iterator[IO[bytes]]:
-    """Yield standard output, or a file that atomically replaces `target`."""
+def _output(target: Path | None, manifest: Manifest) -> AbstractContextManager[IO[bytes]]:
+    """Open the output, unless that would replace a file with a doubtful backup."""
     if manifest.caveat and target and target.is_file() and target.stat().st_size:
         raise CommandError(
             f"refusing to replace {target} with a backup that may lack recent writes ({printable(manifest.caveat)}): "
             "name a new file"
         )
-    opened = replacing(target, 0o600) if target else nullcontext(os.dup(sys.stdout.fileno()))
-    with opened as descriptor, os.fdopen(descriptor, "wb") as out:
-        yield out
-        if stat.S_ISREG(os.fstat(descriptor).st_mode):
-            os.fsync(descriptor)
-    if target:
-        fsync_directory(target)
+    return backup_output(target)
 
 
 def _facts(manifest: Manifest) -> dict[str, object]:
@@ -113,7 +104,7 @@ def _facts(manifest: Manifest) -> dict[str, object]:
 def restore(arguments: Namespace) -> int:
     """Run `totemctl cluster restore`."""
     disable_core_dumps()
-    node_files, steps = NodeFiles.of(arguments), Progress(arguments)
+    node_files, steps = NodeFiles.of(arguments), Progress(partial(progress, arguments))
     steps.note("verifying the backup")
     with open_backup(Path("/dev/stdin" if arguments.file == "-" else arguments.file)) as saved:
         manifest, facts = saved.manifest, _facts(saved.manifest)
@@ -157,7 +148,7 @@ def _check_clock(arguments: Namespace, backup_ns: int) -> None:
 
 
 def _about(manifest: Manifest, entries: int) -> str:
-    when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(manifest.time_ns // 10**9))
+    when = format_time(manifest.time_ns)
     text = (
         f"The backup of the cluster {manifest.cluster_name} was made on {manifest.made_on} at {when}, and has "
         f"{counted(entries, 'entry', 'entries')}."

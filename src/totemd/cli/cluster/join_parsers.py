@@ -7,6 +7,7 @@ from totemd.presentation.terminal.command_line import (
     CHANGE_EXIT_HELP,
     Commands,
     add_file_options,
+    add_timeout,
     number,
     seconds,
     time_up_to,
@@ -315,7 +316,7 @@ The command is refused if the shared files would become read-only. If it is inte
 To leave temporarily, just stop the daemon. If the other nodes are unreachable, use totemctl cluster separate.
 {CHANGE_EXIT_HELP}""",
     )
-    leave.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
+    add_timeout(leave)
 
 
 def _add_remove(commands: Commands) -> None:
@@ -339,7 +340,7 @@ example:
     remove.add_argument(
         "--force", action="store_true", help="remove the node even if it is running, by stopping its daemon first"
     )
-    remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
+    add_timeout(remove)
 
 
 def add_address(parser: argparse.ArgumentParser) -> None:

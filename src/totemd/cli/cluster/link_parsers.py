@@ -3,7 +3,7 @@
 import argparse
 
 from totemd.limits import LINKS_MAX
-from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, number, seconds
+from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, add_timeout, number
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -68,7 +68,7 @@ example:
     add_one.add_argument(
         "--force", action="store_true", help="add the link even if some nodes cannot reach each other over it"
     )
-    add_one.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
+    add_timeout(add_one)
     remove = actions.add(
         "remove",
         "cli.cluster.link:remove",
@@ -90,4 +90,4 @@ example:
         help="the link's number, as shown by `totemctl cluster link`",
     )
     remove.add_argument("--force", action="store_true", help="remove the link even if a node becomes unreachable")
-    remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
+    add_timeout(remove)

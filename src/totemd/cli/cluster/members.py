@@ -1,6 +1,5 @@
 """`totemctl cluster invite`, `remove` and `leave`."""
 
-import time
 from argparse import Namespace
 from typing import Final
 
@@ -14,6 +13,7 @@ from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, Wrong
 from totemd.presentation.terminal.interrupted import report_pending_change
 from totemd.presentation.terminal.operations import local_session, print_outcome
 from totemd.presentation.terminal.secret_words import read_secret
+from totemd.presentation.times import moment
 
 SECRETS_NAMED_MAX: Final = 20
 
@@ -52,7 +52,7 @@ def _instructions(arguments: Namespace, made: tickets.NewTicket) -> str:
     address, port = made.contacts[0]
     host, times = ("the", "once") if arguments.uses == 1 else ("each", f"{arguments.uses} times in all")
     return (
-        f"{made.ticket}\n\nOn {host} new host, before {_local_time(made.expires)}, run:\n"
+        f"{made.ticket}\n\nOn {host} new host, before {moment(made.expires)}, run:\n"
         f"  totemctl {'witness' if arguments.witness else 'cluster'} join\n"
         f"The command prompts for the ticket and must be able to reach {address} at TCP port {port}.\n"
         f"Anyone who has the ticket can join with it, {times}. "
@@ -73,14 +73,10 @@ def _ticket_text(ticket: tickets.TicketState) -> str:
         whom = f"to replace node {ticket.replaces}"
     if ticket.max_uses > 1:
         whom = f"for {ticket.max_uses} nodes ({ticket.uses_left} left)"
-    until = f"{'until' if ticket.state == 'open' else 'was valid until'} {_local_time(ticket.expires)}"
+    until = f"{'until' if ticket.state == 'open' else 'was valid until'} {moment(ticket.expires)}"
     lines = [f"{ticket.id}  {ticket.state}, {until}, {whom}, {counted(ticket.votes, 'vote')}"]
-    lines += [f"          {_local_time(use.when)}  {use.who} {use.what}" for use in ticket.uses]
+    lines += [f"          {moment(use.when)}  {use.who} {use.what}" for use in ticket.uses]
     return "\n".join(lines)
-
-
-def _local_time(unix_s: int) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(unix_s))
 
 
 def remove(arguments: Namespace) -> int:

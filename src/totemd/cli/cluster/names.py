@@ -2,11 +2,11 @@
 
 import sys
 from argparse import Namespace
+from pathlib import Path
 
+from totemd.cli.cluster.files import read_leniently
 from totemd.config.addresses import multicast_address
-from totemd.config.encoding import decode
-from totemd.config.parser import FILE_SIZE_MAX, parse, value_of
-from totemd.errors import ConfigError
+from totemd.config.parser import value_of
 from totemd.presentation.terminal.command import print_json
 
 
@@ -16,7 +16,7 @@ def mcast_addr(arguments: Namespace) -> int:
     Return exit status 1 if another name yields the same address as the first.
     """
     others = list(dict.fromkeys(arguments.others))
-    own = _configured_name(arguments.config)
+    own = value_of(read_leniently(Path(arguments.config)), "totem", "cluster_name")
     if own is not None and own not in (arguments.name, *others) and _collide(own, arguments.name):
         others.append(own)
     found = [(name, *_addresses(name)) for name in (arguments.name, *others)]
@@ -44,13 +44,3 @@ def _addresses(name: str) -> tuple[str, str]:
 
 def _collide(one: str, other: str) -> bool:
     return bool(set(_addresses(one)) & set(_addresses(other)))
-
-
-def _configured_name(path: str) -> str | None:
-    """Return the cluster name from this node's configuration, or None if it cannot be read."""
-    try:
-        with open(path, "rb") as opened:
-            root = parse(decode(opened.read(FILE_SIZE_MAX), path), path)
-    except (OSError, ConfigError):
-        return None
-    return value_of(root, "totem", "cluster_name")

@@ -9,11 +9,9 @@ from pathlib import Path
 from shlex import quote
 
 from totemd.admin.service_units import daemon_unit, release_managed_units
-from totemd.cli.cluster.files import NodeFiles
+from totemd.cli.cluster.files import NodeFiles, read_leniently
 from totemd.client.protocol import socket_path
-from totemd.config.encoding import decode
-from totemd.config.parser import FILE_SIZE_MAX, Section, parse, value_of
-from totemd.errors import ConfigError
+from totemd.config.parser import Section, value_of
 from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.presentation.terminal.command_line import DEFAULT_FILE
 
@@ -24,7 +22,8 @@ _DEFAULT_STATE_DIR = "/var/lib/totemd"
 def separate(arguments: Namespace) -> int:
     """Run `totemctl cluster separate`."""
     configuration = Path(arguments.config)
-    document = _read(configuration)
+    # An unreadable configuration does not matter, because the file is only moved.
+    document = read_leniently(configuration)
     state_dir = Path(arguments.state_dir or value_of(document, "system", "state_dir") or _DEFAULT_STATE_DIR)
     keyfile = Path(arguments.keyfile or value_of(document, "totem", "keyfile") or _DEFAULT_KEYFILE)
     state = sorted(state_dir.iterdir()) if state_dir.is_dir() else []
@@ -92,15 +91,6 @@ The other nodes still expect this node's vote.
     If the nodelist has a different name for this node, use that name or the node id.
 Never start this node with its old configuration and state again.
 Disconnect it from any storage that it shares with the cluster."""
-
-
-def _read(path: Path) -> Section:
-    try:
-        with path.open("rb") as opened:
-            return parse(decode(opened.read(FILE_SIZE_MAX), str(path)), str(path))
-    except (OSError, ConfigError):
-        # An unreadable configuration does not matter, because the file is only moved.
-        return Section("", 0, [], [])
 
 
 def _check_stopped(where: str | None) -> None:

@@ -57,16 +57,31 @@ def _archive(file: str, problem: str) -> Iterator[IO[bytes]]:
         raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
     if problem and not is_piped and _is_archive_with_entries(target):
         raise CommandError(f"refusing to replace the archive {file}, because {problem}: name a new file")
-    # Only the owner may read the archive, because it contains the secrets.
-    opened = nullcontext(os.dup(sys.stdout.fileno())) if is_piped else replacing(target, 0o600)
+    compress = COMPRESSIONS.get(target.suffix)
+    with (
+        backup_output(None if is_piped else target) as out,
+        compress(out, "wb") if compress else nullcontext(out) as packed,
+    ):
+        yield packed
+
+
+@contextmanager
+def backup_output(target: Path | None) -> Iterator[IO[bytes]]:
+    """Yield standard output, or a file that replaces `target` atomically and survives a crash. May raise OSError."""
+    # Only the owner may read a backup, because it contains the secrets.
+    opened = replacing(target, 0o600) if target else nullcontext(os.dup(sys.stdout.fileno()))
     with opened as descriptor, os.fdopen(descriptor, "wb") as out:
-        with COMPRESSIONS[target.suffix](out, "wb") if target.suffix in COMPRESSIONS else nullcontext(out) as packed:
-            yield packed
+        yield out
         out.flush()
-        if stat.S_ISREG(os.fstat(out.fileno()).st_mode):
-            os.fsync(out.fileno())
-    if not is_piped:
-        fsync_directory(target)
+        if stat.S_ISREG(os.fstat(descriptor).st_mode):
+            os.fsync(descriptor)
+    try:
+        if target:
+            sync_directory(target.parent)
+    except OSError as error:
+        # The directory may be write-only, or on a file system that cannot sync directories, such as /dev/fd.
+        if error.errno not in (errno.EACCES, errno.EINVAL):
+            raise
 
 
 def _is_archive_with_entries(path: Path) -> bool:
@@ -77,16 +92,6 @@ def _is_archive_with_entries(path: Path) -> bool:
             return any(member.name not in (".", PRIVATE) for member in archive)
     except (tarfile.TarError, EOFError, lzma.LZMAError, zlib.error):
         return False
-
-
-def fsync_directory(archive: Path) -> None:
-    """Call fsync on the directory of the backup archive, so that the new file survives a crash. May raise OSError."""
-    try:
-        sync_directory(archive.parent)
-    except OSError as error:
-        # The directory may be write-only, or on a file system that cannot sync directories, such as /dev/fd.
-        if error.errno not in (errno.EACCES, errno.EINVAL):
-            raise
 
 
 def import_(arguments: Namespace) -> int:

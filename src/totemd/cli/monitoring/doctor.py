@@ -3,11 +3,11 @@
 from argparse import Namespace
 from contextlib import suppress
 
+from totemd.admin.configuration.links import by_number
 from totemd.admin.monitoring.doctor import HostOptions, run_network_test
 from totemd.client.errors import TotemdClientError
 from totemd.diagnosis.doctor.report import PROBLEM, summary
 from totemd.host.core_files import disable_core_dumps
-from totemd.presentation import render
 from totemd.presentation.terminal.command import print_json
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 from totemd.presentation.terminal.operations import local_session
@@ -25,10 +25,8 @@ def doctor(arguments: Namespace) -> int:
             # The key has the format of `cluster link --json`. It is absent if no daemon reports links.
             links = {}
             with suppress(TotemdClientError):
-                if networks := render.by_network(
-                    (node, link) for node in session.daemon.nodes() for link in node.links
-                ):
-                    links["links"] = render.network_facts(networks)
+                if networks := by_number((node, link) for node in session.daemon.nodes() for link in node.links):
+                    links["links"] = networks
             print_json({"findings": lines, **links})
         else:
             print(summary(lines))

@@ -270,6 +270,12 @@ def common_options(
     return common
 
 
+def add_timeout(parser: argparse.ArgumentParser, default_s: float = 60.0) -> None:
+    """Add --timeout, for commands that wait for the other nodes."""
+    text = f"time limit (default: {default_s:g})"
+    parser.add_argument("--timeout", metavar="SECONDS", type=seconds, default=default_s, help=text)
+
+
 def add_config_option(parser: argparse.ArgumentParser) -> None:
     """Add --config, for commands that only read the configuration file."""
     parser.add_argument(

@@ -3,7 +3,7 @@
 import argparse
 
 from totemd.limits import LINKS_MAX, VOTES_MAX
-from totemd.presentation.terminal.command_line import Commands, add_file_options, number, seconds
+from totemd.presentation.terminal.command_line import Commands, add_file_options, add_timeout, number
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -65,7 +65,7 @@ examples:
         help="apply the new address on this host now, even without quorum or a running daemon; the change is "
         "committed to the cluster when quorum returns",
     )
-    change.add_argument("--timeout", metavar="SECONDS", type=seconds, default=120.0, help="time limit (default: 120)")
+    add_timeout(change, 120.0)
     add_file_options(change)
 
 
