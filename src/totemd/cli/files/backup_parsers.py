@@ -35,7 +35,7 @@ does not have every version.
         "cli.files.reading:diff",
         "compare two versions of a file",
         "Show what changed between two versions of a file, and who made them. Requires root.",
-        f"{EXIT}\n\nexample:\n  totemctl files diff /web/nginx.conf 17      compare version 17 with the current one",
+        f"{EXIT}\n\nexample:\n  # Compare version 17 with the current one\n  totemctl files diff /web/nginx.conf 17",
     )
     add_path(diff)
     diff.add_argument("old_version", metavar="V", type=VERSION, help="a version, as listed by `totemctl files old`")
