@@ -260,6 +260,23 @@ def test_tie_breaker_with_wait_for_all_is_safe_when_rings_break_unevenly(
             assert len(split.quorate()) <= 1, f"seed {seed}: {split.quorate()}"
 
 
+@pytest.mark.parametrize("breaker", [TieBreaker.LOWEST, TieBreaker.HIGHEST])
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_bare_majority_keeps_quorum_while_another_node_flaps(breaker: TieBreaker, count: int) -> None:
+    for seed in range(UNEVEN_HISTORIES):
+        random = Random(seed)
+        history = full_cluster(_ones(count, wait_for_all=True, tie_breaker=breaker), [1] * count)
+        places = [0] * (count // 2 + 1) + [1] * (count // 2)
+        random.shuffle(places)
+        history.step(places)
+        flapping = places.index(1)
+        for _ in range(random.randint(1, 3)):
+            history.uneven_step([0 if index == flapping else place for index, place in enumerate(places)], random)
+        history.step(places)
+        majority = [nodeid for nodeid, place in enumerate(places, start=1) if place == 0]
+        assert all(history.nodes[nodeid].quorate for nodeid in majority), f"seed {seed}"
+
+
 def _live_and_check(data: st.DataObject, history: History) -> None:
     count = len(history.votes)
     if data.draw(st.booleans(), label="boot together"):

@@ -68,11 +68,12 @@ def enter_configuration(
         return with_all
     # The other members may come from a ring that has split meanwhile, with the absent half winning the tie.
     with_companions = _counting_only(electorate, electorate.companions)
-    if with_companions.quorate or not is_majority:
+    if not is_majority:
         return with_companions
     # A moment without quorum would make a healthy majority wait for all nodes, so their announcements decide.
     with_constant = _counting_only(electorate, electorate.constant)
-    return with_own_verdict_flags(replace(with_constant, provisional=with_constant.quorate))
+    provisional = with_constant.quorate and not with_companions.quorate
+    return with_own_verdict_flags(replace(with_constant, provisional=provisional))
 
 
 def _counting_only(electorate: Electorate, nodes: frozenset[NodeId]) -> Electorate:
