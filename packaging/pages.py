@@ -235,7 +235,7 @@ LIMITS: Final[Sequence[tuple[str, str, str]]] = (
     ("Clients of the native socket", "CLIENTS_MAX", "fewer if the daemon's open file limit is too low"),
     ("Clients of corosync's libraries", "QB_CLIENTS_MAX", "each uses 3 MiB of shared memory"),
     ("Subscriptions and groups per connection", "SUBSCRIPTIONS_MAX", ""),
-    ("API tokens", "API_TOKENS_MAX", "including revoked ones; an expired token is dropped after a day"),
+    ("API tokens", "API_TOKENS_MAX", "not counting revoked ones; an expired token is dropped after a day"),
     (
         "Connections of read-only users",
         "READERS_MAX",

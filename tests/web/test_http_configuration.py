@@ -9,6 +9,7 @@ from totemd.admin.disasters.backup_file import open_backup
 from totemd.client import blocking, open_files
 from totemd.host.web.settings import KEY, KEY_MARK
 from totemd.web.api import limits
+from totemd_lab.machines import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -45,6 +46,21 @@ def test_secrets_are_masked_for_lower_roles_and_survive_a_round_trip(cluster):
     assert sorted(re.findall("Q[a-z]+Z", real_text(cluster))) == ["QbZ", "QhakeZ", "QlingZ"]
     api("PUT", f"{setting}2", {"value": "***"}, status=422)
     api("DELETE", setting)
+
+
+def test_a_secret_in_the_description_of_a_change_reaches_no_viewer(cluster):
+    with blocking.connect(cluster.nodes[0].socket) as client:
+        client.config_propose(real_text(cluster) + "# noted\n", what="bmc.password set to QdZ")
+    token = cluster.tokens["viewer"]
+    session = cluster.web.ask("POST", "/login", "", token, Origin=cluster.web.url).body["session"]
+
+    def shown():
+        routes = [cluster.api("GET", path, role="viewer") for path in ("/history", "/history/incidents", "/diagnosis")]
+        pages = [cluster.web.ask("GET", f"/view{path}", session) for path in ("/", "/history", "/configuration")]
+        return [str(each.body) for each in routes + pages]
+
+    wait_until(lambda: sum("bmc.password set to" in text for text in shown()) >= 4, 30, "the change in the history")
+    assert "QdZ" not in "".join(shown())
 
 
 def test_without_a_version_an_outdated_text_needs_force(cluster):

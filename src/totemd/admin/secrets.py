@@ -5,8 +5,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from totemd.client.records import HistoryEvent
 from totemd.errors import ConfigError
 from totemd.managed.editing.editor import BLANKS, EditedText, leading
+from totemd.record import replace
 
 MASK: Final = "***"
 
@@ -56,6 +58,11 @@ def without_secrets(text: str) -> str:
     for secret in _BY_FORM:
         text = secret.sub(rf"\1{MASK}", text)
     return _JSON_MEMBER.sub(_masked_member, "\n".join(map(_masked_line, text.split("\n"))))
+
+
+def masked_event(event: HistoryEvent) -> HistoryEvent:
+    """Return `event` without secrets. The description of a configuration change can quote the new value."""
+    return replace(event, text=without_secrets(event.text)) if event.kind == "configuration" else event
 
 
 def with_secrets(text: str, current: str, file: str) -> str:

@@ -15,6 +15,7 @@ from totemd.managed.text import difference
 from totemd.presentation import render
 from totemd.presentation.status import change_lines
 from totemd.presentation.terminal.command import CommandError
+from totemd.record import replace
 from totemd.web.callers import ANONYMOUS, Caller
 from totemd.web.source import Source
 from totemd.web.view import Query, ViewResult, message_page, number
@@ -40,14 +41,15 @@ async def configuration(source: Source, file: str, query: Query, caller: Caller 
     if wanted is None and shown.edited and shown.text is not None:
         text, _ = await trio.to_thread.run_sync(_text_of, shown.file)
         edited = difference(without_secrets(shown.text), text, f"version {shown.version}", shown.file)
+    notes = change_lines(shown, quorate=status.quorate) if wanted is None else ()
     return "configuration.html", {
-        "shown": shown,
+        "shown": replace(shown, what=without_secrets(shown.what)),
         "is_active": wanted in (None, shown.committed_version),
-        "notes": [text for _, text in change_lines(shown, quorate=status.quorate)] if wanted is None else [],
+        "notes": [without_secrets(text) for _, text in notes],
         "text": None if shown.text is None else without_secrets(shown.text),
         "change": "" if before is None else _change(before, shown),
         "edited": edited,
-        "entries": entries[::-1],
+        "entries": [replace(entry, what=without_secrets(entry.what)) for entry in reversed(entries)],
         "names": names_of(seen.nodes),
     }
 

@@ -9,6 +9,7 @@ from typing import Final, Generic, TypeVar
 import trio
 
 from totemd.admin.monitoring.state import store_socket
+from totemd.admin.secrets import masked_event
 from totemd.client import Client, open_client
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.metrics import Metric
@@ -155,7 +156,7 @@ class Source:
 
     def _add_events(self, events: Iterable[HistoryEvent]) -> None:
         for event in events:
-            self._events[event.node, event.number] = event
+            self._events[event.node, event.number] = masked_event(event)
             if event.kind == "started" and event.number >= self.starts.get(event.node, event).number:
                 self.starts[event.node] = event
         if len(self._events) > 2 * EVENTS_MAX:

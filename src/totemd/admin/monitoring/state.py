@@ -3,6 +3,7 @@
 import os
 from typing import Final
 
+from totemd.admin.secrets import masked_event
 from totemd.admin.service_units import FILES_UNIT, REPLACING_FILE, is_masked
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused, TotemdClientError
@@ -54,7 +55,7 @@ def quick_results(client: BlockingClient, status: Status, socket: str | None) ->
 
 def _measure(client: BlockingClient, status: Status, socket: str | None, timeout_s: float, *, probe: bool) -> Measured:
     try:
-        events: tuple[HistoryEvent, ...] = client.history(limit=EVENTS)
+        events: tuple[HistoryEvent, ...] = tuple(map(masked_event, client.history(limit=EVENTS)))
     except Refused:
         # An older daemon does not support the history request.
         events = ()

@@ -7,6 +7,7 @@ import trio
 from msgspec import Meta
 
 from totemd.admin.monitoring import report
+from totemd.admin.secrets import masked_event
 from totemd.client.records import HistoryEvent, LinkMeasurement, Node, Status
 from totemd.presentation.findings import Explanation, HealthReport, explanations, health_report
 from totemd.presentation.report import about, pack, report_name
@@ -76,7 +77,7 @@ async def list_events(
     limit: Annotated[int, Meta(ge=1, le=EVENTS_MAX)] = 100,
 ) -> tuple[HistoryEvent, ...]:
     """List the latest matching events of the cluster's history, oldest first."""
-    return await (await call.daemon()).history(since, node or (), kind or (), limit, until)
+    return tuple(map(masked_event, await (await call.daemon()).history(since, node or (), kind or (), limit, until)))
 
 
 async def list_incidents(call: Call) -> tuple[Incident, ...]:
@@ -109,7 +110,7 @@ async def stream_events(call: Call, last_event_id: _Position = "") -> EventStrea
             arrived = await live.next_event()
             event = None if arrived in stored else arrived
         sent[event.node] = max(event.number, sent.get(event.node, 0))
-        return position(), event
+        return position(), masked_event(event)
 
     return EventStream(position(), next_event)
 
