@@ -798,29 +798,30 @@ The old name of a class member is written as "CurrentClassName.old_name".
 """
 
 MOVED_NAMES = {
-    "cli.daemon": {"diagnosis.startup": "missing_address"},
-    "cli.monitoring.why": {"admin.monitoring.state": "EVENTS", "presentation.findings": "sentence"},
     "admin.nodes.nodelist": {"admin.nodes.daemons": "Reloaded", "admin.nodes.tickets": "NewTicket TicketState"},
+    "admin.replica_setup": {"admin.files.checks": "NAMED_MAX"},
     "cli.cluster.change": {"admin.configuration.proposals": "CONFIRM_EXTRA_S POLL_S"},
     "cli.cluster.join": {"admin.inviter": "ANSWER_TIMEOUT_S CONNECT_TIMEOUT_S EXPIRED_TIMEOUT_S JoinLacksQuorum"},
     "cli.cluster.link": {"admin.configuration.links": "LINK_UP_TIMEOUT_S POLL_S"},
     "cli.cluster.unattended.settings": {"admin.configuration.settings": "ATTEMPTS_MAX"},
+    "cli.daemon": {"diagnosis.startup": "missing_address"},
     "cli.files.backup": {"admin.files.archives": "NOBODY"},
     "cli.files.changing": {"admin.files.replicas": "COMPARING_S"},
     "cli.files.command": {"admin.files.paths": "kind_of"},
     "cli.files.paths": {"admin.files.paths": "below parent"},
+    "cli.files.restoring": {"admin.files.restoring": "Problem"},
+    "cli.files.trees": {"admin.files.paths": "unreadable_directories"},
     "cli.monitoring.doctor": {
         "diagnosis.doctor.peers": "CLOCK_ADVICE_S CLOCK_PROBLEM_S MULTICAST_GAP_S check_network probe_port"
     },
-    "cli.monitoring.report": {"admin.monitoring.report": "COMMAND_S LOG_LINES OUTPUT_MAX PAGE daemon_data"},
     "cli.monitoring.health": {"presentation.findings": "CheckReport HealthReport health_report"},
-    "cli.files.restoring": {"admin.files.restoring": "Problem"},
-    "cli.files.trees": {"admin.files.paths": "unreadable_directories"},
     "cli.monitoring.history": {
         "diagnosis.names": "with_names",
         "presentation.events": "reason_text",
         "presentation.times": "moment",
     },
+    "cli.monitoring.report": {"admin.monitoring.report": "COMMAND_S LOG_LINES OUTPUT_MAX PAGE daemon_data"},
+    "cli.monitoring.why": {"admin.monitoring.state": "EVENTS", "presentation.findings": "sentence"},
     "cli.services.changing": {"cli.services.defining": "add"},
     "client._plans": {"client._locks.acquisition": "Lease TRANSIENT_CODES", "host.clock": "clock"},
     "diagnosis.absences": {"diagnosis.incidents": "CLOCK_SKEW_S OVERLOAD_PERCENT departures"},
@@ -847,10 +848,12 @@ MOVED_NAMES = {
         "NLMSG_ERROR NLM_F_ACK NLM_F_CREATE NLM_F_DUMP NLM_F_REPLACE NLM_F_REQUEST RTM_DELADDR RTM_GETADDR "
         "RTM_GETNEIGH RTM_NEWADDR",
     },
-    "presentation.terminal.command": {"diagnosis.names": "counted"},
+    "presentation.render": {"diagnosis.names": "node_label"},
+    "presentation.terminal.command": {"diagnosis.names": "counted names_of"},
     "presentation.terminal.secret_words": {"admin.secrets": "without_secrets"},
     "totem.ordering.hold": {"totem.ordering.token": "update_token_aru"},
     "totem.sequencing.events": {"totem.ordering.hold": "cancel_hold handle_hold_cancel"},
+    "web.api.configuration": {"admin.configuration.versions": "Validation"},
 }
 """The objects that have left a module, as {that module: {current module: names, separated by spaces}}."""
 
