@@ -188,6 +188,13 @@ def test_a_returning_node_restores_quorum(cluster):
     assert first(cluster).sentence.startswith("all is well again: node 2 is back; ")
 
 
+def test_the_remedy_for_a_failed_write_does_not_depend_on_its_words(cluster):
+    reporter = cluster.lives[2].node.reporter
+    reporter.write_error = {"errno": "EPERM", "directory": "/state"}
+    reporter.disk("write", "any words")
+    assert cluster.explained(2)[0].remedy == "run `chattr -R -i /state` on node 2"
+
+
 def test_a_full_disk_and_a_bad_config_are_reported_until_fixed(cluster):
     node = cluster.lives[2].node
     node.disk_looked_at("No space left on device", cluster.now)

@@ -10,10 +10,10 @@ import pytest
 
 from totemd.admin import catalogue
 from totemd.cli import ctl
-from totemd.client.records import ClusterWarning
+from totemd.client.records import ClusterWarning, HistoryEvent
 from totemd.diagnosis.finding import Outcome, found
 from totemd.diagnosis.health.registry import CHECKS
-from totemd.diagnosis.older import problem_and_remedy
+from totemd.diagnosis.older import failed_write, unwritable_database, warning_facts
 from totemd.diagnosis.rules import RULES
 from totemd.diagnosis.rules.ring import MEASURED
 from totemd.node.nodelist import report
@@ -28,6 +28,7 @@ OPENINGS = """
 """A remedy begins with an imperative, or with the condition, purpose or place of one."""
 
 WORDS = {"way_out": "cluster recover", "removal": "remove 2", "options": "", "adopt": "", "advice": "check it"}
+WORDS["where"] = "on this host"
 
 
 class Sample(int):
@@ -52,7 +53,7 @@ def sample(code):
             facts[name] = (2,)
         else:
             facts.setdefault(name, WORDS.get(name, "it" if spec == "reported" else Sample(2)))
-    facts = {name: fact for name, fact in facts.items() if name not in ("nodes", "service", "command")}
+    facts = {name: fact for name, fact in facts.items() if name not in ("nodes", "service", "command", "daemon")}
     return found(code, (2,), service="web", **facts)
 
 
@@ -108,7 +109,7 @@ def test_every_call_gives_the_facts_that_its_rule_needs():
             name = getattr(call.func, "id", "") if isinstance(call, ast.Call) else ""
             if name not in ("found", "because", "make_finding"):
                 continue
-            given = {each.arg for each in call.keywords} | {"nodes", "service", "command"}
+            given = {each.arg for each in call.keywords} | {"nodes", "service", "command", "daemon"}
             given |= {"cause"} if name == "because" else set()
             pending = [call.args[name == "because"]]
             for code in pending:
@@ -142,9 +143,33 @@ def test_names_replace_nodes_but_not_the_words_of_users():
 )
 def test_warnings_have_a_remedy_from_old_and_new_daemons(warning, parser):
     current = ClusterWarning(warning.kind, warning.nodes, warning.text, warning.problem, warning.remedy)
-    assert problem_and_remedy(current) == (warning.problem, warning.remedy)
+    assert warning_facts(current) == {"problem": warning.problem, "advice": warning.remedy}
     # These had no remedy.
     older = ClusterWarning(warning.kind, warning.nodes, warning.problem if warning.kind == "options" else warning.text)
-    for problem, remedy in map(problem_and_remedy, (current, older)):
-        assert problem == warning.problem
-        check_remedy(remedy, parser)
+    for facts in map(warning_facts, (current, older)):
+        assert facts["problem"] == warning.problem
+        check_remedy(found("warning", **facts).remedy, parser)
+
+
+def test_no_rule_names_the_daemons_unit():
+    named = re.compile(r"(systemctl \w+|journalctl -u) totemd(?![\w-])")
+    assert not [code for code, rule in RULES.items() if named.search(f"{rule.remedy} {rule.command}")]
+
+
+def test_advice_keeps_a_path_that_looks_like_a_command():
+    fault = found("disk.daemon", cause=found("disk.immutable", path="", directory="/systemctl stop totemd"))
+    assert fault.advice(None, "corosync").text == (
+        "run `chattr -R -i '/systemctl stop totemd'`, then run `systemctl restart corosync` here"
+    )
+
+
+def test_disk_errors_come_from_fields_or_from_the_words_of_older_daemons():
+    def written(**details):
+        return failed_write(HistoryEvent(1, 1, 0, "disk_failed", (1,), "cannot write /a/b: Permission denied", details))
+
+    assert written() == ("EACCES", "/a")
+    assert written(errno="EROFS", directory="/c") == ("EROFS", "/c")
+    assert written(errno="") == ("", "")
+    assert unwritable_database("/a/b: disk I/O error", "", "") == "/a"
+    assert unwritable_database("/a/b: disk I/O error", "", "/a") is None
+    assert unwritable_database("any words", "unwritable", "/c") == "/c"

@@ -9,7 +9,7 @@ import pytest
 from totemd.cli import ctl
 from totemd.daemon.managed.configuration_files import committed_change
 from totemd.diagnosis.host_files import access_fault
-from totemd.diagnosis.startup import HostFiles, start_fault
+from totemd.diagnosis.startup import HostFiles, cannot_start, start_fault
 from totemd.host.start_error import clear_start_error, note_start_error
 from totemd.managed.change import Change
 from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster
@@ -31,6 +31,15 @@ def host_files(path, nodes):
     (path / "identity").write_bytes(identities[0].to_bytes())
     (path / "key").write_bytes(os.urandom(32))
     return HostFiles(str(path / "conf"), path, str(path / "key"), "n1")
+
+
+def test_the_daemons_remedy_is_used_only_for_the_same_fault(tmp_path):
+    host = host_files(tmp_path, 3)
+    (tmp_path / "key").write_bytes(b"")
+    fault = start_fault(host)
+    for identity, remedy in ((fault.identity, "the daemon's remedy"), ("file.key:/other", fault.remedy)):
+        note_start_error(tmp_path, "any words", "the daemon's remedy", identity)
+        assert cannot_start(str(tmp_path / "socket"), host.config, tmp_path, str(host.key), "n1").remedy == remedy
 
 
 def commands(remedy):

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from totemd.diagnosis.older import plain_reason
 from totemd.ids import RingId
 from totemd.totem.causes import Cause, CauseKind, Departure, describe
 
@@ -67,3 +68,17 @@ def test_a_change_lists_its_first_cause_and_all_joins_and_leaves() -> None:
     departures = {2: Departure.LEFT, 3: Departure.NO_DAEMON, 4: Departure.CRASHED, 7: Departure.SILENT}
     reason = describe(Cause(CauseKind.LEFT, (2,)), (5, 6), departures)
     assert reason == "node 2 left; joined: 5, 6; left with a goodbye: 2; crashed: 4; no longer answers: 3, 7"
+
+
+@pytest.mark.parametrize(
+    ("kind", "joined", "left", "summary"),
+    [
+        (CauseKind.JOINS, (2,), {}, "node 2 joins"),
+        (CauseKind.JOINS, (2, 3), {}, "node 2 joins; joined: node 2, 3"),
+        (CauseKind.LEFT, (), {2: Departure.LEFT, 3: Departure.SILENT}, "node 2 left; no longer answers: node 3"),
+        (CauseKind.CRASHED, (), {2: Departure.CRASHED}, "node 2 crashed (its daemon ended without leaving)"),
+    ],
+)
+def test_the_summary_is_the_same_for_older_daemons(kind, joined, left, summary) -> None:
+    change = Cause(kind, (2,)), joined, left
+    assert describe(*change, as_summary=True) == plain_reason(describe(*change)) == summary

@@ -353,6 +353,8 @@ def test_a_service_move_is_audited_as_a_move_and_a_file_version_names_its_token(
 
     with service_runners(cluster):
         api("PUT", "/services/moved", {"units": ["moved"], "prefer": [1], "grace_s": 60})
+        api("PATCH", "/services/moved?dry_run=true", {"grace_s": 70})
+        assert latest("token_action").endswith("requested the definition of service moved")
         api("POST", "/services/moved/move", {"nodeid": 2})
         assert "the-admin requested a move of service moved to ling" in latest("token_action")
         assert latest("token_write").endswith("by token the-admin: an operation on service moved")

@@ -73,7 +73,8 @@ STORIES = [
     [own(0, "service_failed", 1, "node 1 saw service mail fail: exit 1")],
     [own(0, "link_down", 1, link=1), own(300, "link_up", 1, link=1)],
     [own(0, "configuration", 1, version=7), own(1, "configuration", 2, version=7)],
-    [own(0, "token_action", 1, token="ci")],
+    [own(0, "service_failed", 1, "any words", service="dns"), own(2, "service_started", 2, "others", service="dns")],
+    *([own(0, kind, 1, token="ci")] for kind in ("token_action", "token_write") * 2),
 ]
 
 

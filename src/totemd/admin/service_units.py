@@ -4,7 +4,6 @@ The daemon runs as totemd.service, or as corosync.service after `totemctl replac
 maintains the replica of the shared files, and totemd-services.service runs the highly available services.
 """
 
-import re
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -43,12 +42,9 @@ def replaces_corosync(file: Path = REPLACING_FILE) -> bool:
         return False
 
 
-def advice_for_unit(advice: str) -> str:
-    """Adapt the systemctl and journalctl commands in `advice` if totemd is installed as corosync.service."""
-    # Other nodes are assumed to use the same unit as this host.
-    if not replaces_corosync():
-        return advice
-    return re.sub(r"(systemctl \w+|journalctl -u) totemd(?![\w-])", r"\1 corosync", advice)
+def advised_unit() -> str:
+    """Return the daemon's unit as advice names it. Other nodes are assumed to use the same unit as this host."""
+    return daemon_unit().removesuffix(".service")
 
 
 def daemon_unit() -> str:

@@ -152,17 +152,17 @@ def _run(options: argparse.Namespace) -> int:
 
 def _explained(error: Exception, options: argparse.Namespace) -> str:
     """Return an error with its remedy, and leave both for `totemctl why`."""
-    from totemd.admin.service_units import advice_for_unit
+    from totemd.admin.service_units import advised_unit
     from totemd.diagnosis.startup import HostFiles, start_fault
 
     state_dir = state_dir_of(options.config, options.state_dir)
     fault = start_fault(HostFiles(options.config, state_dir, options.keyfile, options.node))
-    text, remedy = str(error), "" if fault is None else fault.remedy
+    text, remedy = str(error), "" if fault is None else fault.advice(None, advised_unit()).text
     if fault is not None and fault.sentence not in text:
         text = f"{text}; {fault.sentence}"
     if not options.test:
-        note_start_error(options.run_dir, text, remedy)
-    return f"{text}. To do: {advice_for_unit(remedy)}" if remedy else text
+        note_start_error(options.run_dir, text, remedy, "" if fault is None else fault.identity)
+    return f"{text}. To do: {remedy}" if remedy else text
 
 
 def _test(options: argparse.Namespace) -> int:

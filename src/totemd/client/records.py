@@ -321,6 +321,8 @@ class LastChange:
     ring: Annotated[RingId, IfEmpty(NO_RING)]
     time_ago_s: float
     cause: Cause | None = None
+    summary: str = ""
+    """The short form of `reason`. Older daemons report none."""
 
 
 @record
@@ -607,6 +609,8 @@ class Membership:
     left: tuple[NodeId, ...]
     reason: str
     cause: Cause | None = None
+    summary: str = ""
+    """The short form of `reason`, in a regular membership. Older daemons report none."""
 
 
 @record

@@ -497,12 +497,13 @@ def _joined(words: object) -> str:
     return ",".join(map(str, words)) if isinstance(words, Iterable) and not isinstance(words, str) else str(words)
 
 
-def history_note(kind: str, text: str) -> Request[None]:
+def history_note(kind: str, text: str, service: str = "") -> Request[None]:
     """Add an event to the cluster history. This request is meant for totemd's own programs, such as totemd-files.
 
-    The daemon prefixes `text` with "node N", where N is this node's id.
+    The daemon prefixes `text` with "node N", where N is this node's id. `service` needs the feature "note_service".
     """
-    return Request("history_note", {"kind": str(kind), "text": text}, records.nothing)
+    about = {"service": service} if service else {}
+    return Request("history_note", {"kind": str(kind), "text": text, **about}, records.nothing)
 
 
 def history_track() -> Request[None]:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
-from errno import EADDRINUSE
+from errno import EADDRINUSE, errorcode
 from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING
@@ -536,6 +536,9 @@ class Daemon:
             except MachineError as error:
                 failure = str(error)
                 self._logger.log("err", "MAIN", failure)
+                if self._node.reporter is not None:
+                    name = errorcode.get(getattr(error.__cause__, "errno", 0), "")
+                    self._node.reporter.write_error = {"errno": name, "directory": str(self._state.path.absolute())}
             if self._files[file.name] is file:
                 del self._files[file.name]
             # This call may request another write.

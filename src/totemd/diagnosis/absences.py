@@ -8,7 +8,7 @@ from totemd.diagnosis.causes import current_state, path_faults, path_to, sign_of
 from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text
 from totemd.diagnosis.finding import Finding, because, found
 from totemd.diagnosis.incidents import departures, joined_in
-from totemd.diagnosis.older import problem_and_remedy
+from totemd.diagnosis.older import warning_facts
 from totemd.ids import NodeId
 from totemd.record import replace
 
@@ -59,8 +59,7 @@ def absence_of(nodeid: NodeId, status: Status, events: Sequence[HistoryEvent]) -
         if warning.kind == _OTHER_KEY and nodeid in warning.nodes:
             return found("key", who, evidence)
         if warning.kind in _MISMATCH_KINDS and nodeid in warning.nodes:
-            problem, advice = problem_and_remedy(warning)
-            return found("file.mismatch", who, evidence, problem=problem, advice=advice)
+            return found("file.mismatch", who, evidence, **warning_facts(warning))
     if case := _quarantine(status, who):
         return found("quarantined.held", who, evidence, **case)
     return found(current_state(path_to(nodeid, status), cause), who, evidence)

@@ -77,6 +77,11 @@ class Finding:
         return f"node:{','.join(map(str, sorted(self.nodes)))}" if self.nodes else "cluster"
 
     @property
+    def identity(self) -> str:
+        """The codes and files of a fault on this host. It tells whether two processes have found the same fault."""
+        return " ".join(f"{part.code}:{part.facts.get('path') or part.facts.get('key', '')}" for part in self.parts())
+
+    @property
     def sentence(self) -> str:
         """The description, with nodes given by id."""
         return self.text(None)
@@ -107,14 +112,14 @@ class Finding:
         """Return what cannot be told yet."""
         return next((part._fill(part.rule.undecided, names) for part in self.parts() if part.rule.undecided), "")
 
-    def advice(self, names: Names) -> Remedy:
-        """Return the remedy. What its rule lacks comes from the findings that it includes."""
+    def advice(self, names: Names, unit: str = "totemd") -> Remedy:
+        """Return the remedy for daemons that run as `unit`. What its rule lacks comes from the included findings."""
         parts = [*self.parts()]
-        commands = [part._fill(part.rule.command, None) for part in parts]
+        commands = [part._fill(part.rule.command, None, unit) for part in parts]
         acted = next((part for part in parts if part.rule.operation), self)
         manual = next((part.rule.manual for part in parts if part.rule.manual), "")
         return Remedy(
-            text=self._fill(self.rule.remedy, names, command=commands[0]),
+            text=self._fill(self.rule.remedy, names, unit, commands[0]),
             command=next(filter(None, commands), ""),
             operation=acted.rule.operation,
             manual=manual or (f"health.md#{self.check}" if self.check else "troubleshooting.md"),
@@ -122,15 +127,16 @@ class Finding:
             service=self.service,
         )
 
-    def _fill(self, template: str, names: Names, command: str = "") -> str:
-        return _Wording(names).format(template, nodes=self.nodes, service=self.service, command=command, **self.facts)
+    def _fill(self, template: str, names: Names, unit: str = "totemd", command: str = "") -> str:
+        subjects = {"nodes": self.nodes, "service": self.service, "daemon": unit}
+        return _Wording(names, unit).format(template, command=command, **subjects, **self.facts)
 
 
 class _Wording(Formatter):
     """Fills in the placeholders that `Rule` describes."""
 
-    def __init__(self, names: Names) -> None:
-        self._names = names
+    def __init__(self, names: Names, unit: str) -> None:
+        self._names, self._unit = names, unit
 
     def format_field(self, value: Any, format_spec: str) -> str:
         match value, format_spec:
@@ -141,7 +147,7 @@ class _Wording(Formatter):
             case Finding(), "":
                 return value.text(self._names)
             case Finding(), _:
-                return "; " * (format_spec == "also") + value.advice(self._names).text
+                return "; " * (format_spec == "also") + value.advice(self._names, self._unit).text
             case (tuple(), "") | (_, "node"):
                 return node_list(value if isinstance(value, tuple) else (value,), self._names)
             case tuple(), _:

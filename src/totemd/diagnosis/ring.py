@@ -14,7 +14,7 @@ from totemd.diagnosis.detector_messages import WAIT_FOR_ALL, forming_text, lease
 from totemd.diagnosis.event_order import in_ring_order
 from totemd.diagnosis.finding import Finding, Severity, because, found
 from totemd.diagnosis.incidents import is_recent, joined_in
-from totemd.diagnosis.older import failed_write, problem_and_remedy
+from totemd.diagnosis.older import failed_write, warning_facts
 from totemd.diagnosis.rules.ring import MEASURED
 from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
@@ -27,6 +27,18 @@ CRASH_LOOP_MIN: Final = 3
 """How many recent crashes of one node are a crash loop."""
 
 _LINK_DOWN: Final = "link down"
+_DISK_FAULTS: Final = {
+    "EROFS": "disk.read_only",
+    "EPERM": "disk.immutable",
+    "EACCES": "disk.owner",
+    "EIO": "disk.error",
+}
+_HOST_TO_RETIRE: Final = {
+    "clone": "if this host is a copy",
+    "duplicate id": "on the copy",
+    "removed": "on this host",
+    "removed node": "on the old host",
+}
 
 
 def ring_problems(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float) -> list[Finding]:
@@ -146,8 +158,9 @@ def _still_so(events: Sequence[HistoryEvent], kind: str, ended_by: Collection[st
 
 
 def _disk_failure(event: HistoryEvent) -> Finding:
-    if fault := failed_write(event.text):
-        return found("disk", (event.node,), (event,), event=event, repair=found(fault[0], directory=fault[1]))
+    error, directory = failed_write(event)
+    if code := _DISK_FAULTS.get(error):
+        return found("disk", (event.node,), (event,), event=event, repair=found(code, directory=directory))
     return found("disk.unexplained", (event.node,), (event,), event=event)
 
 
@@ -157,17 +170,18 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Findin
     for warning in status.warnings:
         if warning.kind in ABSENCE_WARNING_KINDS and not members.issuperset(warning.nodes):
             continue
-        who, is_path = warning.nodes, len(warning.nodes) == 2
+        who, is_path, facts = warning.nodes, len(warning.nodes) == 2, warning_facts(warning)
         code = "warning.waiting" if warning.kind == "options" else "warning"
         if warning.kind == _LINK_DOWN:
             code = "link_down.path" if is_path else "link_down"
         elif warning.kind == "loss":
             # The first node is at fault, unless only two are involved.
             code, who = ("loss.path", who) if is_path else ("loss.node", who[:1])
+        elif warning.kind in _HOST_TO_RETIRE:
+            code, facts["where"] = "warning.retire", _HOST_TO_RETIRE[warning.kind]
         same = [each for each in events if each.details.get("warning") == warning.kind]
         last = [each for each in same if set(each.nodes) == set(warning.nodes)][-1:]
-        problem, advice = problem_and_remedy(warning)
-        made = found(code, who, tuple(each for each in last if each.kind == "warning"), problem=problem, advice=advice)
+        made = found(code, who, tuple(each for each in last if each.kind == "warning"), **facts)
         yield replace(made, cause=warning.kind.replace(" ", "_"), root_cause="cut" * (warning.kind == "link"))
 
 
@@ -201,8 +215,9 @@ def _paths_of_others(status: Status, events: Sequence[HistoryEvent]) -> Iterator
     others = {member.nodeid for member in status.members} - {status.nodeid}
     for ends, event in broken.items():
         if event.kind == "warning" and ends <= others:
-            problem, advice = problem_and_remedy(ClusterWarning("unicast", event.nodes, event.text))
-            yield found("unicast", tuple(sorted(ends)), (event,), problem=problem, advice=advice)
+            problem, remedy = (str(event.details.get(part, "")) for part in ("problem", "remedy"))
+            facts = warning_facts(ClusterWarning("unicast", event.nodes, event.text, problem, remedy))
+            yield found("unicast", tuple(sorted(ends)), (event,), **facts)
 
 
 def _crash_loops(events: Sequence[HistoryEvent], now: float) -> Iterator[Finding]:

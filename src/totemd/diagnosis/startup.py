@@ -24,7 +24,7 @@ from totemd.daemon.start_files import check_key, last_committed, read_committed,
 from totemd.diagnosis.finding import Finding, because, found
 from totemd.diagnosis.host_files import access_fault
 from totemd.diagnosis.store_startup import connection_fault
-from totemd.errors import AddressAway, BadPacket, DamagedFile, MachineError, OperatorError
+from totemd.errors import AddressAway, BadPacket, DamagedFile, MachineError, OperatorError, printable
 from totemd.host.addresses import may_bind
 from totemd.host.configuration import DEFAULT_FILE, read_configuration
 from totemd.host.core_files import disable_core_dumps
@@ -196,7 +196,7 @@ def cannot_start(
         fault = start_fault(HostFiles(config, state_dir_of(config, state_dir), keyfile, node))
     failed = read_start_error(Path(socket).parent)
     # If both name the same fault, the daemon's remedy is better: it knows the daemon's options.
-    if failed is not None and (fault is None or (failed[1] and fault.sentence in failed[0])):
+    if failed is not None and (fault is None or printable(fault.identity) == failed[2]):
         stored = found("file.advised" if failed[1] else "file.error", error=failed[0], advice=failed[1])
         fault = replace(stored, cause=fault.cause) if fault else stored
     return fault and because(fault, "file.cannot_start")

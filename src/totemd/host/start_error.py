@@ -1,6 +1,7 @@
 """The file `start_error` beside a daemon's socket, which tells `totemctl` why that daemon does not start.
 
-It holds two lines, the error and its remedy. The run directory is usually writable when the state directory is not.
+It holds three lines: the error, its remedy, and the `Finding.identity` of the fault. The run directory is usually
+writable when the state directory is not.
 """
 
 from contextlib import suppress
@@ -14,10 +15,10 @@ _NAME: Final = "start_error"
 _SIZE_MAX: Final = 16 * 1024
 
 
-def note_start_error(run_dir: Path, error: str, remedy: str) -> None:
+def note_start_error(run_dir: Path, error: str, remedy: str, fault: str = "") -> None:
     """Record why the daemon exits, if `run_dir` allows it."""
     with suppress(MachineError):
-        replace_file(run_dir / _NAME, f"{printable(error)}\n{printable(remedy)}".encode(), 0o644)
+        replace_file(run_dir / _NAME, "\n".join(map(printable, (error, remedy, fault))).encode(), 0o644)
 
 
 def clear_start_error(run_dir: Path) -> None:
@@ -26,10 +27,10 @@ def clear_start_error(run_dir: Path) -> None:
         (run_dir / _NAME).unlink()
 
 
-def read_start_error(run_dir: Path) -> tuple[str, str] | None:
-    """Return the error and the remedy, which may be empty, if the last start failed."""
+def read_start_error(run_dir: Path) -> tuple[str, str, str] | None:
+    """Return the error, the remedy and the fault if the last start failed. The last two may be empty."""
     with suppress(MachineError):
         if data := read_file(run_dir / _NAME, _SIZE_MAX):
-            error, _, remedy = data.decode(errors="replace").partition("\n")
-            return printable(error), printable(remedy)
+            error, remedy, fault, *_ = (*map(printable, data.decode(errors="replace").split("\n")), "", "")
+            return error, remedy, fault
     return None

@@ -13,6 +13,6 @@ def line(event: HistoryEvent, names: Mapping[int, str]) -> str:
     return f"{moment(event.time)}  {names.get(event.node) or event.node}: {with_names(event.text, names)}"
 
 
-def reason_text(reason: str, names: Mapping[int, str]) -> str:
+def reason_text(reason: str, names: Mapping[int, str], summary: str = "") -> str:
     """Format the reason for a membership change, with node names."""
-    return with_names(plain_reason(reason), names)
+    return with_names(summary or plain_reason(reason), names)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from totemd.admin.service_units import advice_for_unit
+from totemd.admin.service_units import advised_unit
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.explanation import is_consequence
 from totemd.diagnosis.finding import Finding, Names, Outcome, Remedy
@@ -74,15 +74,14 @@ class HealthReport:
 def explanations(found: Sequence[Finding], names: Names = None) -> tuple[Explanation, ...]:
     """Put ordered findings into words. With `names`, the sentences are finished, as people read them."""
     told: list[Explanation] = []
-    root = None
+    root, unit = None, advised_unit()
     for place, each in enumerate(found):
         is_folded = root is not None and is_consequence(each)
         root = root if is_folded else place
-        text, action = each.text(names), each.advice(names)
+        text, action = each.text(names), each.advice(names, unit)
         if each.outcome is Outcome.UNKNOWN:
             text = f"check {each.check} could not be evaluated: {text}"
-        # The daemon may run as totemd.service or as corosync.service.
-        action = replace(action, text=printable(advice_for_unit(action.text)), command=advice_for_unit(action.command))
+        action = replace(action, text=printable(action.text))
         told.append(
             Explanation(
                 cause=each.cause,
@@ -165,7 +164,7 @@ def _check_report(result: Finding) -> CheckReport:
         subject=result.subject,
         nodes=result.nodes,
         evidence=result.sentence,
-        advice=advice_for_unit(result.remedy),
+        advice=result.advice(None, advised_unit()).text,
         cause=cause if result.failed and cause != result.check else None,
         manual=f"health.md#{result.check}",
         code=result.code,

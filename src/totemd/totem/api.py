@@ -42,6 +42,8 @@ class RingMembership:
 
     When partitions merge, this is the biggest partition. Empty in a transitional configuration.
     """
+    summary: str = ""
+    """The short form of `reason`. Empty in a transitional configuration."""
 
 
 class Upper(Protocol):

@@ -138,20 +138,29 @@ class Departure(Enum):
     """The daemon does not respond, and the state of the host is unknown."""
 
 
-def describe(cause: Cause, joined: tuple[NodeId, ...], departures: Mapping[NodeId, Departure]) -> str:
-    """Describe a membership change in one line: what triggered it, which nodes joined, and which left and why."""
+_LABELS: Final = {
+    Departure.LEFT: "left with a goodbye",
+    Departure.CRASHED: "crashed",
+    Departure.CUT_OFF: "excluded because of a broken link",
+    Departure.QUARANTINED: "quarantined",
+}
+_NO_ANSWER: Final = "no longer answers"
+_SAID_BY: Final = {CauseKind.JOINS: "joined", CauseKind.LEFT: "left with a goodbye", CauseKind.CRASHED: "crashed"}
+
+
+def describe(
+    cause: Cause, joined: tuple[NodeId, ...], departures: Mapping[NodeId, Departure], *, as_summary: bool = False
+) -> str:
+    """Describe a membership change in one line: what triggered it, which nodes joined, and which left and why.
+
+    A summary does not repeat what the cause says, and has "node" before each list of ids.
+    """
+    groups: dict[str, list[NodeId]] = {label: [] for label in ("joined", *_LABELS.values(), _NO_ANSWER)}
+    groups["joined"].extend(joined)
+    for nodeid, departure in departures.items():
+        groups[_LABELS.get(departure, _NO_ANSWER)].append(nodeid)
     parts = [str(cause)]
-    if joined:
-        parts.append(f"joined: {', '.join(map(str, joined))}")
-    explained = (Departure.LEFT, Departure.CRASHED, Departure.CUT_OFF, Departure.QUARANTINED)
-    for label, kinds in (
-        ("left with a goodbye", (Departure.LEFT,)),
-        ("crashed", (Departure.CRASHED,)),
-        ("excluded because of a broken link", (Departure.CUT_OFF,)),
-        ("quarantined", (Departure.QUARANTINED,)),
-        ("no longer answers", tuple(each for each in Departure if each not in explained)),
-    ):
-        nodes = [nodeid for nodeid, departure in departures.items() if departure in kinds]
-        if nodes:
-            parts.append(f"{label}: {', '.join(map(str, nodes))}")
+    for label, nodes in groups.items():
+        if nodes and not (as_summary and _SAID_BY.get(cause.kind) == label and tuple(nodes) == cause.nodes):
+            parts.append(f"{label}: {'node ' if as_summary else ''}{', '.join(map(str, nodes))}")
     return "; ".join(parts)

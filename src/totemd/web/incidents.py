@@ -56,9 +56,11 @@ def _topics(event: HistoryEvent) -> list[Hashable]:
     if kind in ("quorum_lost", "quorum_gained"):
         return ["quorum"]
     family = kind.partition("_")[0]
+    if family == "token":
+        # An audit record stands alone: two actions of one token need not be related.
+        return []
     subject = {
-        "service": service_of(event.text),
-        "token": details.get("token"),
+        "service": service_of(event),
         "warning": (details.get("warning"), sorted(event.nodes)),
         "configuration": details.get("version"),
     }.get(family)

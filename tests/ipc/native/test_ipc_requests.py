@@ -87,6 +87,7 @@ def test_track_returns_the_current_state_and_every_change(world: World, client: 
         "joined": [],
         "left": [],
         "reason": "test",
+        "summary": "",
         "cause": {"kind": "started", "nodes": []},
     }
     assert now["quorum"] == {

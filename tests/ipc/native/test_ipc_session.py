@@ -44,6 +44,7 @@ def test_hello_identifies_the_daemon() -> None:
                     "node_replace",
                     "replicas_report",
                     "token_announce",
+                    "note_service",
                 ],
             }
         }

@@ -9,7 +9,7 @@ from totemd.admin.errors import CommandError
 from totemd.admin.monitoring.state import observed
 from totemd.admin.operation import Declaration, Field, operation
 from totemd.admin.replica_setup import connect_store
-from totemd.admin.service_units import left_without_corosync
+from totemd.admin.service_units import advised_unit, left_without_corosync
 from totemd.admin.session import Session
 from totemd.client._decoding import decode
 from totemd.client.errors import ProtocolError, TotemdClientError
@@ -76,7 +76,7 @@ def run_network_test(
     """
     lines = []
     for finding in examine(session, host, seconds, port):
-        lines.append(line_of(finding))
+        lines.append(line_of(finding, advised_unit()))
         show(lines[-1])
     return DoctorReport(tuple(lines))
 

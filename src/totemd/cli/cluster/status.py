@@ -138,7 +138,7 @@ def _ring_lines(status: Status, nodes: list[Node]) -> Iterable[tuple[str, str]]:
     yield "Ring", f"{status.ring}, {len(status.members)}{listed} nodes{state}"
     if status.last_change is not None and status.last_change.reason:
         change, names = status.last_change, names_of(nodes or status.members)
-        yield "", f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names)}"
+        yield "", f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names, change.summary)}"
     for number, member in enumerate(sorted(status.members, key=lambda member: member.nodeid)):
         name = node_label(member.nodeid, {member.nodeid: member.name or member.address})
         here = " (this node)" if member.local else ""

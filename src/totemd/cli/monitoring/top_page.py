@@ -132,7 +132,7 @@ def _health(results: Sequence[Finding]) -> Iterator[Line]:
 def _last_change(status: Status, names: Mapping[int, str]) -> Iterator[Line]:
     change = status.last_change
     if change is not None and change.reason:
-        text = f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names)}"
+        text = f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names, change.summary)}"
         yield from ([(line, Colour.PLAIN)] for line in textwrap.wrap(text, WIDTH - 1, subsequent_indent="  "))
 
 

@@ -50,12 +50,12 @@ def as_problem(check: str, fault: Finding) -> Finding:
     return replace(fault, cause=check, severity=Severity.CRITICAL)
 
 
-def line_of(found: Finding) -> ReportLine:
+def line_of(found: Finding, unit: str = "totemd") -> ReportLine:
     """Put a finding into words."""
     verdict = {Outcome.PASSED: OK, Outcome.UNKNOWN: UNKNOWN}.get(found.outcome, ADVICE)
     verdict = PROBLEM if found.failed and found.severity is Severity.CRITICAL else verdict
     link = f"link {found.facts['link']}: " if found.facts.get("of_several") else ""
-    action = found.advice(None)
+    action = found.advice(None, unit)
     text, remedy = printable(link + found.sentence), printable(action.text)
     return ReportLine(verdict, found.cause, text, remedy, found.code, action if remedy else None)
 

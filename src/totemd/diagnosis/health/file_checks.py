@@ -138,7 +138,7 @@ def disks(store: StoreStatus) -> list[Finding]:
 def _disk_fault(report: StoreReport) -> Finding | None:
     who = (report.nodeid,)
     if report.disk_error:
-        directory = unwritable_database(report.disk_error)
+        directory = unwritable_database(report.disk_error, report.disk_fault, report.directory)
         immutable = found("step.immutable_replica", who, directory=directory) if directory else None
         return found("files_disk.error", who, error=report.disk_error, immutable=immutable)
     if f"files_disk.{report.disk_fault}" in RULES:

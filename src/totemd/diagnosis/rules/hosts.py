@@ -83,23 +83,24 @@ RULES: Final = {
     ),
     "restart.only_key": Rule(
         "{path} on {nodes} no longer holds the key that the daemon uses",
-        "as no other node shares the key, " + _RUN + ", then `systemctl restart totemd` there",
+        "as no other node shares the key, " + _RUN + ", then `systemctl restart {daemon}` there",
         "rm -f {path:quoted} && totemctl cluster keygen {path:quoted}",
     ),
     "restart.identity": Rule(
         _NO_RESTART,
         "restore {path} from a copy, or else run `{command}` on {nodes}, then `totemctl why` there",
-        "systemctl restart totemd",
+        "systemctl restart {daemon}",
         manual="troubleshooting.md#damaged-files",
     ),
     "restart.versions_damaged": Rule(
         _NO_RESTART,
         "make sure that all other nodes are running, then " + _RUN,
-        "systemctl stop totemd && mv --backup=numbered -T {path:quoted} {path:quoted}.damaged~; systemctl start totemd",
+        "systemctl stop {daemon} && mv --backup=numbered -T {path:quoted} {path:quoted}.damaged~; "
+        "systemctl start {daemon}",
         manual="troubleshooting.md#damaged-files",
     ),
     "restart.state_missing": Rule(
-        "the state directory {path} of {nodes} is missing", _RUN, "systemctl restart totemd", follows=_DISK_FAULTS
+        "the state directory {path} of {nodes} is missing", _RUN, "systemctl restart {daemon}", follows=_DISK_FAULTS
     ),
     "restart.state_read_only": Rule(
         "{path} on {nodes} is on a read-only file system, so the daemon would stop at the next membership change",

@@ -14,9 +14,9 @@ TEST_NETWORK: Final = "test the network: run `{command}` on two nodes at once"
 _CABLE: Final = "check the cables, switches and firewalls between the nodes"
 _QUARANTINE: Final = "troubleshooting.md#a-node-is-quarantined"
 _OPEN_PORT: Final = "allow the ring's UDP port in both directions (nft list ruleset; firewall-cmd --list-all)"
+_RETIRE: Final = "run `systemctl stop {daemon}` and `totemctl cluster separate --yes`"
 _STOP_CLONE: Final = (
-    "on the copy (the host that should not have this node id), run `systemctl stop totemd` and "
-    "`totemctl cluster separate --yes`; that host can then join as a new node"
+    f"on the copy (the host that should not have this node id), {_RETIRE}; that host can then join as a new node"
 )
 _COPY_KEY: Final = "copy the key file from a member to that node, and restart its daemon{rejoin:also}"
 _SAME_CIPHER: Final = "set the same secauth, crypto_cipher and crypto_hash on all nodes; restart those you change"
@@ -43,7 +43,7 @@ RULES: Final = {
         "{nodes} {nodes:has|have} left the ring: {nodes:its daemon was|their daemons were} stopped, "
         "or stopped {nodes:itself|themselves} after an error",
         "run `totemctl why` on that node; if its daemon was only stopped, run `{command}` there",
-        "systemctl start totemd",
+        "systemctl start {daemon}",
     ),
     "left.reboot": Rule(
         "{nodes} left cleanly, and the host no longer answers: it is rebooting or was shut down",
@@ -54,13 +54,13 @@ RULES: Final = {
     "crash": Rule(
         "{nodes} {nodes:has|have} crashed: {nodes:its host is|their hosts are} up, "
         "but {nodes:its daemon|their daemons} exited unexpectedly",
-        "to see why the daemon is not running, run `systemctl status totemd` and `{command}` on that node",
+        "to see why the daemon is not running, run `systemctl status {daemon}` and `{command}` on that node",
         "totemctl why",
     ),
     "hang": Rule(
         "{nodes} {nodes:has an unresponsive daemon|have unresponsive daemons}, "
         "though {nodes:its host answers|their hosts answer}",
-        "check that host's load and the daemon's log: top; journalctl -u totemd",
+        "check that host's load and the daemon's log: top; journalctl -u {daemon}",
         undecided="the daemon may be suspended, or its host may be overloaded; "
         "the node will report the cause when it is back",
     ),
@@ -79,13 +79,13 @@ RULES: Final = {
     "unseen": Rule(
         "{nodes} {nodes:has|have} not been seen since the daemon here started",
         "run `{command}` on the absent nodes; if a daemon is already running there, run: totemctl why",
-        "systemctl start totemd",
+        "systemctl start {daemon}",
         undecided="the absent nodes may be stopped, or they may be running but unreachable",
         follows=("refused",),
     ),
     "unknown": Rule(
         "{nodes} {nodes:is|are} running but absent from the ring: cause unknown",
-        "run `{command}` on each absent node, and look for errors in that node's log: journalctl -u totemd",
+        "run `{command}` on each absent node, and look for errors in that node's log: journalctl -u {daemon}",
         "totemctl why",
         follows=("refused",),
     ),
@@ -200,6 +200,8 @@ RULES: Final = {
     # What the daemons report
     "warning": _REPORTED,
     "warning.waiting": replace(_REPORTED, follows=("members",)),
+    "warning.retire": replace(_REPORTED, remedy="{where}, " + _RETIRE),
+    "step.log": Rule("", "read the daemon's log on these nodes: journalctl -u {daemon}"),
     "unicast": replace(_REPORTED, in_status=False),
     "loss.node": _REPORTED,
     "loss.path": replace(_REPORTED, undecided="either end of the link may be losing the packets"),
@@ -263,7 +265,7 @@ RULES: Final = {
     ),
     "step.fetch_key": Rule(
         "",
-        "to let it fetch the key instead, run `systemctl stop totemd` on {nodes}, "
+        "to let it fetch the key instead, run `systemctl stop {daemon}` on {nodes}, "
         "then `totemctl cluster invite --replace {nodes[0]}` here, then `totemctl cluster join --replace` on {nodes}",
         operation="replace_node",
     ),
@@ -271,7 +273,7 @@ RULES: Final = {
     "crash_loop": Rule(
         "the daemon or host of {nodes} has crashed {count} times in ten minutes",
         "on {nodes}, read `{command}`, and check `dmesg` for the out-of-memory killer",
-        "journalctl -u totemd",
+        "journalctl -u {daemon}",
         healed=True,
     ),
     "loss.token": Rule(
@@ -285,7 +287,7 @@ RULES: Final = {
     ),
     "overload.stall": _past(
         "the host of {nodes} was overloaded (processes waited for {resource}): {event}",
-        "run `top` on {nodes} to see what uses {resource}; check with `systemctl cat totemd` that the daemon has "
+        "run `top` on {nodes} to see what uses {resource}; check with `systemctl cat {daemon}` that the daemon has "
         "real-time priority",
     ),
     "frozen": _past(

@@ -27,6 +27,7 @@ class Rule:
 
     - `{nodes}`, any other tuple, and `{id:node}` print nodes, with their names if these are known.
     - `{nodes:has|have}` prints the singular or the plural, and `{path:quoted}` a word for the shell.
+    - `{daemon}` prints the daemon's systemd unit, which may be "corosync".
     - An event, and `{text:reported}`, print a daemon's own words.
     - `{cause}`, and any other finding or list of findings, print their sentences.
     - `{cause:remedy}` prints the remedy. `{cause:also}` prints it after a semicolon, unless the fact is None.

@@ -4,11 +4,11 @@ from typing import Final
 
 from totemd.diagnosis.rules.rule import Rule
 
-_START: Final = "run `systemctl restart totemd` here"
+_START: Final = "run `systemctl restart {daemon}` here"
 _START_STORE: Final = "run `systemctl restart totemd-files` here"
 _LOG: Final = (
-    "check the daemon's log with `journalctl -u totemd`; to start it, run: {command}",
-    "systemctl start totemd",
+    "check the daemon's log with `journalctl -u {daemon}`; to start it, run: {command}",
+    "systemctl start {daemon}",
 )
 _ASIDE: Final = "mv --backup=numbered -T {path:quoted} {aside:quoted}"
 _KEYGEN: Final = "rm -f {key:quoted} && totemctl cluster keygen {key:quoted}"
@@ -19,8 +19,8 @@ _DAMAGED: Final = "troubleshooting.md#damaged-files"
 RULES: Final = {
     "hang.local": Rule(
         "the daemon is running but does not answer: it is suspended or hung",
-        "check the daemon's log with `journalctl -u totemd`; to restart it, run: {command}",
-        "systemctl restart totemd",
+        "check the daemon's log with `journalctl -u {daemon}`; to restart it, run: {command}",
+        "systemctl restart {daemon}",
     ),
     "no_daemon": Rule("the daemon is not running: {error}", *_LOG),
     "stopped": Rule("the daemon is not running: {event}", *_LOG),
@@ -32,7 +32,9 @@ RULES: Final = {
         "{cause:remedy}",
         manual="troubleshooting.md#the-daemon-does-not-start",
     ),
-    "file.invalid": Rule("{error}", "fix the error (check with totemd -t), then: {command}", "systemctl start totemd"),
+    "file.invalid": Rule(
+        "{error}", "fix the error (check with totemd -t), then: {command}", "systemctl start {daemon}"
+    ),
     "file.error": Rule("{error}", f"fix that error, then {_START}"),
     "file.advised": Rule("{error}", "{advice}"),
     "file.no_address": Rule(
@@ -74,12 +76,12 @@ RULES: Final = {
     "file.only_key": Rule("{error}", f"as no other node shares the key, run `{{command}}`, then {_START}", _KEYGEN),
     "step.rejoin": Rule(
         "",
-        "run `systemctl stop totemd` here, then `totemctl cluster invite --replace {node}` on another node, "
+        "run `systemctl stop {daemon}` here, then `totemctl cluster invite --replace {node}` on another node, "
         "then `totemctl cluster join --replace{options}` here",
     ),
     "step.rejoin_anew": Rule(
         "",
-        "run `systemctl stop totemd` here, then `totemctl cluster {removal}` on another node, then `totemctl cluster "
+        "run `systemctl stop {daemon}` here, then `totemctl cluster {removal}` on another node, then `totemctl cluster "
         "invite` on another node, then `totemctl cluster join --replace{options}` here",
     ),
     "step.fetch_own_key": Rule("", "to fetch the key instead, {rejoin:remedy}"),

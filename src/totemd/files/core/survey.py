@@ -81,7 +81,7 @@ class Report:
     disk_fault: str = ""
     """Why the next write or start would fail: "read_only", "no_inodes", "unwritable" or "missing"."""
     directory: str = ""
-    """The replica's directory, if there is such a fault."""
+    """The replica's directory, if there is such a fault or a disk error."""
     slow_writes_us: int = 0
     """The time that this node's writes take, if they keep being slow."""
     mounts: tuple[Mount, ...] = ()

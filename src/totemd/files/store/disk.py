@@ -186,7 +186,7 @@ class Disk:
         for path in (self.path.parent, self.path, *self._journal.paths):
             if not fault and not os.access(path, os.R_OK | os.W_OK):
                 fault = "unwritable" if os.path.exists(path) else "missing"
-        directory = fault and str(self.path.absolute().parent)
+        directory = (fault or error) and str(self.path.absolute().parent)
         return Report(self._version, behind, error, round(self.write_s * 1e6), free_bytes, fault, directory)
 
     def preallocate_journal(self) -> None:

@@ -331,9 +331,9 @@ class RunnerProcess:
     def note(self, name: str, event: str, text: str) -> None:
         message = _EVENTS[event].format(name) + (text and f": {text}")
         _log(message)
-        self._notes.start_soon(self._add_to_history, f"service_{event}", message)
+        self._notes.start_soon(self._add_to_history, f"service_{event}", message, name)
 
-    async def _add_to_history(self, kind: str, text: str) -> None:
+    async def _add_to_history(self, kind: str, text: str, service: str) -> None:
         with trio.move_on_after(NOTE_TIMEOUT_S), suppress(TotemdClientError):
             async with self._note_order, open_client(name="services") as client:
-                await client.history_note(kind, text)
+                await client.history_note(kind, text, service if "note_service" in client.welcome.features else "")

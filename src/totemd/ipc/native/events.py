@@ -79,6 +79,7 @@ def membership_map(change: RingMembership) -> dict[str, object]:
         "joined": change.joined,
         "left": change.left,
         "reason": change.reason,
+        "summary": change.summary,
         "cause": cause_map(change.cause),
     }
 

@@ -65,7 +65,8 @@ def _track(services: Services, client: Client, ident: int, given: Arguments) -> 
 
 def _note(services: Services, client: Client, ident: int, given: Arguments) -> object:
     history = _history(services)
-    history.note(given["kind"], f"node {history.own.node} {given['text']}", (history.own.node,))
+    details = {"service": given["service"]} if given["service"] else {}
+    history.note(given["kind"], f"node {history.own.node} {given['text']}", (history.own.node,), details)
     return {}
 
 
@@ -106,7 +107,11 @@ HISTORY_REQUESTS = (
     Request("history_track", (), _track, for_readers=True),
     Request(
         "history_note",
-        (Argument("kind", choice(*map(str, _CLIENT_KINDS))), Argument("text", text(TEXT_MAX))),
+        (
+            Argument("kind", choice(*map(str, _CLIENT_KINDS))),
+            Argument("text", text(TEXT_MAX)),
+            Argument("service", text(255), False, ""),
+        ),
         _note,
         administrative=True,
     ),

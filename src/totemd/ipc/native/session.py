@@ -53,6 +53,7 @@ FEATURES: Final = (
     "node_replace",
     "replicas_report",
     "token_announce",
+    "note_service",
 )
 """The optional protocol features that the daemon announces to each new client. Older daemons may lack them."""
 

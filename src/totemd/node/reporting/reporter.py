@@ -16,6 +16,7 @@ from totemd.node.links.link_messages import LINK_DOWN
 from totemd.node.links.mtu_exclusion import MtuExclusion
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.detector_report import cuts_of
+from totemd.node.reporting.path_report import UNICAST
 from totemd.services.base import Host
 from totemd.services.history.event import EventKind, HistoryEvent
 from totemd.services.history.event_texts import listed, membership_text, quorum_text
@@ -97,6 +98,8 @@ class Reporter:
         self._file_is_refused = False
         """Whether the latest reload failed because the configuration file was rejected."""
         # The keys are "write" for a failed write, and "room" for the periodic disk check.
+        self.write_error: dict[str, str] = {}
+        """The `errno` and `directory` of the latest failed write of a state file."""
         self._disk: dict[str, str] = {}
         """The current problems with this node's disk, as {how it was detected: error message}; empty if it is
         writable.
@@ -341,7 +344,8 @@ class Reporter:
         me = self._context.nodeid
         if problem is not None and not before:
             text = f"the disk of node {me} is not writable: {problem}"
-            self._note("disk", EventKind.DISK_FAILED, text, (me,), {"problem": problem})
+            details = {"problem": problem, "errno": "", **(self.write_error if how == "write" else {})}
+            self._note("disk", EventKind.DISK_FAILED, text, (me,), details)
         elif before and not self._disk:
             self._note("disk", EventKind.DISK_WORKS, f"the disk of node {me} is writable again", (me,), {})
         elif how == "room" and problem is None and self._disk:
@@ -388,6 +392,9 @@ class Reporter:
 
     def _note_warning(self, kind: EventKind, text: str, warning: RingWarning) -> None:
         details = {"warning": warning.kind, "text": warning.text}
+        if warning.kind == UNICAST:
+            # The other members learn of this warning only from the history.
+            details |= {"problem": warning.problem, "remedy": warning.remedy}
         self._note(f"warning {warning.kind}", kind, text, warning.nodes, details)
 
 

@@ -161,6 +161,7 @@ def status(node: StatusSources) -> dict[str, object]:
         if membership is None
         else {
             "reason": membership.reason,
+            "summary": membership.summary,
             "cause": cause_map(membership.cause),
             "ring": ring_map(membership.ring),
             "time_ago_s": round(node.now - node.membership_at, 3),

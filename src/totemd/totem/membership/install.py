@@ -71,6 +71,7 @@ def install_ring(core: Core) -> None:
             cause,
             (),
             membership.recovery.largest_part,
+            describe(cause, joined, departures, as_summary=True),
         )
     )
 
