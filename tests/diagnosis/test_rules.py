@@ -172,4 +172,4 @@ def test_disk_errors_come_from_fields_or_from_the_words_of_older_daemons():
     assert written(errno="") == ("", "")
     assert unwritable_database("/a/b: disk I/O error", "", "") == "/a"
     assert unwritable_database("/a/b: disk I/O error", "", "/a") is None
-    assert unwritable_database("any words", "unwritable", "/c") == "/c"
+    assert unwritable_database("any words", "io_error", "/c") == "/c"

@@ -39,9 +39,9 @@ def failed_write(event: HistoryEvent) -> tuple[str, str]:
 
 
 def unwritable_database(error: str, fault: str, directory: str) -> str | None:
-    """Return the directory of a replica whose `error` may come from an immutable file."""
+    """Return the directory of a replica whose `error` may come from an immutable file: to SQLite, an I/O error."""
     if directory:
-        return directory if fault == "unwritable" else None
+        return directory if fault in ("io_error", "unwritable") else None
     match = re.match(r"(/.+)/[^/]+: disk I/O error", error)
     return match[1] if match else None
 

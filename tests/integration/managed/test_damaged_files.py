@@ -93,7 +93,8 @@ class Cluster:
                 output = ""
                 return True
             output = self.ctl("n3", "why", "--config", str(self.host.config), "--state-dir", str(self.host.state))[1]
-            return refused or "different key" in output or "cannot write" in output
+            faults = "different key", "cannot write", "cannot store", "may not write"
+            return refused or any(fault in output for fault in faults)
 
         wait_until(is_decided, 20, f"n3 is healthy or knows why not\n{self.host.log_tail()}")
         print(f"{path}: {output or 'healed'}")

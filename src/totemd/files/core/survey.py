@@ -79,7 +79,7 @@ class Report:
     disk_write_us: int
     disk_free_bytes: int
     disk_fault: str = ""
-    """Why the next write or start would fail: "read_only", "no_inodes", "unwritable" or "missing"."""
+    """Why the next write or start would fail: "read_only", "no_inodes", "unwritable", "missing" or "io_error"."""
     directory: str = ""
     """The replica's directory, if there is such a fault or a disk error."""
     slow_writes_us: int = 0

@@ -1,6 +1,7 @@
 """Saves this node's replica of the shared files: at once to a write-ahead journal, and later to a database."""
 
 import os
+import sqlite3
 import sys
 import time
 from collections import deque
@@ -64,6 +65,7 @@ class Disk:
         self.path: Final = path
         self.error = ""
         """The error message of the failing disk writes; empty while the disk works."""
+        self._is_io_error = False
         self._database = Database(path)
         self.loaded: Final = _run_at_low_priority(self._database.load, new_copy)
         self.view: Final = CommittedView(self.loaded.state, self.loaded.overlay)
@@ -186,6 +188,8 @@ class Disk:
         for path in (self.path.parent, self.path, *self._journal.paths):
             if not fault and not os.access(path, os.R_OK | os.W_OK):
                 fault = "unwritable" if os.path.exists(path) else "missing"
+        if self.error and self._is_io_error:
+            fault = "io_error"
         directory = (fault or error) and str(self.path.absolute().parent)
         return Report(self._version, behind, error, round(self.write_s * 1e6), free_bytes, fault, directory)
 
@@ -375,6 +379,7 @@ class Disk:
                         "and the other nodes keep saving their own replicas",
                     )
                 self.error = str(error)
+                self._is_io_error = getattr(error.__cause__, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_IOERR
             await trio.sleep(AGAIN_S)
             more, self._next = self._next, Unwritten()
             more.digest = self.loaded.state.digest()
