@@ -203,6 +203,26 @@ def test_a_new_runner_adopts_a_frozen_service_and_sets_a_deadline_before_it_ends
     assert owner.deadline_at_write < inf
 
 
+@pytest.mark.parametrize("restarts", [1, 2, 3])
+def test_a_stop_goes_on_when_the_runner_restarts_during_maintenance(restarts):
+    cluster = Cluster()
+    cluster.run()
+    owner, token = cluster.nodes[1], cluster.nodes[1].token
+    owner.is_slow = True
+    for maintenance in (False, *[True] * restarts):
+        owner.condition = Condition.STRAY
+        owner.restart()
+        cluster.run()
+        cluster.put(POLICY, encode(Policy(maintenance=True)))
+        cluster.run()
+        assert owner.condition is Condition.STOPPING, maintenance
+    cluster.put(POLICY, encode(Policy()))
+    assert (cluster.run(), owner.condition) == ([], Condition.STOPPING)
+    owner.condition = Condition.STOPPED
+    assert cluster.run() == [1]
+    assert owner.token > token
+
+
 @pytest.mark.parametrize("overlap", ["", "an operator has overridden the expected votes"])
 def test_a_new_runner_stops_what_its_predecessor_left_and_starts_it_with_a_new_token(overlap):
     cluster = Cluster()

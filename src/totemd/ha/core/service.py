@@ -505,7 +505,11 @@ class Service:
         state, reason, token = Condition.STARTING.value, self._placed_reason, 0
         if self._is_blocked():
             state, reason = self._state()
-        if self._left_running(now) and not self._is_blocked():
+        # Maintenance does not cancel a stop: what is left of the service may have an older fencing token.
+        resumes_stop = found.state == Condition.STOPPING.value and not self.stopped
+        if resumes_stop and not self._is_blocked():
+            state, reason = found.state, found.reason
+        if self._left_running(now) and not (self._is_blocked() or resumes_stop):
             state, token = found.state, found.token or ownership.version
             self._inherited_state = state
         elif self._adopting_since == inf:
