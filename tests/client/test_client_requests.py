@@ -37,6 +37,7 @@ NO_METHOD = {
     "presence_watch": "only the file store sends it",
     "presence_confirm": "only the file store sends it",
     "replicas_report": "only the file store sends it",
+    "token_announce": "only the HTTP API's operations send it",
     "token_export": "only `totemctl cluster backup` sends it",
     "witness_report": "only the file store sends it",
     "untrack": "the end of a subscription's `with`",

@@ -34,7 +34,6 @@ IFA_ADDRESS: Final = 1
 IFA_LOCAL: Final = 2
 IFA_CACHEINFO: Final = 6
 IFA_FLAGS: Final = 8
-IFA_F_SECONDARY: Final = 1
 IFA_F_NODAD: Final = 2
 IFA_F_DEPRECATED: Final = 0x20
 IFA_F_TENTATIVE: Final = 0x40
