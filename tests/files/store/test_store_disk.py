@@ -6,6 +6,7 @@ import shutil
 import threading
 import time
 from contextlib import asynccontextmanager
+from resource import RUSAGE_THREAD, getrusage
 from zlib import crc32
 
 import msgpack
@@ -363,7 +364,12 @@ def test_blocking_writes_wait_in_a_thread_not_in_the_store(tmp_path, monkeypatch
 
     def slowly(self, *arguments):
         begun.append(threading.current_thread())
-        time.sleep(0.001)
+        # A sleep does not block if the thread was preempted until its end.
+        before = getrusage(RUSAGE_THREAD).ru_nvcsw
+        for _ in range(1000):
+            time.sleep(0.001)
+            if getrusage(RUSAGE_THREAD).ru_nvcsw > before:
+                break
         return begin(self, *arguments)
 
     monkeypatch.setattr(KernelWrites, "begin", slowly)
