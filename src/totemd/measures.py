@@ -3,6 +3,8 @@
 from math import inf
 from typing import Final
 
+from totemd.record import record
+
 LOSS_PACKETS: Final = 100
 """Approximate number of recent packets over which loss is averaged."""
 
@@ -79,3 +81,16 @@ class SlowOperations:
         """Return the median of SLOW_COUNT slow operations within SLOW_WINDOW_S, or 0 if there were fewer."""
         recent = sorted(duration_s for ended_at, duration_s in self._slow if now - ended_at <= SLOW_WINDOW_S)
         return recent[SLOW_COUNT // 2] if len(recent) == SLOW_COUNT else 0.0
+
+
+@record
+class ConnectionUsage:
+    """How many of `limit` connections to a socket are open, and the process that holds the most of them."""
+
+    open: int
+    limit: int
+    pid: int
+    program: str
+    held: int
+    users: str = ""
+    """Whose connections the limit counts, such as "uid 1000"; empty if it counts all."""

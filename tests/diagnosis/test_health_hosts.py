@@ -4,12 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.client.records import DiskUsage, FileFault, Hearing, HostFacts, HostReport, UnitFacts
-from totemd.diagnosis.finding import passed
+from totemd.client.records import ConnectionUsage, DiskUsage, FileFault, Hearing, HostFacts, HostReport, UnitFacts
+from totemd.diagnosis.finding import found, passed
 from totemd.diagnosis.health.host_checks import MOUNT_UNIT
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import concerns, evaluate
 from totemd.files.core.survey import Mount
+from totemd.presentation.findings import explanations
 from worlds.noting import Cluster
 
 GIB = 2**30
@@ -20,10 +21,12 @@ HOST = HostFacts(2, 100.0, GIB, GIB // 2)
 def problems():
     status, nodes = Cluster().seen(1)
 
-    def judge(trips_ms=(1, 1), silent_s=None, age_s=0.0, mounts=(), writes_s=0.0, **facts):
+    def judge(trips_ms=(1, 1), silent_s=None, age_s=0.0, mounts=(), writes_s=0.0, clients=None, **facts):
         hearings = [None, *(Hearing(each, 0, 0, 0, 0) for each in trips_ms)]
         members = [replace(each, hearing=hearing) for each, hearing in zip(status.members, hearings, strict=True)]
-        survey = SurveyResults((StoreReport(2, disk_write_s=0.0, slow_writes_s=writes_s, mounts=mounts),))
+        survey = SurveyResults(
+            (StoreReport(2, disk_write_s=0.0, slow_writes_s=writes_s, mounts=mounts, connections=clients),)
+        )
         store = StoreStatus(True, "", "", False, 1, 1, (ReplicaStatus(2, True),), "", survey=survey)
         hosts = (HostReport(2, age_s, silent_s, replace(HOST, **facts)),)
         works = passed("works")
@@ -54,6 +57,9 @@ def mount(state, startup="enabled", unit="running"):
         ({"disks": (DiskUsage("/run", 2**23, 2**22),)}, []),
         ({"disks": (DiskUsage("/", GIB, 2**22),)}, [("host_resources.disk", (2,))]),
         ({"disks": (DiskUsage("/", GIB, GIB, 0),)}, [("host_resources.inodes", (2,))]),
+        ({"connections": ConnectionUsage(799, 1000, 7, "leak", 790)}, []),
+        ({"connections": ConnectionUsage(800, 1000, 7, "leak", 790)}, [("connections", (2,))]),
+        ({"clients": ConnectionUsage(100, 100, 7, "leak", 99, "uid 5")}, [("connections.full", (2,))]),
         (mount("answers"), []),
         (mount("silent"), [("files_mount", (2,))]),
         (mount("answers", unit="stopped"), [("files_mount", (2,))]),
@@ -63,3 +69,21 @@ def mount(state, startup="enabled", unit="running"):
 )
 def test_reports(problems, given, expected):
     assert problems(**given) == expected
+
+
+@pytest.mark.parametrize(
+    ("finding", "start"),
+    [
+        *((found("restart.disabled", (2,), unit=name), name) for name in ("totemd.service", "web", "Web")),
+        (found("unknown.old_store"), "Check "),
+        (found("files_disk.unwritable", (2,), path="/d"), "totemd-files on"),
+        (found("files_disk.slow", (2,), seconds=2.0), "db (2)"),
+        (found("symptom", text="corosync.conf is missing"), "corosync.conf"),
+        (found("symptom", text="eth0 is down"), "eth0"),
+        (found("symptom", text="the link is down"), "The link"),
+        (found("disk.daemon", cause=found("interface.down", name="lan")), "lan is"),
+        (found("files_space", usage=""), "The shared"),
+    ],
+)
+def test_only_prose_is_capitalized(finding, start):
+    assert explanations([finding], {2: "db"})[0].sentence.startswith(start)

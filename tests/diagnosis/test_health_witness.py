@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from totemd.alerts.problems import inhibited, is_local, problems
-from totemd.client.records import Votes, WitnessStatus
+from totemd.client.records import FileFault, HostFacts, HostReport, Votes, WitnessStatus
 from totemd.diagnosis.doctor.cluster import check_health
 from totemd.diagnosis.finding import Outcome, passed
 from totemd.diagnosis.health.metrics import metrics_text
-from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreStatus
+from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import diagnose, evaluate
 from totemd.web.dashboard import quorum_margin
 from worlds.noting import Cluster
@@ -75,3 +75,50 @@ def test_why_explains_the_missing_vote_and_the_missing_node(witness, reason, rem
     assert remedy in first.remedy
     assert first.nodes == (2,)
     assert ("takeover" in first.remedy) == (witness.state == "stale")
+
+
+def with_peer(mine, peers):
+    return replace(measured(mine), hosts=(HostReport(2, 0.0, None, HostFacts(1, 0.0, 1, None, witness=peers)),))
+
+
+def unwritable(kind):
+    return replace(UNREACHABLE, storage_fault=FileFault(kind, "/state", "Input/output error"))
+
+
+@pytest.mark.parametrize(
+    ("mine", "peers", "code", "nodeid"),
+    [
+        (READY, UNREACHABLE, "one_sided", 2),
+        (UNREACHABLE, READY, "one_sided", 1),
+        (UNREACHABLE, UNREACHABLE, "unreachable", 1),
+        (UNREACHABLE, None, "unreachable", 1),
+        (READY, replace(READY, state="unknown"), "peer", 2),
+        (unwritable("read_only"), READY, "read_only", 1),
+        (READY, unwritable("full"), "full", 2),
+        (unwritable("from_a_later_release"), UNREACHABLE, "unwritable", 1),
+    ],
+)
+def test_either_nodes_trouble_with_the_witness_shows_here(mine, peers, code, nodeid):
+    state = with_peer(mine, peers)
+    results = evaluate(state)
+    cause, consequence = diagnose(state, results)
+    assert (cause.code, cause.nodes, consequence.code) == (f"witness.{code}", (nodeid,), "quorum_margin")
+    assert consequence.caused_by == cause
+    assert READY.address in cause.sentence
+    assert cause.advice(None).command in cause.remedy
+    assert len(problems(state.status, state.nodes, [cause], ())) == (nodeid == 1)
+
+
+@pytest.mark.parametrize("peers", [None, READY, replace(READY, state="connecting"), replace(UNREACHABLE, id="former")])
+def test_an_old_or_starting_peer_is_no_fault(peers):
+    assert not any(each.failed for each in evaluate(with_peer(READY, peers)))
+
+
+@pytest.mark.parametrize(("holder", "slow"), [(1, 2), (2, 1), (1, 1), (2, 2)])
+def test_only_the_other_nodes_slow_disk_explains_a_held_vote(holder, slow):
+    survey = SurveyResults(tuple(StoreReport(n, disk_write_s=1.5 * (n == slow)) for n in (1, 2)))
+    state = measured(replace(READY, state="holding" if holder == 1 else "stale", holder=holder))
+    state = replace(state, store=replace(STORE, survey=survey))
+    found = {each.check: each for each in diagnose(state, evaluate(state))}
+    assert found["quorum_margin"].caused_by == (None if holder == slow else found["files_disk"])
+    assert "start" not in found["quorum_margin"].remedy

@@ -47,16 +47,16 @@ class Peer:
         self._client = WitnessClient(self.identity, results.send_nowait, results.send_nowait)
         nursery.start_soon(self._client.run)
 
-    async def ask(self, action=Action.POLL, ident=None):
+    async def ask(self, action=Action.POLL, ident=None, daemon=b""):
         """Return the reply's result, or the reason why the connection failed."""
-        request = Request(ident or self.settings.ident, 1, action, 0, config_version=2)
+        request = Request(ident or self.settings.ident, 1, action, 0, config_version=2, daemon=daemon)
         self._client.send(self.settings, "hake\x1b[2J", request)
         return await self.result()
 
     async def result(self):
         with trio.fail_after(30):
             found = await self._results.receive()
-        return found if isinstance(found, str) else found.result
+        return found.result if isinstance(found, Reply) else found
 
 
 def new_cluster(witness, nursery):
@@ -89,6 +89,18 @@ async def test_the_holder_survives_a_crash_and_the_client_reconnects(witness, nu
     assert "stale; connected from 127." in shown
     assert "\x1b" not in shown + witness.logged()
     assert "--state-dir" in witness.ctl("serve", "--listen", witness.address, status=1)
+
+
+async def test_a_failed_write_is_explained_to_nodes_that_understand_it(witness, nursery):
+    new, old = new_cluster(witness, nursery)
+    obstacle = witness.state / f".{new.settings.ident.hex()}.record.new"
+    obstacle.mkdir()
+    fault = await new.ask(daemon=b"12345678")
+    assert (fault.kind, fault.path) == ("unwritable", str(witness.state))
+    assert "Is a directory" in fault.error
+    assert await old.ask() == "the connection was closed"
+    obstacle.rmdir()
+    assert await new.ask(daemon=b"12345678") is Result.OK
 
 
 async def test_only_a_clusters_own_nodes_reach_its_record(witness, nursery):

@@ -96,3 +96,16 @@ def test_an_idle_cluster_notices_a_failed_disk(storage, tmp_path, monkeypatch):
     monkeypatch.setattr("totemd.witness.storage.clock", lambda: later)
     with pytest.raises(MachineError):
         ask(storage, A)
+
+
+@pytest.mark.parametrize(("number", "kind"), [(errno.EROFS, "read_only"), (errno.ENOSPC, "full")])
+def test_a_read_only_or_full_disk_is_noticed_at_the_next_poll(storage, monkeypatch, number, kind):
+    def fail(_):
+        raise OSError(number, os.strerror(number))
+
+    assert ask(storage, A).result is Result.OK
+    monkeypatch.setattr("totemd.witness.storage.disk_problem", lambda _: kind)
+    monkeypatch.setattr(os, "fsync", fail)
+    with pytest.raises(MachineError) as caught:
+        ask(storage, A)
+    assert storage.fault(caught.value).kind == kind

@@ -10,6 +10,7 @@ from typing import Annotated, Any, TypeAlias, TypeVar
 
 from totemd.client._decoding import REQUIRED, IfEmpty, decode, decode_list, expect_map
 from totemd.ids import NO_RING, NodeId, RingId
+from totemd.measures import ConnectionUsage as ConnectionUsage
 from totemd.record import record, replace
 
 Scalar: TypeAlias = "int | float | str | bytes"
@@ -417,6 +418,10 @@ class HostFacts:
     faults: tuple[FileFault, ...] = ()
     slow_messages_s: float = 0.0
     """The time that the member's messages take, if they keep being slow; otherwise 0."""
+    witness: "WitnessStatus | None" = None
+    """The member's view of the witness."""
+    connections: ConnectionUsage | None = None
+    """The clients of the daemon's own socket."""
 
 
 @record
@@ -531,6 +536,11 @@ class WitnessStatus:
     This requires totemd-files on both nodes to have registered with the witness.
     """
     round_trip_s: float | None
+    storage_fault: FileFault | None = None
+    """Set if the state is "unreachable" because the witness cannot write its state directory.
+
+    Its `kind` is "read_only", "full" or "unwritable".
+    """
 
 
 @record

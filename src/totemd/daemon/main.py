@@ -7,7 +7,7 @@ import signal
 import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from errno import EADDRINUSE, errorcode
 from pathlib import Path
 from random import SystemRandom
@@ -652,7 +652,10 @@ class Daemon:
                 # Whatever the files hold, a health check must not end the daemon.
                 self._log_rate_limited("err", "MAIN", f"cannot inspect this host: {error!r}")
                 continue
-            self._node.host_inspected({**facts, "cpu_percent": self._cpu.percent()}, trio.current_time())
+            facts["cpu_percent"] = self._cpu.percent()
+            facts["witness"] = None if self._node.witness is None else self._node.witness.status()
+            facts["connections"] = asdict(self._clients.holders.usage())
+            self._node.host_inspected(facts, trio.current_time())
             self._pump()
 
     def _check_mtu(self) -> None:

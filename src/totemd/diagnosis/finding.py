@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from shlex import quote
 from string import Formatter
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.names import node_list, with_names
@@ -16,6 +16,8 @@ from totemd.record import record, replace
 
 Names: TypeAlias = Mapping[int, str] | None
 """The names of the nodes by id, or None for texts that give only ids."""
+
+_PROSE_FACTS: Final = ("error", "event", "known", "symptom", "text", "verdict", "warning")
 
 
 @record
@@ -95,6 +97,17 @@ class Finding:
     def undecided(self) -> str:
         """What cannot be told yet, with nodes given by id."""
         return self.doubt(None)
+
+    @property
+    def begins_with_name(self) -> bool:
+        """Whether the description begins with a fact that is not prose, such as a unit or a path."""
+        literal, field, format_spec, _ = next(iter(Formatter().parse(self.rule.text)), ("", None, None, None))
+        if literal or field is None:
+            return False
+        fact = self.facts.get(field)
+        if isinstance(first := fact[0] if isinstance(fact, list) and fact else fact, Finding):
+            return first.begins_with_name
+        return format_spec != "reported" and field not in _PROSE_FACTS
 
     def parts(self) -> Iterator["Finding"]:
         """Yield this finding, and those that its texts include."""

@@ -11,6 +11,13 @@ from totemd.services.history.event_texts import listed
 _NODES: Final = re.compile(r"\bnodes? ([0-9]+(?:, [0-9]+)*)\b(?: \(([^()]+)\))?")
 """Matches "node 2" or "nodes 2, 3", with an optional name in parentheses."""
 
+_FIRST_WORD: Final = re.compile(r"(?!totem|corosync|systemd|knet|qnetd)[a-z]+('s)?,? ")
+
+
+def capitalized(text: str) -> str:
+    """Capitalize a message, unless it begins with what looks like the name of a program, unit, file or setting."""
+    return f"{text[0].upper()}{text[1:]}" if _FIRST_WORD.match(text) else text
+
 
 def counted(number: int, noun: str, many: str = "") -> str:
     """Format a count such as `1 vote` or `2 votes`. Pass `many` for an irregular plural."""

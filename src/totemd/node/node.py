@@ -93,7 +93,7 @@ from totemd.wire.packets import (
     PacketType,
 )
 from totemd.wire.service import decode_service_header
-from totemd.wire.witness import Reply
+from totemd.wire.witness import Reply, StorageFault
 
 if TYPE_CHECKING:
     from totemd.knet.link import Link
@@ -708,7 +708,7 @@ class Node:
         if self.witness is not None:
             self.witness.answered(reply)
 
-    def witness_failed(self, reason: str, now: float) -> None:
+    def witness_failed(self, reason: str | StorageFault, now: float) -> None:
         """Handle a connection to the witness that could not be made or has broken."""
         self.set_time(now)
         if self.witness is not None:

@@ -8,7 +8,7 @@ from totemd.client.records import HistoryEvent
 from totemd.diagnosis.explanation import is_consequence
 from totemd.diagnosis.finding import Finding, Names, Outcome, Remedy
 from totemd.diagnosis.health.registry import concerns, verdict
-from totemd.diagnosis.names import with_names
+from totemd.diagnosis.names import capitalized, with_names
 from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.presentation.events import line
@@ -79,13 +79,14 @@ def explanations(found: Sequence[Finding], names: Names = None) -> tuple[Explana
         is_folded = root is not None and is_consequence(each)
         root = root if is_folded else place
         text, action = each.text(names), each.advice(names, unit)
+        is_name = each.begins_with_name and each.outcome is not Outcome.UNKNOWN
         if each.outcome is Outcome.UNKNOWN:
             text = f"check {each.check} could not be evaluated: {text}"
         action = replace(action, text=printable(action.text))
         told.append(
             Explanation(
                 cause=each.cause,
-                sentence=text if names is None else _finished(text, names),
+                sentence=text if names is None else _finished(text, names, is_name=is_name),
                 remedy=action.text,
                 undecided=printable(each.doubt(names)),
                 nodes=each.nodes,
@@ -111,10 +112,10 @@ def _plain(fact: object) -> Any:
     return [*map(_plain, fact)] if isinstance(fact, list) else jsonable(fact)
 
 
-def _finished(text: str, names: Mapping[int, str]) -> str:
+def _finished(text: str, names: Mapping[int, str], *, is_name: bool = False) -> str:
     # A node's name keeps its case.
-    keeps_case = text.startswith(("node ", *(f"{name} (" for name in names.values())))
-    return printable(f"{text}." if keeps_case else f"{text[:1].upper()}{text[1:]}.")
+    keeps_case = is_name or text.startswith(("node ", *(f"{name} (" for name in names.values())))
+    return printable(f"{text}." if keeps_case else f"{capitalized(text)}.")
 
 
 def sentence(text: str, names: Mapping[int, str]) -> str:

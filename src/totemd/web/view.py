@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, TypeAlias
 
+from totemd.diagnosis.names import capitalized
+
 Query: TypeAlias = Mapping[str, str]
 """The parameters in an HTTP request's query string, by name."""
 
@@ -11,7 +13,7 @@ ViewResult: TypeAlias = tuple[str, dict[str, Any]]
 
 def message_page(text: str, back: str = "/") -> ViewResult:
     """Return the template name and context for a page that shows only the message `text` and a link to `back`."""
-    return "nothing.html", {"text": f"{text[:1].upper()}{text[1:]}", "back": back}
+    return "nothing.html", {"text": capitalized(text), "back": back}
 
 
 def number(text: str | None) -> int:

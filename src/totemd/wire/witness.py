@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 
 import msgpack
 
-from totemd.errors import BadPacket
+from totemd.errors import BadPacket, printable
 from totemd.record import record
 
 MESSAGE_BYTES_MAX: Final = 1024
@@ -25,6 +25,8 @@ REMOVED_KEYS_MAX: Final = 8
 
 _FORMAT: Final = 1
 _ADDED: Final = 2
+_STORAGE_FAULT: Final = "storage"
+_TEXT_BYTES_MAX: Final = 300
 _PEER_STATE: Final = Struct("<QQQ?")
 
 _Code = TypeVar("_Code", bound=IntEnum)
@@ -217,6 +219,32 @@ class Reply:
 
 
 @record
+class StorageFault:
+    """The witness's last message on a connection, in place of a reply: it could not write the cluster's record.
+
+    `kind` is "read_only", "full" or "unwritable", and `path` is the witness's state directory.
+    """
+
+    kind: str
+    path: str
+    error: str
+
+    def encode(self) -> bytes:
+        """Serialize the message, with its texts cut to fit."""
+        texts = self.kind, self.path, self.error
+        return _pack(_STORAGE_FAULT, *[text.encode(errors="replace")[:_TEXT_BYTES_MAX] for text in texts])
+
+
+def decode_answer(data: bytes) -> Reply | StorageFault:
+    """Parse what the witness has sent after a request. Raise BadPacket if `data` is invalid."""
+    fields = _Fields(data, "reply")
+    if not fields.is_next(_STORAGE_FAULT):
+        return Reply.decode(data)
+    kind, path, error = [printable(fields.blob().decode(errors="replace")) for _ in range(3)]
+    return StorageFault(kind, path, error)
+
+
+@record
 class PeerState:
     """A message by which the two nodes of a cluster coordinate their use of the witness, their tie-breaker.
 
@@ -330,6 +358,9 @@ class _Fields:
 
     def invalid(self, text: str) -> BadPacket:
         return BadPacket(f"bad witness {self._name}", text)
+
+    def is_next(self, marker: str) -> bool:
+        return next(self._rest, None) == marker
 
     def enter_added(self) -> bool:
         """Continue with the fields that earlier releases lack. Return False if there are none."""

@@ -104,7 +104,14 @@ class Server:
             request = Request.decode(receive_frame(connection.socket, MESSAGE_BYTES_MAX))
             if request.witness != login.witness_id:
                 raise BadPacket("request for another cluster")
-            reply = self._storage.answer(login.public_key, login.name, request, connection)
+            try:
+                reply = self._storage.answer(login.public_key, login.name, request, connection)
+            except MachineError as error:
+                # A node of release 0.2.0 sends no daemon id, and would call this message invalid.
+                if request.daemon:
+                    with suppress(OSError):
+                        connection.socket.sendall(framed(self._storage.fault(error).encode()))
+                raise
             if reply.record is None or reply.result.refuses_sender:
                 # Anyone can get this far with a key of their own, and a copy must not displace the node's connection.
                 time.sleep(UNKNOWN_PAUSE_S)

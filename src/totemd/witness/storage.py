@@ -4,6 +4,7 @@ A file holds a SHA-256 checksum, followed by a msgpack list: format version, clu
 public key, and voting state.
 """
 
+import errno
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -16,11 +17,12 @@ import msgpack
 
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.clock import clock
+from totemd.host.resources import disk_problem
 from totemd.host.state import read_file, replace_file, sync_directory
 from totemd.limits import WITNESS_CLUSTERS_MAX
 from totemd.managed.witness import HOLDER_ACTIVE_S, decide
 from totemd.managed.witness_daemons import Daemons
-from totemd.wire.witness import IDENT_SIZE, Reply, Request, WitnessRecord
+from totemd.wire.witness import IDENT_SIZE, Reply, Request, StorageFault, WitnessRecord
 
 FORMAT: Final = 1
 SUFFIX: Final = ".record"
@@ -28,6 +30,8 @@ FILE_SIZE_MAX: Final = 16 * 1024
 CHECKSUM_SIZE: Final = 32
 REWRITE_S: Final = 300.0
 """Interval for rewriting an unchanged record, so that a full or failed disk is noticed before a failover needs it."""
+
+_FAULT_KINDS: Final[Mapping[int | None, str]] = {errno.EROFS: "read_only", errno.ENOSPC: "full", errno.EDQUOT: "full"}
 
 Log = Callable[[str], None]
 Sources = Mapping[tuple[bytes, bytes], str]
@@ -82,6 +86,10 @@ class _Cluster:
             raise
         self.record, self.node_names, self.problem = record, node_names, ""
         self.rewrite_at = clock() + REWRITE_S
+
+    def is_disk_in_doubt(self) -> bool:
+        """Return whether to write the unchanged record, as a test."""
+        return clock() >= self.rewrite_at or disk_problem(self.file.parent) is not None
 
     def describe(self, sources: Sources) -> dict[str, object]:
         record = self.record or WitnessRecord(())
@@ -180,12 +188,18 @@ class Storage:
             if sender in (before.holder, after.holder):
                 cluster.holder_seen = clock()
             names = {key: node_name if key == sender else cluster.node_names.get(key, "") for key in after.nodes}
-            if after != before or names != cluster.node_names or clock() >= cluster.rewrite_at:
+            if after != before or names != cluster.node_names or cluster.is_disk_in_doubt():
                 cluster.save(after, names)
         if after.holder != before.holder:
             verb = "released" if not after.holder else "forcibly took" if before.holder else "holds"
             self._log(f"cluster {cluster.name}: node {node_name} {verb} the witness's vote")
         return reply
+
+    def fault(self, error: MachineError) -> StorageFault:
+        """Describe a failed write of `answer` for the node."""
+        cause = error.__cause__
+        kind = _FAULT_KINDS.get(cause.errno if isinstance(cause, OSError) else None, "unwritable")
+        return StorageFault(kind, str(self._directory.absolute()), str(error))
 
     def disconnected(self, witness_id: bytes, connection: object) -> None:
         """Record that a connection has closed, so that a restarted daemon is not taken for a copy."""

@@ -18,6 +18,7 @@ from totemd.files.core.survey import (
     decode_report,
     encode_report,
 )
+from totemd.measures import ConnectionUsage
 
 
 class Group:
@@ -81,7 +82,9 @@ def test_a_malformed_report_is_rejected(fields):
 
 
 def test_the_newer_fields_are_optional():
-    report = Report(1, False, "", 2, 3, "missing", "/d", 4, (Mount("/a", "failed", True, "why"),))
+    report = Report(
+        1, False, "", 2, 3, "missing", "/d", 4, (Mount("/a", "failed", True, "why"),), ConnectionUsage(5, 9, 7, "a", 4)
+    )
     data = encode_report(report, asks=False)
     assert decode_report(data) == (report, False)
     assert decode_report(msgpack.packb(msgpack.unpackb(data)[:6])) == (Report(1, False, "", 2, 3), False)

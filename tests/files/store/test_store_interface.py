@@ -1,8 +1,10 @@
 """The file store's socket: requests, invalid input, clients that do not read, and permissions."""
 
+import os
 import re
 import socket
 import threading
+from contextlib import ExitStack
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -33,6 +35,7 @@ from totemd.files.store.locks import requests as lock_requests
 from totemd.files.store.reads import requests as read_requests
 from totemd.ipc.native.arguments import BadRequest
 from totemd.node.reporting.status import _protection
+from totemd_lab.machines import wait_until
 
 pytestmark = pytest.mark.gate
 
@@ -464,8 +467,30 @@ def test_one_user_cannot_take_all_connections(lonely, files, as_user, monkeypatc
     others = [connect(lonely), connect(lonely)]
     with pytest.raises(Refused, match="too many connections to totemd-files: refused a new one from uid 1000"):
         connect(lonely)
+    usage = lonely.store.connection_usage()
+    assert (usage.open, usage.limit, usage.users) == (3, 3, "uid 1000")
     others.pop().close()
     assert ask(others[0], "files_status")["writable"]
+
+
+def test_a_leak_is_named_and_leaves_room_for_other_processes(tmp_path, monkeypatch):
+    monkeypatch.setattr(server, "_room_for_connections", lambda: 20)
+    with LonelyFiles(tmp_path) as lonely, ExitStack() as stack:
+
+        def leak():
+            for _ in range(21):
+                stack.enter_context(open_files(lonely.socket))
+
+        with pytest.raises(Refused, match=rf"the limit is 20; process {os.getpid()} \(.+\) holds 20"):
+            leak()
+        pids = count(2**30)
+        monkeypatch.setattr(server, "peer_pid", lambda _: next(pids))
+        with pytest.raises(Refused, match="36 connections are open"):
+            leak()
+        usage = lonely.store.connection_usage()
+        assert (usage.open, usage.limit, usage.pid, usage.held) == (36, 20, os.getpid(), 20)
+        stack.close()
+        wait_until(lambda: not lonely.store.connection_usage().open)
 
 
 def test_secrets_require_an_encrypted_ring(files, tmp_path):

@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from totemd.daemon.clients.output import Output
+from totemd.host.connection_holders import SPARE_CONNECTIONS, Holders
 from totemd.host.listener import Listener
 from totemd.ipc.native.access import FILES
 from totemd.ipc.native.frames import encode_frame
@@ -105,7 +106,7 @@ class Clients:
         self.pump = pump
         self._clock = trio.lowlevel.current_clock().current_time
         self._connections: set[Connection] = set()
-        self._connections_max = connections_max(CLIENTS_MAX)
+        self.holders = Holders(connections_max(CLIENTS_MAX, others=SPARE_CONNECTIONS))
         self._shutting_down = False
 
     async def serve(self) -> None:
@@ -122,10 +123,11 @@ class Clients:
                     await trio.sleep(0.1)
                     continue
                 sock.setblocking(False)
-                if len(self._connections) >= self._connections_max:
-                    refuse(sock, f"too many clients: {self._connections_max} connections are open, which is the limit")
+                peer = peer_credentials(sock)
+                if refusal := self.holders.admit(peer.pid, peer.uid):
+                    refuse(sock, f"too many clients: {refusal}")
                 else:
-                    nursery.start_soon(self._serve_one, sock)
+                    nursery.start_soon(self._serve_one, sock, peer)
 
     def flush(self) -> None:
         """Write pending replies and events to the clients' sockets."""
@@ -213,8 +215,8 @@ class Clients:
                 for connection in self._connections:
                     connection.flush()
 
-    async def _serve_one(self, sock: socket.socket) -> None:
-        session = self._node.open_session(peer_credentials(sock), trio.current_time())
+    async def _serve_one(self, sock: socket.socket, peer: Credentials) -> None:
+        session = self._node.open_session(peer, trio.current_time())
         connection = Connection(sock, session)
         self._connections.add(connection)
         self._by_session[session] = connection
@@ -231,6 +233,7 @@ class Clients:
                 await connection.flush_all()
         finally:
             self._connections.discard(connection)
+            self.holders.closed(peer.pid, peer.uid)
             del self._by_session[session]
             self._stop_reading(connection)
             self._log_disconnect(session)

@@ -35,7 +35,7 @@ from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
 from totemd.node.effects import AskWitness
 from totemd.services.changes.ledger import HISTORY_FILE, decode_entries, encode_entries
-from totemd.wire.witness import Reply
+from totemd.wire.witness import Reply, StorageFault
 
 # No valid state file name can end with this suffix.
 DAMAGED_SUFFIX: Final = ".damaged~"
@@ -266,7 +266,7 @@ def _witness_client(identity: Identity, node: Node, pump: Callable[[], None]) ->
         node.witness_answered(reply, trio.current_time())
         pump()
 
-    def failed(reason: str) -> None:
+    def failed(reason: str | StorageFault) -> None:
         node.witness_failed(reason, trio.current_time())
         pump()
 

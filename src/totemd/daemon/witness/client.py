@@ -15,7 +15,7 @@ from totemd.managed.identity import Identity
 from totemd.managed.join.authentication import Prover
 from totemd.managed.join.messages import FIRST_MAX, Prove, WitnessLogin, decode, encode, framed
 from totemd.managed.witness import ANSWER_TIMEOUT_S
-from totemd.wire.witness import MESSAGE_BYTES_MAX, Action, Reply, Request
+from totemd.wire.witness import MESSAGE_BYTES_MAX, Action, Reply, Request, StorageFault, decode_answer
 
 CONNECT_TIMEOUT_S: Final = 4.0
 """The timeout in seconds for connecting to the witness and authenticating, which takes three round trips."""
@@ -50,15 +50,15 @@ class _Connection:
     def close(self) -> None:
         self._scope.cancel()
 
-    async def run(self, answered: Callable[[Reply], None]) -> str:
+    async def run(self, answered: Callable[[Reply], None]) -> str | StorageFault:
         """Connect to the witness, and pass its replies to the callback `answered` until the connection ends.
 
-        Return an error message if the connection failed or a request went unanswered. Return "" if an established
-        connection simply ended with no request outstanding.
+        Return the witness's fault, or an error message if the connection failed or a request went unanswered. Return
+        "" if an established connection simply ended with no request outstanding.
         """
         failure = f"no answer within {CONNECT_TIMEOUT_S:g} s"
         self._set_timeout(CONNECT_TIMEOUT_S)
-        connected = False
+        connected, fault = False, None
         try:
             with self._scope:
                 async with await trio.open_tcp_stream(self.settings.address, self.settings.port) as plain:
@@ -67,12 +67,13 @@ class _Connection:
                     connected = True
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(self._send_queued, stream)
-                        await self._receive(reader, answered)
+                        fault = await self._receive(reader, answered)
+                        self.close()
             if connected:
                 failure = f"no answer within {ANSWER_TIMEOUT_S:g} s" if self._unanswered else ""
         except* _FAILURES as errors:
             failure = _reason(errors)
-        return failure
+        return fault or failure
 
     async def _authenticate(self, stream: "trio.SSLStream[trio.SocketStream]") -> FrameReader:
         await stream.do_handshake()
@@ -98,9 +99,11 @@ class _Connection:
             self._unused_timeout_s = 0.0 if request.action is Action.RETIRE else UNUSED_TIMEOUT_S
             await stream.send_all(framed(request.encode()))
 
-    async def _receive(self, reader: FrameReader, answered: Callable[[Reply], None]) -> None:
+    async def _receive(self, reader: FrameReader, answered: Callable[[Reply], None]) -> StorageFault:
         while True:
-            reply = Reply.decode(await reader.take(MESSAGE_BYTES_MAX))
+            reply = decode_answer(await reader.take(MESSAGE_BYTES_MAX))
+            if isinstance(reply, StorageFault):
+                return reply
             if not self._unanswered:
                 raise BadPacket("unsolicited reply")
             self._unanswered -= 1
@@ -130,7 +133,9 @@ def _reason(error: BaseException) -> str:
 class WitnessClient:
     """Sends a node's requests to its witness over a persistent connection, which it opens on demand."""
 
-    def __init__(self, identity: Identity, answered: Callable[[Reply], None], failed: Callable[[str], None]) -> None:
+    def __init__(
+        self, identity: Identity, answered: Callable[[Reply], None], failed: Callable[[str | StorageFault], None]
+    ) -> None:
         """Create the client, with callbacks for the witness's replies (`answered`) and connection errors (`failed`)."""
         self._identity = identity
         self._answered = answered
@@ -179,7 +184,7 @@ class WitnessClient:
 
         connection.send(Request(settings.ident, 0, Action.POLL, 0))
         failure = await connection.run(answered)
-        return replies[0] if replies else failure
+        return replies[0] if replies else failure.error if isinstance(failure, StorageFault) else failure
 
 
 def node_name_of(configuration: Configuration) -> str:

@@ -6,7 +6,7 @@ from totemd.diagnosis.causes import with_ruled_out
 from totemd.diagnosis.detector_messages import forming_text
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.model import Measured
-from totemd.diagnosis.witness import spare_votes, standby_note, witness_fault
+from totemd.diagnosis.witness import members_witness_fault, spare_votes, standby_note
 from totemd.errors import printable
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
 
@@ -39,12 +39,17 @@ def quorum_margin(state: Measured) -> Finding:
         return not_applicable("there is no quorum")
     if status.witness is not None and status.witness.state == "observer":
         return not_applicable(status.witness.message)
-    vote_summary = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed{standby_note(status)}"
-    essential = tuple(member.nodeid for member in status.members if member.votes > spare_votes(status))
+    fault = members_witness_fault(status, state.host_facts)
+    spare, note = (0, "") if fault else (spare_votes(status), standby_note(status))
+    vote_summary = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed{note}"
+    essential = tuple(member.nodeid for member in status.members if member.votes > spare)
     if not essential:
         return passed(f"quorum would survive the failure of any one node: {vote_summary}")
     if status.witness is not None and (holder := status.witness.holder) is not None:
-        return found("quorum_margin.witness", holder=holder)
+        if len(essential) == 1:
+            return found("quorum_margin.witness", holder=holder)
+        behind = tuple(nodeid for nodeid in essential if nodeid != holder)
+        return found("quorum_margin.behind", holder=holder, behind=behind, involves=() if fault else behind)
     if votes.total >= votes.expected:
         return not_applicable(
             f"even with all votes present, the failure of one node can cause loss of quorum: {vote_summary}",
@@ -76,14 +81,14 @@ def quorum_device(state: Measured) -> Finding | list[Finding]:
 
 
 def witness(state: Measured) -> Finding:
-    """Check that this node can use the witness (a two-node cluster's tie-breaker) for quorum and file writes."""
+    """Check that both nodes can use the witness (a two-node cluster's tie-breaker) for quorum and file writes."""
     seen, me = state.status.witness, (state.status.nodeid,)
     if seen is None:
         return not_applicable("no witness is configured")
+    if fault := members_witness_fault(state.status, state.host_facts):
+        return fault
     if seen.state == "observer":
         return not_applicable(seen.message)
-    if fault := witness_fault(state.status):
-        return fault
     if not seen.reachable:
         return unknown(seen.message)
     if not seen.covers_files and state.store is not None and len(state.store.copies) > 1:

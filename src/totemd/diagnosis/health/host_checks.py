@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from totemd.client.records import DiskUsage, HostFacts, HostReport, UnitFacts
+from totemd.client.records import DiskUsage, HostFacts, UnitFacts
 from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import DISK_LOW_BYTES, without_store
@@ -14,8 +14,7 @@ from totemd.files.core.survey import Mount
 from totemd.ids import NodeId
 from totemd.measures import SLOW_S
 
-RECENT_S: Final = 10.0
-"""A report this young counts even though a newer one is due."""
+CONNECTIONS_HIGH_SHARE: Final = 0.8
 DISK_LOW_SHARE: Final = 0.05
 MEMORY_LOW_BYTES: Final = 256 * 2**20
 MEMORY_LOW_SHARE: Final = 0.02
@@ -30,10 +29,6 @@ _ALWAYS_ON: Final = ("totemd-web.service", "totemd-alerts.service")
 HostCheck = Callable[[Measured, NodeId, HostFacts], Iterator[Finding]]
 
 
-def _facts(report: HostReport) -> HostFacts | None:
-    return report.host if report.silent_s is None or (report.age_s or 0.0) < RECENT_S else None
-
-
 def of_hosts(check: HostCheck, evidence: str) -> Callable[[Measured], list[Finding]]:
     """Wrap a check of one host, so that it runs for each member that reports."""
 
@@ -42,7 +37,7 @@ def of_hosts(check: HostCheck, evidence: str) -> Callable[[Measured], list[Findi
             return [unknown("the hosts were not inspected")]
         if not state.hosts:
             return [not_applicable("the daemon is too old to report on the hosts")]
-        known = {each.nodeid: facts for each in state.hosts if (facts := _facts(each))}
+        known = state.host_facts
         if failures := [each for nodeid, facts in known.items() for each in check(state, nodeid, facts)]:
             return failures
         if silent := tuple(each.nodeid for each in state.hosts if each.nodeid not in known):
@@ -88,6 +83,32 @@ def resources(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]
 
 def _is_full(disk: DiskUsage) -> bool:
     return disk.free_inodes == 0 or disk.free_bytes < min(DISK_LOW_BYTES, DISK_LOW_SHARE * disk.total_bytes)
+
+
+def connections(state: Measured) -> list[Finding]:
+    """Check that the daemons and the stores are well below their limits on connections."""
+    reports = [each for each in state.store.reports if not each.is_unresponsive] if state.store else []
+    usages = [("totemd", nodeid, host.connections) for nodeid, host in state.host_facts.items()]
+    usages += [("totemd-files", each.nodeid, each.connections) for each in reports]
+    failures = [
+        found(
+            "connections.full" if usage.open >= usage.limit else "connections",
+            (nodeid,),
+            server=server,
+            usage=usage,
+            program=printable(usage.program),
+            users=usage.users and f" for {printable(usage.users)}",
+        )
+        for server, nodeid, usage in usages
+        if usage and usage.open >= CONNECTIONS_HIGH_SHARE * usage.limit
+    ]
+    if count := sum(usage is not None for _, _, usage in usages):
+        return failures or [passed(f"no daemon or store is near its limit on connections ({count} report)")]
+    return [
+        unknown("the hosts were not inspected")
+        if state.hosts is None
+        else not_applicable("no node reports its connections")
+    ]
 
 
 def mounts(state: Measured) -> list[Finding]:

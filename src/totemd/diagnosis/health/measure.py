@@ -188,6 +188,9 @@ def _measure_store(
                 status = _settled_status(files, timeout_s)
             status = replace(status, survey=_survey(files, timeout_s))
     except TotemdClientError as error:
+        # Other users have lower limits, so only a refusal of root shows that the store takes no clients.
+        if isinstance(error, Refused) and error.code == "no_resources" and os.geteuid() == 0:
+            return found("files_store.connections", error=error.message), None, None
         if isinstance(error, Refused) or isinstance(error.__context__, PermissionError):
             text = f"cannot query totemd-files: {error}"
             return found("unknown.access", text=text), None, None

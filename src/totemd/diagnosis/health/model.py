@@ -2,12 +2,15 @@
 
 from typing import Final
 
-from totemd.client.records import HistoryEvent, HostReport, Node, Status
+from totemd.client.records import ConnectionUsage, HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
 from totemd.files.core.survey import Mount
 from totemd.ha.status import Overview
 from totemd.ids import NodeId
 from totemd.record import record
+
+RECENT_S: Final = 10.0
+"""A report on a host that is this young counts even though a newer one is due."""
 
 UNRESPONSIVE_S: Final = 2.5
 """Timeout for a status request to totemd-files on all nodes. It applies to delivery, and to each reply."""
@@ -39,6 +42,7 @@ class StoreReport:
     directory: str = ""
     slow_writes_s: float = 0.0
     mounts: tuple[Mount, ...] = ()
+    connections: ConnectionUsage | None = None
 
     @property
     def is_unresponsive(self) -> bool:
@@ -149,3 +153,9 @@ class Measured:
     services_error: str = ""
     hosts: tuple[HostReport, ...] | None = ()
     """The members' reports on their hosts. Empty if the daemon is too old, and None if it could not be asked."""
+
+    @property
+    def host_facts(self) -> dict[NodeId, HostFacts]:
+        """The reports that are current or recent, by node."""
+        recent = (each for each in self.hosts or () if each.silent_s is None or (each.age_s or 0.0) < RECENT_S)
+        return {each.nodeid: each.host for each in recent if each.host}

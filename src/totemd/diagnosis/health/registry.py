@@ -80,6 +80,7 @@ CHECKS: Final = (
     Check("latency", Severity.WARNING, host_checks.latency),
     Check("files_space", Severity.WARNING, of_store(file_checks.space)),
     FAILOVER,
+    Check("connections", Severity.WARNING, host_checks.connections),
     Check("slow_clients", Severity.WARNING, checks.slow_clients),
     Check("clock_skew", Severity.WARNING, checks.clock_skew),
     Check("versions", Severity.WARNING, checks.versions),

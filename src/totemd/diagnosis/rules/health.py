@@ -51,6 +51,13 @@ RULES: Final = {
         "keep the surviving node running, start totemd and totemd-files on the other node, and let it catch up",
         follows=_VOTERS,
     ),
+    "quorum_margin.behind": Rule(
+        "the cluster depends on {holder:node}, which keeps the witness's vote until {behind} has caught up: "
+        "recent changes to the shared files may exist only on {holder:node}",
+        "keep {holder:node} running; `{command}` shows whether the other replica is online and catches up",
+        "totemctl files status",
+        follows=("witness", "files_disk", "units", "files_store", "files_replicas"),
+    ),
     "quorum_device": Rule(
         "the quorum device casts no vote for {nodes}: {reason}",
         "on that node, check `systemctl status corosync-qdevice` and `{command}`",
@@ -61,6 +68,13 @@ RULES: Final = {
         "on the witness, check `{command}` and that TCP port {witness.port} is open",
         "systemctl status totemd-witness",
     ),
+    "witness.one_sided": Rule(
+        "{nodes} cannot reach the witness at {witness.address} ({error}), although {others} can",
+        "check the route from {nodes} to the witness, and that the firewalls on both let it connect to TCP port "
+        "{witness.port}; `{command}` on {nodes} shows the result",
+        "totemctl cluster status",
+    ),
+    "witness.peer": Rule("{nodes} cannot use the witness at {witness.address}: {message}", *_WHY_THERE),
     "witness.unknown": Rule(
         "the witness at {witness.address} has no record of this node",
         "with both nodes running, run `{command}` and add the witness again",

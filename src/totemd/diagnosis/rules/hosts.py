@@ -17,6 +17,12 @@ _REMOUNT: Final = (
 )
 _FREE_INODES: Final = "delete some files on {nodes}; `{command}` shows the usage", "df -i {path:quoted}"
 _MOUNT: Final = "the mount point {path} of the shared files on {nodes} {fault}{error}"
+_WITNESS_DISK: Final = "the witness at {witness.address} cannot vote, because it cannot write its state: "
+_HOLDER: Final = "; process {usage.pid} ({program}) holds {usage.held} of them"
+_CLOSE: Final = (
+    "restart or stop the program that holds them; `{command}` on {nodes} shows it",
+    "ps -o pid,user,unit,args -p {usage.pid}",
+)
 _STORE_FAULTS: Final = ("members", "files_store", "files_replicas", "units")
 _DISK_FAULTS: Final = ("state_disk", "files_disk")
 _DELAYS: Final = ("files_disk", "links", "members", "daemon_warnings", "ring_stability")
@@ -137,6 +143,33 @@ RULES: Final = {
         "{nodes} is out of memory: {free_mib} MiB are available",
         "stop or limit the largest process there; `{command}` lists it first",
         "ps -eo pid,rss,comm --sort=-rss",
+    ),
+    "connections": Rule(
+        "{server} on {nodes} has {usage.open} connections, near its limit of {usage.limit}{users}" + _HOLDER, *_CLOSE
+    ),
+    "connections.full": Rule(
+        "{server} on {nodes} has reached its limit of {usage.limit} connections{users}" + _HOLDER, *_CLOSE
+    ),
+    "files_store.connections": Rule(
+        "the shared files accept no new clients on this node: {error}",
+        "restart or stop the programs that hold the connections; `{command}` lists the processes with Unix sockets",
+        "ss -xp",
+    ),
+    # The witness's disk
+    "witness.read_only": Rule(
+        _WITNESS_DISK + "{path} is on a read-only file system",
+        "on the witness, check `dmesg` for disk errors, then run `{command}`",
+        _REMOUNT[1],
+    ),
+    "witness.full": Rule(
+        _WITNESS_DISK + "the disk of {path} is full",
+        "free some space on the witness; `{command}` there shows the usage",
+        "df -h {path:quoted}; df -i {path:quoted}",
+    ),
+    "witness.unwritable": Rule(
+        _WITNESS_DISK + "{error}",
+        "on the witness, check `dmesg` for disk errors, and the owner, mode and attributes of the files: {command}",
+        "ls -la {path:quoted}/; lsattr -a {path:quoted}/",
     ),
     # The replica's directory, before a write has failed
     "files_disk.read_only": Rule("the replica's directory {path} on {nodes} is on a read-only file system", *_REMOUNT),

@@ -5,7 +5,7 @@ It never affects replication.
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import asdict
+from dataclasses import asdict, astuple
 from math import inf
 from typing import Final
 
@@ -14,6 +14,7 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.files.core.messages import Member
 from totemd.files.core.operation_bytes import unpack
+from totemd.measures import ConnectionUsage
 from totemd.record import record, replace
 
 REUSE_S: Final = 1.0
@@ -85,6 +86,8 @@ class Report:
     slow_writes_us: int = 0
     """The time that this node's writes take, if they keep being slow."""
     mounts: tuple[Mount, ...] = ()
+    connections: ConnectionUsage | None = None
+    """The use of the limit on clients that is closest to being reached."""
 
 
 def encode_report(report: Report, *, asks: bool) -> bytes:
@@ -93,6 +96,7 @@ def encode_report(report: Report, *, asks: bool) -> bytes:
     fields = [asks, report.stored, report.behind, error, report.disk_write_us, report.disk_free_bytes]
     mounts = [[one.path, one.state, one.is_unit, one.error] for one in report.mounts]
     fields += [report.disk_fault, report.directory, report.slow_writes_us, mounts]
+    fields.append(report.connections and astuple(report.connections))
     return bytes(msgpack.packb(fields, unicode_errors="replace"))
 
 
@@ -109,12 +113,21 @@ def decode_report(data: bytes) -> tuple[Report, bool]:
     raise _malformed()
 
 
-def _decode_more(fields: list[object]) -> tuple[str, str, int, tuple[Mount, ...]]:
+def _decode_more(fields: list[object]) -> tuple[str, str, int, tuple[Mount, ...], ConnectionUsage | None]:
     """Decode the fields that release 0.2.0 does not send. Ignore any others."""
     match fields:
-        case [str(fault), str(directory), int(slow_us), list(mounts) | tuple(mounts), *_] if len(mounts) <= MOUNTS_MAX:
-            return fault, directory, max(0, slow_us), tuple(map(_decode_mount, mounts))
-    return "", "", 0, ()
+        case [str(fault), str(directory), int(slow_us), list(mounts) | tuple(mounts), *more] if (
+            len(mounts) <= MOUNTS_MAX
+        ):
+            return fault, directory, max(0, slow_us), tuple(map(_decode_mount, mounts)), _decode_connections(more)
+    return "", "", 0, (), None
+
+
+def _decode_connections(fields: list[object]) -> ConnectionUsage | None:
+    match fields:
+        case [[int(count), int(limit), int(pid), str(program), int(held), str(users), *_], *_]:
+            return ConnectionUsage(int(count), int(limit), int(pid), program, int(held), users)
+    return None
 
 
 def _decode_mount(fields: object) -> Mount:
@@ -211,4 +224,5 @@ class Survey:
             "directory": report.directory,
             "slow_writes_s": report.slow_writes_us / 1e6,
             "mounts": [asdict(mount) for mount in report.mounts],
+            "connections": report.connections and asdict(report.connections),
         }

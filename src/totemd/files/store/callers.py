@@ -33,6 +33,11 @@ def peer_credentials(connection: socket.socket | trio.socket.SocketType) -> tupl
     return uid, gid
 
 
+def peer_pid(connection: socket.socket) -> int:
+    """Return the id of the process that has made a local connection; 0 if it is outside this PID namespace."""
+    return int(_PEER.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))[0])
+
+
 def is_privileged(uid: int) -> bool:
     """Return whether `uid` bypasses permission checks: true for root and for the user that totemd-files runs as."""
     # The user of totemd-files can read the database anyway. The FUSE mount runs as that user, to act on behalf of

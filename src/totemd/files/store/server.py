@@ -1,11 +1,12 @@
 """The Unix socket server of totemd-files: accepts clients, identifies their users, and dispatches their requests."""
 
 import os
+import resource
 import socket
 import traceback
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, cast
@@ -16,7 +17,7 @@ from totemd.errors import BadFrame
 from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.rights import Caller
-from totemd.files.store.callers import caller_with, is_privileged, peer_credentials
+from totemd.files.store.callers import caller_with, is_privileged, peer_credentials, peer_pid
 from totemd.files.store.interface import CHANGE, READ_FEATURES, Interface, find_request
 from totemd.files.store.locks.requests import ACQUIRE, LOCK_FEATURES, LOCK_REQUESTS
 from totemd.files.store.locks.waits import LockWaits
@@ -27,17 +28,23 @@ from totemd.files.store.requests import Answer, Request
 from totemd.files.store.store import FileStore
 from totemd.files.store.verification import Verification
 from totemd.files.store.watching import RecentEvents, follow_with_stamps
+from totemd.host.connection_holders import SPARE_CONNECTIONS, Holders
 from totemd.host.listener import Listener
 from totemd.host.web.settings import FEATURE as WEB_FEATURE
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
 from totemd.limits import FILES_BUFFER_BYTES
+from totemd.measures import ConnectionUsage
 
 PROTOCOL: Final = 1
 SOCKET_NAME: Final = "files.sock"
 
 CONNECTIONS_MAX: Final = 900
-"""Maximum number of connections of all unprivileged users. Root is always accepted."""
+"""Maximum number of connections of all unprivileged users. Only the descriptors limit those of root."""
+
+DESCRIPTORS_WANTED: Final = 4096
+DESCRIPTORS_RESERVED: Final = 64
+"""The descriptors that clients may not use up, because the replica's files need them."""
 
 USER_CONNECTIONS_MAX: Final = 100
 """Maximum number of connections per unprivileged user."""
@@ -94,6 +101,8 @@ class Server:
         self._receipts = Receipts(directory)
         self._connections: Counter[int] = Counter()
         """The number of connections, by uid."""
+        self._holders = Holders(_room_for_connections())
+        store.connection_usage = self._fullest_limit
         # It keeps such users from starving replication with many reads.
         self._read_lock = trio.Lock()
         """Shared by all unprivileged clients, so that only one of their read requests runs at a time."""
@@ -118,7 +127,13 @@ class Server:
         # Use a plain socket, because every operation on a trio socket must be awaited.
         client = socket.socket(fileno=stream.socket.detach())
         client.setblocking(False)
-        uid, gid = peer_credentials(client)
+        (uid, gid), pid = peer_credentials(client), peer_pid(client)
+        refusal = f"refused a new one from uid {uid}" if self._is_at_user_limit(uid) else self._holders.admit(pid, uid)
+        if refusal:
+            error = {"code": "no_resources", "message": f"too many connections to totemd-files: {refusal}"}
+            with client, suppress(OSError):
+                client.send(encode_frame({"error": error}))
+            return
         self._connections[uid] += 1
         # Receipts outlive this process, so the number is random. It stays below the tickets.
         session = int.from_bytes(os.urandom(8)) >> 3 | 1
@@ -127,16 +142,6 @@ class Server:
             connection = _Connection(
                 client, self._store.readiness, self._waits, None if is_privileged(uid) else self._read_lock
             )
-            if self._exceeds_connection_limit(uid):
-                await connection.send_frame(
-                    {
-                        "error": {
-                            "code": "no_resources",
-                            "message": f"too many connections to totemd-files: refused a new one from uid {uid}",
-                        }
-                    }
-                )
-                return
             # Name lookups may go over the network, so they run in a thread.
             caller = await trio.to_thread.run_sync(caller_with, uid, gid, abandon_on_cancel=True)
             if await connection.handshake(self._welcome(caller, session)):
@@ -159,15 +164,23 @@ class Server:
             pass
         finally:
             self._receipts.open_connections.discard(session)
+            self._holders.closed(pid, uid)
             self._connections[uid] -= 1
             if not self._connections[uid]:
                 del self._connections[uid]
             client.close()
 
-    def _exceeds_connection_limit(self, uid: int) -> bool:
+    def _fullest_limit(self) -> ConnectionUsage:
+        usages = [self._holders.usage()]
+        if users := [uid for uid, _ in self._connections.most_common() if not is_privileged(uid)]:
+            usages.append(self._holders.usage_by(f"uid {users[0]}", users[0].__eq__, USER_CONNECTIONS_MAX))
+            usages.append(self._holders.usage_by("unprivileged users", set(users).__contains__, CONNECTIONS_MAX))
+        return max(usages, key=lambda usage: usage.open / usage.limit)
+
+    def _is_at_user_limit(self, uid: int) -> bool:
         unprivileged = sum(number for user, number in self._connections.items() if not is_privileged(user))
         return not is_privileged(uid) and (
-            unprivileged > CONNECTIONS_MAX or self._connections[uid] > USER_CONNECTIONS_MAX
+            unprivileged >= CONNECTIONS_MAX or self._connections[uid] >= USER_CONNECTIONS_MAX
         )
 
     async def _serve_requests(self, connection: "_Connection", interface: Interface, caller: Caller) -> None:
@@ -197,6 +210,16 @@ class Server:
                 "session": self._receipts.session(session),
             }
         }
+
+
+def _room_for_connections() -> int:
+    """Raise the process's limit on descriptors if it is low, and return how many connections fit within it."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft < (wanted := min(hard, DESCRIPTORS_WANTED)):
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            soft = wanted
+    return max(1, soft - DESCRIPTORS_RESERVED - SPARE_CONNECTIONS)
 
 
 class _Connection:

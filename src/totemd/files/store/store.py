@@ -53,7 +53,7 @@ from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
-from totemd.measures import SlowOperations
+from totemd.measures import ConnectionUsage, SlowOperations
 from totemd.record import replace
 from totemd.wire.epochs import REQUESTED_MAX
 from totemd.wire.replicas import ReplicaSet
@@ -151,6 +151,7 @@ class FileStore:
         self._survey: Survey | None = None
         """Collects health reports from the file replicas on all nodes; None while totemd is disconnected."""
         self.mounts = Mounts()
+        self.connection_usage: Callable[[], ConnectionUsage | None] = lambda: None
         self._writes = SlowOperations()
 
     # Clients
@@ -173,7 +174,8 @@ class FileStore:
 
     def _own_report(self) -> Report:
         report, now = self.disk.report(behind=self.replica is not None and self.replica.behind), self._clock()
-        return replace(report, slow_writes_us=round(self._writes.slow_s(now) * 1e6), mounts=self.mounts.current(now))
+        slow_us, mounts = round(self._writes.slow_s(now) * 1e6), self.mounts.current(now)
+        return replace(report, slow_writes_us=slow_us, mounts=mounts, connections=self.connection_usage())
 
     async def do(
         self, operation: Operation, timeout_s: float, numbered: Callable[[int], None] | None = None

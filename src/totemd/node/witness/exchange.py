@@ -5,7 +5,7 @@ from math import inf
 
 from totemd.managed.witness import ANSWER_TIMEOUT_S, POLL_INTERVAL_S
 from totemd.record import replace
-from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
+from totemd.wire.witness import Action, Reply, Request, Result, StorageFault, WitnessRecord
 
 
 class Exchange:
@@ -26,6 +26,7 @@ class Exchange:
         """The result code of the witness's latest reply; None before any reply and while it is unreachable."""
         self.error = ""
         """The reason why the witness is unreachable; empty otherwise."""
+        self.storage_fault: StorageFault | None = None
         self.round_trip_s = 0.0
         self.pending: Request | None = None
         self.deadline = -inf
@@ -114,6 +115,7 @@ class Exchange:
             return None
         action, self.pending = self.pending.action, None
         self.result, self.error, self.round_trip_s = reply.result, "", now - self._sent_at
+        self.storage_fault = None
         self.deadline = now if reply.result is Result.CONFLICT else now + POLL_INTERVAL_S
         # A witness that has lost the record grants nothing to the other node, so the holder keeps its vote.
         self.record = reply.record or self.record
@@ -123,9 +125,10 @@ class Exchange:
         self.reserved = reply.reserved
         return action
 
-    def failed(self, reason: str, now: float) -> None:
+    def failed(self, reason: str, now: float, storage_fault: StorageFault | None = None) -> None:
         """Mark the witness as unreachable and abandon the pending request, which may still take effect."""
         # After a broken connection, try a new one at once: the witness may only have restarted.
         self.deadline = now + POLL_INTERVAL_S if self.error else now
         self.pending, self.result, self.error = None, None, reason
+        self.storage_fault = storage_fault
         self.reserved = b""

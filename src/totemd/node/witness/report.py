@@ -1,5 +1,6 @@
 """Describes the witness's state for the log and for the reply to `status`."""
 
+from dataclasses import asdict
 from typing import Final
 
 from totemd.config.model import Configuration
@@ -46,10 +47,8 @@ def describe(
     if exchange.holds:
         return "holding", _holding_message(context, exchange, peer, other)
     if exchange.error:
-        return (
-            "unreachable",
-            f"the witness is unreachable ({exchange.error}); until it is back, quorum needs both nodes",
-        )
+        what = "cannot vote" if exchange.storage_fault else "is unreachable"
+        return "unreachable", f"the witness {what} ({exchange.error}); until it is back, quorum needs both nodes"
     if exchange.result is Result.UNKNOWN:
         return "unknown", UNKNOWN
     if record is None:
@@ -110,4 +109,5 @@ def status(configuration: Configuration, exchange: Exchange, state: str, message
         "holder": None if record is None else by_key.get(record.holder),
         "covers_files": record is not None and bool(record.store),
         "round_trip_s": None if exchange.result is None else round(exchange.round_trip_s, 4),
+        "storage_fault": None if exchange.storage_fault is None else asdict(exchange.storage_fault),
     }

@@ -27,7 +27,7 @@ from totemd.services.changes.witness import suspends_witness
 from totemd.totem.api import RingMembership
 from totemd.totem.core import Core
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
-from totemd.wire.witness import Action, PeerState, Reply, Request, Result, StoreReport, StoreView
+from totemd.wire.witness import Action, PeerState, Reply, Request, Result, StorageFault, StoreReport, StoreView
 
 STATE_FUNCTION: Final = 0
 
@@ -133,13 +133,16 @@ class WitnessService:
         else:
             self._standing.holder_is_elsewhere(None)
 
-    def failed(self, reason: str) -> None:
+    def failed(self, reason: str | StorageFault) -> None:
         """Handle a failed connection to the witness."""
-        self._mark_unreachable(printable(reason) or "connection failed")
+        if isinstance(reason, StorageFault):
+            self._mark_unreachable(f"it cannot write its state: {reason.error}", reason)
+        else:
+            self._mark_unreachable(printable(reason) or "connection failed")
         self.review()
 
-    def _mark_unreachable(self, reason: str) -> None:
-        self.exchange.failed(reason, self._context.now)
+    def _mark_unreachable(self, reason: str, fault: StorageFault | None = None) -> None:
+        self.exchange.failed(reason, self._context.now, fault)
         self._tell_standing()
         self._end_takeover(f"the witness is unreachable ({reason}); check `totemctl cluster witness status`")
 
