@@ -12,6 +12,7 @@ from totemd.measures import ConnectionUsage
 SPARE_CONNECTIONS: Final = 16
 """Accepted beyond the limit, from processes that hold fewer than FEW_CONNECTIONS, such as a health check."""
 FEW_CONNECTIONS: Final = 4
+NAME_CHARS_MAX: Final = 64
 
 
 class Holders:
@@ -20,6 +21,7 @@ class Holders:
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._held: Counter[tuple[int, int]] = Counter()
+        self._names: dict[tuple[int, int], str] = {}
         self._open = 0
 
     def admit(self, pid: int, uid: int) -> str:
@@ -33,12 +35,17 @@ class Holders:
         self._open += 1
         return ""
 
+    def greeted(self, pid: int, uid: int, name: str) -> None:
+        """Note the name in an admitted client's hello, for a server that may not see other users' processes."""
+        self._names[pid, uid] = printable(name[:NAME_CHARS_MAX])
+
     def closed(self, pid: int, uid: int) -> None:
         """Count the end of a connection that was admitted."""
         self._open -= 1
         self._held[pid, uid] -= 1
         if not self._held[pid, uid]:
             del self._held[pid, uid]
+            self._names.pop((pid, uid), None)
 
     def usage(self) -> ConnectionUsage:
         """Return the use of the socket's own limit."""
@@ -46,13 +53,14 @@ class Holders:
 
     def usage_by(self, users: str, includes: Callable[[int], bool], limit: int) -> ConnectionUsage:
         """Return the use of a further `limit`, for the uids that `includes` selects and `users` describes."""
-        counts = [(held, pid) for (pid, uid), held in self._held.items() if includes(uid)]
-        held, pid = max(counts, default=(0, 0))
-        return ConnectionUsage(sum(count for count, _ in counts), limit, pid, _program(pid), held, users)
+        counts = [(held, pid, uid) for (pid, uid), held in self._held.items() if includes(uid)]
+        held, pid, uid = max(counts, default=(0, 0, 0))
+        program = _program(pid) or self._names.get((pid, uid)) or "unnamed"
+        return ConnectionUsage(sum(count for count, _, _ in counts), limit, pid, program, held, users)
 
 
 def _program(pid: int) -> str:
     # Reading `cmdline` instead could block on a hung process.
     with suppress(OSError):
         return printable(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
-    return "unknown"
+    return ""

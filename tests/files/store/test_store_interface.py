@@ -479,7 +479,7 @@ def test_a_leak_is_named_and_leaves_room_for_other_processes(tmp_path, monkeypat
 
         def leak():
             for _ in range(21):
-                stack.enter_context(open_files(lonely.socket))
+                stack.enter_context(open_files(lonely.socket, name="leak"))
 
         with pytest.raises(Refused, match=rf"the limit is 20; process {os.getpid()} \(.+\) holds 20"):
             leak()
@@ -489,8 +489,10 @@ def test_a_leak_is_named_and_leaves_room_for_other_processes(tmp_path, monkeypat
             leak()
         usage = lonely.store.connection_usage()
         assert (usage.open, usage.limit, usage.pid, usage.held) == (36, 20, os.getpid(), 20)
+        monkeypatch.setattr("totemd.host.connection_holders._program", lambda _: "")
+        assert lonely.store.connection_usage().program == "leak"
         stack.close()
-        wait_until(lambda: not lonely.store.connection_usage().open)
+        wait_until(lambda: not lonely.store.connection_usage().open, 30, "the connections to close")
 
 
 def test_secrets_require_an_encrypted_ring(files, tmp_path):

@@ -145,6 +145,7 @@ class Server:
             # Name lookups may go over the network, so they run in a thread.
             caller = await trio.to_thread.run_sync(caller_with, uid, gid, abandon_on_cancel=True)
             if await connection.handshake(self._welcome(caller, session)):
+                self._holders.greeted(pid, uid, connection.client)
                 limiter: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes
                 interface = Interface(
                     self._store,
