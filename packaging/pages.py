@@ -232,7 +232,11 @@ LIMITS: Final[Sequence[tuple[str, str, str]]] = (
     ("Length of a process group name", "CPG_NAME_MAX", ""),
     ("Group memberships per node", "CPG_PROCESSES_PER_NODE_MAX", ""),
     ("Group memberships per cluster", "CPG_PROCESSES_MAX", ""),
-    ("Clients of the native socket", "CLIENTS_MAX", "fewer if the daemon's open file limit is too low"),
+    (
+        "Clients of the native socket",
+        "CLIENTS_MAX",
+        "fewer if the daemon's open file limit is too low; 16 more for processes that have fewer than 4",
+    ),
     ("Clients of corosync's libraries", "QB_CLIENTS_MAX", "each uses 3 MiB of shared memory"),
     ("Subscriptions and groups per connection", "SUBSCRIPTIONS_MAX", ""),
     ("API tokens", "API_TOKENS_MAX", "not counting revoked ones; an expired token is dropped after a day"),
