@@ -313,6 +313,12 @@ async def test_connections_over_the_limit_are_rejected(
             (last,) = await surplus.rest()
             assert last["error"]["code"] == "no_resources"
             assert "3 connections are open" in last["error"]["message"]
+            assert f"process {os.getpid()} " in last["error"]["message"]
+        with monkeypatch.context() as patch:
+            patch.setattr(clients, "peer_credentials", lambda _: Credentials(1, os.geteuid(), os.getegid()))
+            other_process = await daemon.connect()
+        await other_process.ask("ping")
+        await other_process.stream.aclose()
         await admitted[0].stream.aclose()
         await daemon.count(2)
         await (await daemon.connect()).ask("ping")
