@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd.ha.runner.audit import audit
+from totemd.ha.runner.latent.audit import audit
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.units import Unit
 

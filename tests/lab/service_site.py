@@ -17,7 +17,7 @@ from managed_nodes import ManagedCluster, wait
 from store_process import stores
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
-from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, LogAnswer, ManagedUnit
+from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
 from totemd.ha.core.ownership import Contender
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.runner import Runner
@@ -50,7 +50,7 @@ class FakeWorkload:
     """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused."""
 
     detail = "exit status 1 \x1b[2J"
-    abandoned, unconfirmed = False, ""
+    abandoned, unconfirmed, exposure = False, "", Exposure()
 
     def __init__(self, faults, resources, publish_log):
         self.faults, self.resources, self.publish_log = faults, resources, publish_log

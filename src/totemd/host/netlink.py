@@ -142,11 +142,13 @@ def snapshot(kind: int, request_size: int) -> list[bytes]:
     return list(dump(kind, request_size))
 
 
-def dump(kind: int, request_size: int, *, consistent: bool = False) -> Iterator[bytes]:
-    """Yield the entries of a kernel table, for all address families."""
-    with _open() as netlink:
+def dump(
+    kind: int, query: int | bytes, *, consistent: bool = False, protocol: int = socket.NETLINK_ROUTE
+) -> Iterator[bytes]:
+    """Yield the entries of a kernel table. `query` is the request's body, or just its size to ask for all entries."""
+    with _open(protocol) as netlink:
         netlink.settimeout(_TIMEOUT_S)
-        netlink.send(request(kind, bytes(request_size), NLM_F_DUMP))
+        netlink.send(request(kind, bytes(query), NLM_F_DUMP))
         while True:
             for reply, flags, body in _messages(netlink.recv(DATAGRAM_MAX)):
                 if consistent and flags & NLM_F_DUMP_INTR:
@@ -158,8 +160,8 @@ def dump(kind: int, request_size: int, *, consistent: bool = False) -> Iterator[
                 yield body
 
 
-def _open() -> socket.socket:
-    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+def _open(protocol: int = socket.NETLINK_ROUTE) -> socket.socket:
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
 
 
 def _messages(datagram: bytes) -> Iterator[tuple[int, int, bytes]]:

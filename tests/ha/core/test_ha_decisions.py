@@ -8,7 +8,18 @@ from totemd.ha.core.daemon_restart import RESTART_GRACE_S, SETTLED_S
 from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
 from totemd.ha.core.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
-from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, Caveat, Definition, ManagedUnit, Policy, Resources
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    NODES,
+    OWNERS,
+    POLICY,
+    Caveat,
+    Definition,
+    Exposure,
+    ManagedUnit,
+    Policy,
+    Resources,
+)
 from totemd.ha.core.ownership import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, Terms, reservation
 from totemd.ha.core.placement import Placement
 from totemd.ha.core.ports import Condition
@@ -26,6 +37,7 @@ class Workload:
     detail = "details"
     problem = unconfirmed = ""
     warnings = units = ()
+    exposure = Exposure()
     abandoned = is_slow = killed = False
     condition = Condition.STOPPED
     deadline = inf

@@ -1,13 +1,21 @@
 """The health checks of the highly available services. They evaluate collected data and do no I/O."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured
 from totemd.ha.admin import summary
-from totemd.ha.core.model import ADDRESS_CONFLICT, FROZEN_UNIT, MISSING
+from totemd.ha.core.model import (
+    ADDRESS_CONFLICT,
+    FROZEN_UNIT,
+    MISSING,
+    NO_GATEWAY,
+    PACKET_SIZE,
+    PORT_TAKEN,
+    UNREACHABLE,
+)
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, problems
 from totemd.record import replace
 
@@ -16,7 +24,13 @@ NAMED_MAX: Final = 5
 
 # The kinds of warning that have rules of their own. The first affect clients now.
 _HARMS: Final = {FROZEN_UNIT: "services.frozen", ADDRESS_CONFLICT: "services.address_conflict"}
-_LACKS: Final = {MISSING: "service_failover.missing"}
+_LACKS: Final = {
+    MISSING: "service_failover.missing",
+    PORT_TAKEN: "service_failover.port_taken",
+    NO_GATEWAY: "service_failover.no_gateway",
+}
+# These are about the path between a standby and the owner.
+_PATHS: Final = {UNREACHABLE: "service_failover.unreachable", PACKET_SIZE: "service_failover.packet_size"}
 
 
 def of_services(check: Callable[[Overview], list[Finding]]) -> Callable[[Measured], list[Finding]]:
@@ -62,8 +76,20 @@ def _warnings(service: ServiceStatus, node: NodeFitness, codes: Mapping[str, str
             yield found(codes[kind], (node.nodeid,), (), service.name, **facts)
 
 
+def _path_faults(service: ServiceStatus, nodes: Iterable[NodeFitness]) -> Iterator[Finding]:
+    """Yield one finding for each fault that standbys see on their way to the owner."""
+    standbys: dict[tuple[str, str], list[int]] = {}
+    for node in nodes:
+        for one in node.warnings:
+            if one.id.partition(":")[0] in _PATHS and not one.acknowledged and node.nodeid != service.nodeid:
+                standbys.setdefault((one.id, one.text), []).append(node.nodeid)
+    for (warning, text), nodeids in standbys.items():
+        code = _PATHS[warning.partition(":")[0]]
+        yield found(code, tuple(nodeids), owner=service.nodeid, text=text, warning=warning)
+
+
 def _other_warnings(node: NodeFitness) -> str:
-    others = (one for one in node.warnings if one.id.partition(":")[0] not in (*_HARMS, *_LACKS))
+    others = (one for one in node.warnings if one.id.partition(":")[0] not in (*_HARMS, *_LACKS, *_PATHS))
     # Runners of release 0.2.0 report one warning, without an id.
     return "; ".join(one.text for one in others if not one.acknowledged) if node.warnings else node.warning
 
@@ -106,5 +132,6 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
         if node.failures and not node.problem:
             yield found("service_failover.failed", node=node.name, failure=node.last_failure)
         yield from _warnings(service, node, _LACKS)
+    yield from _path_faults(service, usable)
     if warnings := problems(replace(node, problem=_other_warnings(node)) for node in usable):
         yield found("service_failover.warning", warnings=warnings)

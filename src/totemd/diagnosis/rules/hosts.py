@@ -198,4 +198,25 @@ RULES: Final = {
         "restore what is missing there; if the service provides it itself, run `{command}`",
         "totemctl service acknowledge {service} {warning:quoted}",
     ),
+    "service_failover.port_taken": Rule(
+        "service {service} could not start on {nodes}: {text}",
+        "stop that program (`ss -ltnp sport = :{what:quoted}` names it there); if both can share the port, "
+        "run `{command}`",
+        "totemctl service acknowledge {service} {warning:quoted}",
+    ),
+    "service_failover.no_gateway": Rule(
+        "clients in other subnets cannot reach service {service} when it runs on {nodes}: {text}",
+        "restore the default route there; if the clients need none, run `{command}`",
+        "totemctl service acknowledge {service} {warning:quoted}",
+    ),
+    "service_failover.unreachable": Rule(
+        "service {service} runs on {owner:node}, but cannot be reached from {nodes}: {text}",
+        "allow the port in the firewalls of {owner:node} and the network; if it is only for clients, run `{command}`",
+        "totemctl service acknowledge {service} {warning:quoted}",
+    ),
+    "service_failover.packet_size": Rule(
+        "large packets are lost between {nodes} and service {service} on {owner:node}: {text}",
+        "give these nodes and their switch ports the same MTU; if a firewall drops only large pings, run `{command}`",
+        "totemctl service acknowledge {service} {warning:quoted}",
+    ),
 }

@@ -51,6 +51,11 @@ ESCAPES: Final = "escapes"
 FROZEN_UNIT: Final = "frozen"
 MISSING: Final = "missing"
 ADDRESS_CONFLICT: Final = "address-conflict"
+# The kinds of warning about the way from clients to a service.
+UNREACHABLE: Final = "unreachable"
+PACKET_SIZE: Final = "packet-size"
+NO_GATEWAY: Final = "no-gateway"
+PORT_TAKEN: Final = "port-taken"
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+(?!\.mount$))?\.(service|mount|socket|timer|path)", re.ASCII)
@@ -326,6 +331,24 @@ class Assessment:
 
 
 @record
+class Listener:
+    """A listening TCP socket."""
+
+    address: str
+    port: int
+
+
+@record
+class Exposure:
+    """What connects a service to its clients on one node. The other nodes compare it with what they have."""
+
+    listeners: tuple[Listener, ...] = ()
+    """Empty unless the service runs on the node."""
+    default_routes: tuple[int, ...] = ()
+    """Those IP versions of the service's addresses for which the node has a default route."""
+
+
+@record
 class Fitness:
     """A node's report on whether it can run a particular highly available service."""
 
@@ -341,6 +364,7 @@ class Fitness:
     warnings: tuple[Caveat, ...] = ()
     """All warnings, acknowledged or not. `warning` joins the unacknowledged ones for readers of release 0.2.0."""
     units: tuple[ManagedUnit, ...] = ()
+    exposure: Exposure = Exposure()
 
 
 @record

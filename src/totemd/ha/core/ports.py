@@ -7,7 +7,7 @@ returns.
 from enum import Enum
 from typing import Protocol
 
-from totemd.ha.core.model import Caveat, Definition, ManagedUnit, Resources
+from totemd.ha.core.model import Caveat, Definition, Exposure, ManagedUnit, Resources
 from totemd.ha.core.ownership import Done
 
 
@@ -71,6 +71,10 @@ class Workload(Protocol):
     @property
     def units(self) -> tuple[ManagedUnit, ...]:
         """The units that belong to the service on this host."""
+
+    @property
+    def exposure(self) -> Exposure:
+        """What connects the service to its clients on this host."""
 
     def configure(self, definition: Definition) -> None:
         """Apply the settings of a changed definition that need no restart, such as the check."""

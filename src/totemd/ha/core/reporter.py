@@ -32,6 +32,7 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
             last_failure=fitness.last_failure[:length],
             warnings=tuple(Caveat(one.id, one.text[:length]) for one in fitness.warnings[:count]),
             units=units,
+            exposure=replace(fitness.exposure, listeners=fitness.exposure.listeners[:count]),
         )
     return short
 

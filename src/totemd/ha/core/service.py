@@ -208,6 +208,7 @@ class Service:
             last_failure=failures[-1][1] if failures else "",
             warnings=tuple(warnings),
             units=workload.units,
+            exposure=workload.exposure,
         )
 
     def _is_outdated(self) -> bool:

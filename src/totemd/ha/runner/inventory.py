@@ -13,8 +13,8 @@ import trio
 from totemd.ha import host_files
 from totemd.ha.core.model import Caveat, Resources
 from totemd.ha.runner import escapes
-from totemd.ha.runner.audit import audit
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
+from totemd.ha.runner.latent.audit import audit
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, is_manageable, template_of

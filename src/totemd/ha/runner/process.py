@@ -33,6 +33,7 @@ from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint, Killer
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.latent.survey import SURVEY_S, Subject, Survey
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.workload import Facilities, SystemdWorkload
@@ -149,7 +150,7 @@ class RunnerProcess:
         """Run the main loop: call `Runner.step` after each event or timer, until the process may exit."""
         for part in (self._files, self._inventory, self._network, self._inquiries):
             self._tasks.start_soon(part.run)
-        for task in (self._poll, self._wait_for_signal, self._serve_restart_notices):
+        for task in (self._poll, self._wait_for_signal, self._serve_restart_notices, self._survey):
             self._tasks.start_soon(task)
         while True:
             self._due = trio.Event()
@@ -236,6 +237,37 @@ class RunnerProcess:
                     await trio.sleep(HOLD_POLL_S)
                     while not self._runner.ready_for_restart:
                         await trio.sleep(HOLD_POLL_S)
+
+    async def _survey(self) -> None:
+        survey, began = Survey(), clock()
+        while True:
+            await trio.sleep(max(SURVEY_S / 5, began + SURVEY_S - clock()))
+            began, workloads = clock(), dict(self._workloads)
+            subjects = {name: self._subject(name) for name in self._runner.services}
+            try:
+                results = await trio.to_thread.run_sync(survey.examine, subjects, abandon_on_cancel=True)
+            except OSError as error:
+                self._log_rate_limited(f"cannot examine the services' ports and routes: {error}")
+                continue
+            for name, (exposure, caveats) in results.items():
+                # The service may have moved meanwhile.
+                if name in self._runner.services and self._subject(name) == subjects[name]:
+                    workloads[name].surveyed(exposure, caveats, is_standby=bool(subjects[name].owner))
+
+    def _subject(self, name: str) -> Subject:
+        service, workload = self._runner.services[name], self._workloads[name]
+        allow, found = service.definition.allow, service.ownership.record
+        resources = replace(workload.resources, check=service.definition.resources.check)
+        if allow and self._me.nodeid not in allow:
+            return Subject(resources)
+        reports = {node: one.exposure for node, one in service.placement.fitness.items() if not allow or node in allow}
+        routes = frozenset(version for one in reports.values() for version in one.default_routes)
+        if workload.condition is Condition.RUNNING:
+            return Subject(resources, tuple(unit.name for unit in workload.units), default_routes=routes)
+        owner = found.owner.nodeid if found and found.state == Condition.RUNNING.value else 0
+        if service.stopped and owner in reports and owner in self._members and owner != self._me.nodeid:
+            return Subject(resources, (), owner, reports[owner].listeners, routes)
+        return Subject(resources, default_routes=routes)
 
     def _workload_changed(self, name: str) -> None:
         self._has_news = True

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import Caveat, Definition, ManagedUnit, Resources
+from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit, Resources
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.service import REASON_LENGTH_MAX
 from totemd.ha.host_files import ServiceFiles, update
@@ -30,6 +30,8 @@ from totemd.record import record, replace
 
 KILL_AGAIN_S: Final = 0.1
 WATCHDOG_RECHECK_S: Final = 5.0
+BIND_WAIT_S: Final = 10.0
+"""How long a service whose port was taken stays "starting". Its check may reach the other program meanwhile."""
 ESCAPE_CHECK_S: Final = 1.0, 300.0
 """The first and the longest interval between searches for processes that have left their unit."""
 
@@ -73,6 +75,7 @@ class SystemdWorkload:
         self.detail = self.problem = self.unconfirmed = ""
         self.warnings: tuple[Caveat, ...] = ()
         self.units: tuple[ManagedUnit, ...] = ()
+        self.exposure = Exposure()
         self.abandoned = self.closed = False
 
         self._scoped = trio.Event()
@@ -82,6 +85,8 @@ class SystemdWorkload:
         self._is_killed = False
         self._broken: Sequence[str] = ()
         self._audited: tuple[Caveat, ...] = ()
+        self._surveyed: tuple[Caveat, ...] = ()
+        self._taken_port = ""
         host.inventory.subscribe(name, self)
 
     @property
@@ -101,6 +106,7 @@ class SystemdWorkload:
     def start(self, token: int) -> None:
         self._environment = {"TOTEMD_SERVICE": self._name, "TOTEMD_FENCING_TOKEN": str(token)}
         self.condition, self.abandoned = Condition.STARTING, False
+        self._surveyed = ()
         self._activity.cancel()
 
     def stop(self) -> None:
@@ -139,6 +145,16 @@ class SystemdWorkload:
             # Not the command, because API tokens can ask too.
             return await checks.check(url, replace(definition.supervision, check_command=""), self._environment)
         return ""
+
+    def surveyed(self, exposure: Exposure, caveats: tuple[Caveat, ...], *, is_standby: bool) -> None:
+        """Take the result of the latest survey."""
+        # The warning ends when the owner stops, but it matters for the start that follows.
+        if is_standby:
+            unaccepted = (one for one in caveats if one.id not in self._definition.acknowledged)
+            self._taken_port = _first(one.text for one in unaccepted if one.id.partition(":")[0] == PORT_TAKEN)
+        if (exposure, caveats) != (self.exposure, self._surveyed):
+            self.exposure, self._surveyed = exposure, caveats
+            self._group.wake()
 
     # The interface `Subscriber`
 
@@ -205,6 +221,7 @@ class SystemdWorkload:
             *(Caveat(f"failed:{name}", f"the optional unit {name} has failed to start") for name in self._broken),
             *self._addresses.warnings,
             *self._audited,
+            *self._surveyed,
         ]
         self.warnings = tuple({caveat.id: caveat for caveat in found}.values())
 
@@ -216,6 +233,7 @@ class SystemdWorkload:
             self._files.remove()
             self._is_killed, self._broken, self._recorded = False, (), Footprint(self._name)
             self._group.escaped.clear()
+            self.exposure = replace(self.exposure, listeners=())
             if self._group.scope.has_former_members:
                 self._host.inventory.forget(())
         self.condition, self.detail = condition, _first([detail])
@@ -292,6 +310,8 @@ class SystemdWorkload:
         group, check, checked, pause = self._group, None, None, _Pause()
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._track_escapes)
+            if self._taken_port:
+                tasks.start_soon(self._wait_for_bind)
             while True:
                 responds = await group.refresh()
                 findings, definition = Findings(group.scope, group.states), self._definition
@@ -339,8 +359,15 @@ class SystemdWorkload:
             await self._enter(waiting, f"{findings.starting[0]} is starting")
         elif check.is_pending:
             await self._enter(waiting, self._addresses.interruption or "the service has yet to pass its check")
+        elif self._taken_port:
+            await self._enter(waiting, f"the service may yet fail, because {self._taken_port}")
         else:
             await self._enter(Condition.RUNNING)
+
+    async def _wait_for_bind(self) -> None:
+        await trio.sleep(BIND_WAIT_S)
+        self._taken_port = ""
+        self._group.wake()
 
     async def _track_escapes(self) -> None:
         pause_s, longest_s = ESCAPE_CHECK_S

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from totemd.ha.core.model import ESCAPES, Caveat, Definition
+from totemd.ha.core.model import ESCAPES, Caveat, Definition, Exposure
 from totemd.ha.core.ports import Condition
 from totemd.sim.host import CLOCK_GRAIN_S, Host
 from totemd.sim.simulation import Simulation
@@ -147,6 +147,7 @@ class SimulatedWorkload:
         not stopped by its deadline, `expired()` is called to kill totemd-services.
         """
         self.resources = definition.resources
+        self.exposure = Exposure()
         self.condition = Condition.UNKNOWN
         self._systemd = systemd
         self._name = name

@@ -5,9 +5,10 @@ import re
 
 import pytest
 
-from totemd_lab.disasters.site import FLOATING_ADDRESS
+from totemd_lab.disasters.site import FLOATING_ADDRESS, address_of
 from totemd_lab.network.link_faults import impaired_port
 from totemd_lab.network.relay import Impairment
+from totemd_lab.places import run
 from totemd_lab.ring import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -145,6 +146,41 @@ def test_a_floating_address_that_another_host_takes(make_site):
     wait_named(site, "n1", "services", "also in use by the host")
     site.shell(other, f"ip address del {FLOATING_ADDRESS}/24 dev eth0")
     wait_healthy(site)
+
+
+def test_faults_between_clients_and_a_service(make_site):
+    site = make_site(3, failure_timeout_s=5)
+    address, route = address_of(101), f"default via {address_of(200)}"
+    server = "/usr/bin/python3 -m http.server -d /var/empty 8080"
+    for name in site.members:
+        # Like many servers, it fails only some time after it has found its port taken.
+        unit = f"[Service]\nExecStart=sh -c '{server}; sleep 3; exit 1'\n"
+        site.shell(name, f"cat >/etc/systemd/system/web.service; systemctl daemon-reload; ip route add {route}", unit)
+    options = f"--unit web.service --address {address}/24 --prefer n1 --check tcp://127.0.0.1:8080"
+    site.shell("n1", f"totemctl service add web {options}")
+    wait_healthy(site)
+
+    rule = (
+        'table inet t {\n chain c {\n type filter hook input priority 0;\n iifname "eth0" tcp dport 8080 drop\n}\n}\n'
+    )
+    site.shell("n1", "nft -f -", rule)
+    lines = wait_named(site, "n1", "service_failover", "web runs on .*1, but cannot be reached .*port 8080")
+    site.follow(site.steps_in("n3", lines)[:1])
+    wait_healthy(site)
+
+    site.shell("n2", f"ip route del {route}; systemd-run --unit other {server}")
+    run(site.switch, ["ip", "link", "set", site.hosts["n2"].port, "mtu", "1200"])
+    faults = ("web when it runs on .*2: there is no IPv4 default", "lost between .*2 and", "2: another .* port 8080")
+    wait_for(site, "n3", lambda output: all(re.search(words, output) for words in faults))
+    assert "python3" in site.shell("n2", "ss -ltnp sport = :8080")
+    assert "app running on n1, web running on n1" in site.shell("n3", "totemctl health", check=False)
+    run(site.switch, ["ip", "link", "set", site.hosts["n2"].port, "mtu", "1500"])
+    assert "web is running on n2" not in site.shell("n1", "totemctl service move web n2 --timeout 8", check=False)
+
+    site.shell("n2", f"ip route add {route}; systemctl stop other")
+    site.shell("n1", "totemctl service start web", check=False)
+    wait_healthy(site)
+    site.assert_safe()
 
 
 def test_a_slow_link(make_site, tmp_path):

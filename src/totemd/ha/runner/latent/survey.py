@@ -1,0 +1,175 @@
+"""Finds what keeps clients from a service, now or after a failover. The results are only warnings.
+
+The owner reports the ports on which the service listens. A standby looks whether it has them free, and tries the
+floating addresses from its side.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from ipaddress import ip_address, ip_interface
+from typing import Final
+from urllib.parse import urlsplit
+
+from totemd.ha.core.model import (
+    NO_GATEWAY,
+    PACKET_SIZE,
+    PORT_TAKEN,
+    UNREACHABLE,
+    Caveat,
+    Exposure,
+    Listener,
+    Resources,
+)
+from totemd.ha.runner import cgroups
+from totemd.ha.runner.interfaces import Interfaces, Unusable
+from totemd.ha.runner.latent import reachability
+from totemd.host.processes import EXAMINED_MAX, cgroup_processes
+from totemd.limits import SERVICES_MAX
+from totemd.record import record
+
+SURVEY_S: Final = 5.0
+CONFIRMATIONS: Final = 3
+"""The number of consecutive surveys that must find a fault. The other nodes' reports may be one survey old."""
+LISTENERS_MAX: Final = 16
+TRIED_PORTS_MAX: Final = 4
+
+_ANY: Final = {4: "0.0.0.0", 6: "::"}
+
+
+@record
+class Subject:
+    """A service as this node knows it."""
+
+    resources: Resources
+    units: tuple[str, ...] = ()
+    """Its units, if it runs here."""
+    owner: int = 0
+    """The node that runs it, if this one is a standby."""
+    listeners: tuple[Listener, ...] = ()
+    """Those of `owner`."""
+    default_routes: frozenset[int] = frozenset()
+    """The IP versions for which any node that may run it has a default route."""
+
+
+class Survey:
+    """Examines the services every SURVEY_S."""
+
+    def __init__(self) -> None:
+        self._rounds = 0
+        self._counts: dict[tuple[str, int, str], int] = {}
+        """How often in a row a fault was found, by service, owner and warning."""
+        self._examined: object = None
+        self._own: dict[str, tuple[Listener, ...]] = {}
+
+    def examine(self, subjects: Mapping[str, Subject]) -> dict[str, tuple[Exposure, tuple[Caveat, ...]]]:
+        """Return what to report about each service. Blocks for seconds, and raises OSError."""
+        sockets, routes = sorted(reachability.listeners()), reachability.default_routes()
+        running = {name: one for name, one in subjects.items() if one.units}
+        if (sockets, running) != self._examined:
+            self._own, self._examined = _own_listeners(running, sockets), (sockets, running)
+        self._rounds += 1
+        suspects = {name for name, _, _ in self._counts}
+        due = {name: one for name, one in subjects.items() if one.owner and (self._rounds % 2 or name in suspects)}
+        remote = _try_addresses(due)
+        before, self._counts, results = self._counts, {}, {}
+        for name, one in subjects.items():
+            versions = {version for _, version in _addresses(one.resources)}
+            found = [*taken_ports(one, sockets), *remote.get(name, ())]
+            for version in sorted((versions & one.default_routes) - routes):
+                text = f"there is no IPv{version} default route, although another node has one"
+                found.append(Caveat(f"{NO_GATEWAY}:ipv{version}", text))
+            for caveat in found:
+                self._counts[name, one.owner, caveat.id] = before.get((name, one.owner, caveat.id), 0) + 1
+            confirmed = tuple(each for each in found if self._counts[name, one.owner, each.id] >= CONFIRMATIONS)
+            results[name] = Exposure(self._own.get(name, ()), tuple(sorted(versions & routes))), confirmed
+        return results
+
+
+@lru_cache(2 * SERVICES_MAX)
+def _addresses(resources: Resources) -> list[tuple[str, int]]:
+    return [(str(address.ip), address.version) for address in map(ip_interface, resources.addresses)]
+
+
+@lru_cache(2 * SERVICES_MAX)
+def _checked(url: str) -> tuple[str, int]:
+    """Return the host and port of a URL check."""
+    parts = urlsplit(url)
+    host = parts.hostname or ""
+    with suppress(ValueError):
+        host = str(ip_address(host))
+    return host, parts.port or (443 if parts.scheme == "https" else 80)
+
+
+def _own_listeners(
+    running: Mapping[str, Subject], sockets: Collection[tuple[str, int, int]]
+) -> dict[str, tuple[Listener, ...]]:
+    inodes: dict[str, set[int]] = defaultdict(set)
+    services = {unit: name for name, one in running.items() for unit in one.units}
+    for cgroup, unit in cgroups.find(services).items():
+        inodes[services[unit]].update(reachability.socket_inodes(sorted(cgroup_processes(cgroup))[:EXAMINED_MAX]))
+    own, ephemeral = {}, reachability.ephemeral_ports()
+    for name, held in inodes.items():
+        _, checked = _checked(running[name].resources.check)
+        found = {
+            (port, ip) for ip, port, inode in sockets if inode in held and (port == checked or port not in ephemeral)
+        }
+        own[name] = tuple(Listener(ip, port) for port, ip in sorted(found)[:LISTENERS_MAX])
+    return own
+
+
+def taken_ports(subject: Subject, sockets: Collection[tuple[str, int, int]]) -> list[Caveat]:
+    """Return a warning for each of the owner's ports that the service could not bind here."""
+    # Such a unit listens on every node, and hands its socket to the service.
+    if any(unit.endswith(".socket") for unit in subject.resources.shared):
+        return []
+    ports = {
+        port
+        for wanted in subject.listeners
+        for ip, port, _ in sockets
+        if port == wanted.port and (":" in ip) == (":" in wanted.address)
+        if ip == wanted.address or ip in _ANY.values() or wanted.address in _ANY.values()
+    }
+    return [Caveat(f"{PORT_TAKEN}:{port}", f"another program listens on its TCP port {port}") for port in sorted(ports)]
+
+
+def client_ports(subject: Subject, ip: str, version: int) -> Sequence[int]:
+    """Return the ports of a floating address of which at least one should be open. Firewalls often close the rest."""
+    host, checked = _checked(subject.resources.check)
+    if host == ip:
+        return [checked]
+    ports = {one.port for one in subject.listeners if one.address in (ip, _ANY[version]) and 0 < one.port < 1 << 16}
+    return sorted(ports, key=lambda port: (port != checked, port))[:TRIED_PORTS_MAX]
+
+
+def _neighbours(subjects: Mapping[str, Subject]) -> Iterator[tuple[str, str, int, int]]:
+    """Yield the service, address, IP version and interface of each floating address in one of this host's subnets."""
+    view = None
+    for name, one in subjects.items():
+        for ip, version in _addresses(one.resources):
+            view, address = view or Interfaces(), ip_address(ip)
+            with suppress(Unusable):
+                link, is_foreign = view.choose(address.packed, one.resources.interface)
+                link.require_carrier()
+                if not (is_foreign or address.is_link_local):
+                    yield name, ip, version, link.index
+
+
+def _try_addresses(subjects: Mapping[str, Subject]) -> dict[str, list[Caveat]]:
+    found = defaultdict(list)
+    targets = {}
+    lost: dict[tuple[int, int, int], int] = {}
+    for name, ip, version, link in _neighbours(subjects):
+        targets[name, ip] = client_ports(subjects[name], ip, version)
+        if (path := (subjects[name].owner, version, link)) not in lost:
+            lost[path] = reachability.lost_packet_size(ip)
+        if lost[path]:
+            text = f"{ip} answers small pings, but not those of {lost[path]} bytes"
+            found[name].append(Caveat(f"{PACKET_SIZE}:{ip}", text))
+    closed = reachability.closed_ports([(ip, port) for (_, ip), ports in targets.items() for port in ports])
+    for (name, ip), ports in targets.items():
+        if ports and all((ip, port) in closed for port in ports):
+            text = f"connections to {ip} fail on TCP port {', '.join(map(str, ports))} ({closed[ip, ports[0]]})"
+            found[name].append(Caveat(f"{UNREACHABLE}:{ip}", text))
+    return found
