@@ -1057,8 +1057,8 @@ MUTATIONS = (
     Mutation(
         "dead nodes vote",
         services.votequorum.rules,
-        "enter_configuration",
-        "if voter.nodeid in here or",
+        "_counting_only",
+        "if voter.nodeid in nodes or",
         "if voter.nodeid or",
         ("one quorate",),
     ),

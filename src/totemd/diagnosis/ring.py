@@ -37,7 +37,7 @@ _HOST_TO_RETIRE: Final = {
     "clone": "if this host is a copy",
     "duplicate id": "on the copy",
     "removed": "on this host",
-    "removed node": "on the old host",
+    "removed node": "on that host",
 }
 
 
