@@ -203,8 +203,11 @@ RULES: Final = {
     "warning.retire": replace(_REPORTED, remedy="{where}, " + _RETIRE),
     "step.log": Rule("", "read the daemon's log on these nodes: journalctl -u {daemon}"),
     "unicast": replace(_REPORTED, in_status=False),
-    "loss.node": _REPORTED,
-    "loss.path": replace(_REPORTED, undecided="either end of the link may be losing the packets"),
+    # Packets count as lost until the ring has noticed that multicast fails.
+    "loss.node": replace(_REPORTED, follows=("multicast",)),
+    "loss.path": replace(
+        _REPORTED, follows=("multicast",), undecided="either end of the link may be losing the packets"
+    ),
     "link_down": Rule("{problem:reported}", _CABLE, in_status=True),
     "link_down.path": Rule("{problem:reported}", _CABLE, undecided=_EITHER_END, in_status=True),
     "link_down.remote": Rule("{event}", _CABLE, undecided=_EITHER_END),
