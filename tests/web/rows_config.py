@@ -161,10 +161,11 @@ ROWS = (
         refusal=(1, 422, "did you mean silence?")),
     Row(*SET, "cluster config set totem.cluster_name x", "PUT /configuration/settings/totem.cluster_name",
         {"value": "x"}, refusal=(1, 422, "it identifies the cluster")),
-    Row("unset_setting", "admin", "cluster config unset totem.join", f"DELETE {JOIN}", None,
-        configured("join: 64"), has("join: 64", present=False), slow=True),
     Row("unset_setting", "admin", "cluster config unset totem.jion", "DELETE /configuration/settings/totem.jion", None,
         configured(), has("jion", present=False, changed=False), "did you mean join?", slow=True),
+    # The test of the roles takes the last row, which must change something.
+    Row("unset_setting", "admin", "cluster config unset totem.join", f"DELETE {JOIN}", None,
+        configured("join: 64"), has("join: 64", present=False), slow=True),
     Row("list_networks", "viewer", "cluster link list", "GET /configuration/links",
         effect=lambda cluster, values, result: link_states(result)),
     Row("add_link", "admin", "cluster link add hake=127.0.9.1 ling=127.0.9.2", "POST /configuration/links",

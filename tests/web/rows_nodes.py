@@ -111,7 +111,9 @@ def has_moved(cluster, away_from):
 
 
 def removed(cluster, values, result):
-    names = [node.name for node in ask(cluster, "nodes")]
+    # A daemon that was stopped stays in the ring for a moment, without a name.
+    names = [node.name for node in ask(cluster, "nodes") if node.name]
+    wait_until(lambda: len(ask(cluster, "nodes")) == 2, 30, "the removed node is gone")
     return names == ["hake", "ling"] and result["secrets"] == ["/private/password"]
 
 
