@@ -445,6 +445,8 @@ def test_a_crashed_node_is_shown_and_removed_by_keyboard(page, cluster):
     assert len(cluster.api("GET", "/nodes").body) == 3
     confirm(page, "tope")
     assert [node["name"] for node in cluster.api("GET", "/nodes").body] == ["hake", "ling"]
+    # The console leaves the page of a removed node by itself.
+    page.wait_for_url("**/nodes")
     page.goto(f"{cluster.web.url}/history")
     page.locator("#events", has_text="the-admin").wait_for()
     page.locator("#events .warning summary", has_text="tope (3)").first.wait_for()
