@@ -110,7 +110,7 @@ HISTORY_REQUESTS = (
         (
             Argument("kind", choice(*map(str, _CLIENT_KINDS))),
             Argument("text", text(TEXT_MAX)),
-            Argument("service", text(255), False, ""),
+            Argument("service", text(255, empty=True), False, ""),
         ),
         _note,
         administrative=True,
