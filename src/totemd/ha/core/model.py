@@ -20,7 +20,8 @@ A request for a unit's log lines uses such a directory too, with `log-question` 
 """
 
 import re
-from ipaddress import ip_interface
+from contextlib import suppress
+from ipaddress import ip_address, ip_interface
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -28,7 +29,7 @@ from totemd.ha.core import RUNNERS as RUNNERS
 from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.core.ownership import Terms
 from totemd.ids import NodeId
-from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX
+from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICES_MAX
 from totemd.record import record
 
 ROOT: Final = "/totemd-services"
@@ -56,6 +57,11 @@ UNREACHABLE: Final = "unreachable"
 PACKET_SIZE: Final = "packet-size"
 NO_GATEWAY: Final = "no-gateway"
 PORT_TAKEN: Final = "port-taken"
+
+ASKS_ITSELF: Final = (
+    "the followed check asks the floating address {address}, which says nothing about the node that runs the check: "
+    "name the node itself, as in 127.0.0.1"
+)
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 _UNIT: Final = re.compile(r"\w[\w:.\\-]*(@[\w:.\\-]+(?!\.mount$))?\.(service|mount|socket|timer|path)", re.ASCII)
@@ -132,10 +138,8 @@ class Resources:
             raise InvalidDocument("a systemd unit or IP address is listed twice in the service's definition")
         if not _INTERFACE.fullmatch(self.interface):
             raise InvalidDocument(f"invalid network interface {self.interface!r}: expected a name like eth0")
-        if self.check and not _is_check(self.check):
-            raise InvalidDocument(
-                f"invalid check {self.check!r}: expected tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH"
-            )
+        if self.check:
+            _validate_check(self.check)
 
     @property
     def exclusive(self) -> set[str]:
@@ -164,6 +168,11 @@ def _is_floating_address(text: str) -> bool:
     reserved = network.num_addresses > 2 and ip in (network.network_address, network.broadcast_address)
     special = ip.is_multicast or ip.is_unspecified or ip.is_loopback or not network.prefixlen
     return "/" in text and "%" not in text and not (reserved or special)
+
+
+def _validate_check(url: str) -> None:
+    if not _is_check(url):
+        raise InvalidDocument(f"invalid check {url!r}: expected tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH")
 
 
 def _is_check(url: str) -> bool:
@@ -240,11 +249,31 @@ class Definition:
     maintenance: bool = False
     acknowledged: tuple[str, ...] = ()
     """The ids of the warnings that an administrator has accepted."""
+    apart_from: tuple[str, ...] = ()
+    """The services with which this one should not share a node. It works both ways, and they need not exist."""
+    follow: str = ""
+    """The URL of a check that all allowed nodes run. Only a node on which it passes may hold the addresses."""
 
     def validate(self) -> None:
-        """Raise InvalidDocument if a limit is exceeded."""
+        """Raise InvalidDocument if a limit is exceeded, or if settings are malformed or contradict each other."""
         if len(self.acknowledged) > SERVICE_ACKNOWLEDGED_MAX:
             raise InvalidDocument(f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
+        if len(self.apart_from) > SERVICES_MAX:
+            raise InvalidDocument(f"a service can be kept apart from at most {SERVICES_MAX} others")
+        for name in self.apart_from:
+            validate_name(name)
+        if self.follow:
+            self._validate_follow()
+
+    def _validate_follow(self) -> None:
+        _validate_check(self.follow)
+        if self.resources.units:
+            raise InvalidDocument("--follow moves only addresses: leave out --unit, and run the program on every node")
+        if self.resources.check:
+            raise InvalidDocument("a service cannot have both --follow and --check: the owner runs the followed check")
+        with suppress(ValueError):
+            if (host := str(ip_address(urlsplit(self.follow).hostname or ""))) in self.resources.exclusive:
+                raise InvalidDocument(ASKS_ITSELF.format(address=host))
 
 
 @record
