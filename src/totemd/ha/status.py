@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property
 from math import inf
 from typing import Final
 
@@ -10,6 +11,7 @@ from totemd.errors import printable
 from totemd.ha.core.model import DEFINITIONS, OWNERS, ROOT, Caveat, Definition, Fitness, ManagedUnit
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
 from totemd.ha.core.placement import NO_RUNNER, NOT_EXAMINED, Placement
+from totemd.ha.core.plan import plan
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.logs import decode_log, log_path
 from totemd.ids import NodeId
@@ -156,7 +158,14 @@ class View:
 
     def placement(self, name: str) -> Placement:
         """Work out which nodes can run service `name`. The service must have a valid definition."""
-        return Placement(self.snapshot, self.present, name, self.snapshot.definitions[name])
+        return self._placements[name]
+
+    @cached_property
+    def _placements(self) -> dict[str, Placement]:
+        definitions = self.snapshot.definitions.items()
+        placements = {name: Placement(self.snapshot, self.present, name, one) for name, one in definitions}
+        plan(placements, {})
+        return placements
 
     def overview(self) -> Overview:
         """Return the state of all services."""

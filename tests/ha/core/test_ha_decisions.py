@@ -167,7 +167,7 @@ class Cluster:
 
 def running(count=1, **settings):
     """Return a cluster whose services run on node 1, and that node."""
-    cluster = Cluster(count, revision=1, **settings)
+    cluster = Cluster(count, **{"revision": 1, "prefer": (1,)} | settings)
     assert cluster.run() == [1] * count
     return cluster, cluster.nodes[1]
 

@@ -307,6 +307,11 @@ class Ownership:
         return min((terms.grace_s for terms in promised if terms.mode != FROZEN), default=inf)
 
     @property
+    def claims(self) -> bool:
+        """Whether this process is the owner, or has begun a write that would make it so."""
+        return bool(self.token) or self._submitted is not None
+
+    @property
     def write_failed(self) -> bool:
         """Whether a write has failed, and the record could not be read since."""
         return self._read_at < self._failed_at

@@ -1,12 +1,13 @@
-"""Chooses the node on which a highly available service should run.
+"""Finds the nodes that can run a highly available service. `totemd.ha.core.plan` ranks them.
 
-There is no central manager: every node computes the same ranking from the same shared files.
+There is no central manager: every node computes the same result from the same shared files.
 """
 
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from totemd.ha.core.model import Definition, Fitness
+from totemd.ha.core.ownership import AUTOMATIC
 from totemd.ha.core.signals import RELEASED, STATE, STRAY, signals_about
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
@@ -20,11 +21,11 @@ class Placement:
     """The nodes that can run one service now, and why the others cannot."""
 
     def __init__(self, snapshot: Snapshot, present: Mapping[str, NodeId], name: str, definition: Definition) -> None:
-        """Rank the nodes that can run the service `name`, according to a `snapshot` of the shared files.
+        """Find the nodes that can run the service `name`, according to a `snapshot` of the shared files.
 
         `present` maps the random id of each connected totemd-services process, and each signal, to its node id.
         """
-        self._definition = definition
+        self.definition = definition
         self._drained = snapshot.policy.drained
         self._reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
         signals = signals_about(name, present)
@@ -56,12 +57,20 @@ class Placement:
         requested = (found.request if found else 0) != definition.request
         self.target = definition.target if requested and definition.target in able else 0
         """The node to which an administrator is moving the service; 0 if none."""
-        self.candidates = sorted(able, key=lambda nodeid: (nodeid != self.target, self.preference(nodeid)))
-        """The nodes that can run the service, best first."""
+        self.candidates = able
+        """The nodes that can run the service; once planned, the best first."""
+        self.reason_to_move = ""
+        """Why the plan has a better node for the running service; empty if it has none."""
+        self.has_old_runners = not all(report.level for report in self._reports.values())
         self.released = found is not None and found.has_ended(self.ended)
         """Whether the recorded owner has stopped the service and given it up, but cannot record that."""
         self.signalled_state = signals.get((found.owner.instance, STATE), "") if found else ""
         """The service's true state if its owner cannot record it; otherwise empty."""
+        owner = found.owner if found and found.owner.instance and not self.released else None
+        self.host = owner.nodeid if owner and owner.nodeid in present.values() else 0
+        """The node that has the service and a runner; 0 if none. A restarted runner keeps its node's services."""
+        is_free = owner is None or (found is not None and found.terms.mode == AUTOMATIC)
+        self.needs_node = definition.started and is_free and not (self.host or definition.maintenance)
 
     def unexamined(self, members: Iterable[NodeId]) -> list[NodeId]:
         """Return those of `members` that have not reported on the current definition."""
@@ -69,12 +78,12 @@ class Placement:
 
     def preference(self, nodeid: NodeId) -> int:
         """Return the node's position in the list of preferred nodes. Unlisted nodes share the last position."""
-        prefer = self._definition.prefer
+        prefer = self.definition.prefer
         return prefer.index(nodeid) if nodeid in prefer else len(prefer)
 
     def ban(self, nodeid: NodeId) -> str:
         """Return why an administrator's settings keep the service off a node, or "" if they do not."""
-        if self._definition.allow and nodeid not in self._definition.allow:
+        if self.definition.allow and nodeid not in self.definition.allow:
             return "the node is not one of the service's allowed nodes"
         return "the node is drained" if nodeid in self._drained else ""
 

@@ -8,6 +8,7 @@ from totemd.ha.core.daemon_restart import RESTART_GRACE_S, DaemonRestart
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.ownership import POLL_MAX_S, Contender, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN, Placement
+from totemd.ha.core.plan import plan
 from totemd.ha.core.ports import Host
 from totemd.ha.core.reporter import Reporter
 from totemd.ha.core.service import Process, Service, Situation
@@ -39,6 +40,7 @@ class Runner:
         self._lease = LeaseState()
         self._situation = Situation(self._lease)
         self._present: Mapping[str, NodeId] = {}
+        self._planned_claims: Mapping[str, NodeId] = {}
         self._leaving = ""
         self._restart = DaemonRestart(self._lease, -inf)
         self._owns_watchdog = False
@@ -54,8 +56,10 @@ class Runner:
             snapshot.policy = self._snapshot.policy
         before, self._snapshot = self._snapshot or snapshot, snapshot
         self._reporter.observe(snapshot, read_at)
+        is_placed = False
         for name, definition in snapshot.definitions.items():
             if name not in self.services:
+                is_placed = True
                 placement = Placement(snapshot, self._present, name, definition)
                 self.services[name] = Service(self._process, name, definition, placement)
         affected = self._affected(before, snapshot)
@@ -65,10 +69,21 @@ class Runner:
                 # After a faulty edit, a service keeps its last valid definition.
                 service.define(snapshot.definitions.get(name, service.definition), now, removed=removed)
                 service.place(Placement(snapshot, self._present, name, service.definition))
+                is_placed = True
             version = snapshot.versions.get(f"{OWNERS}/{name}", 0)
             if service.ownership.observe(snapshot.owners.get(name), version, service.definition.terms, read_at, now):
                 service.wake()
         self.poll_s = min((one.definition.terms.poll_s for one in self.services.values()), default=POLL_MAX_S)
+        if is_placed or self._claims() != self._planned_claims:
+            self._plan()
+
+    def _claims(self) -> dict[str, NodeId]:
+        return {name: self._process.me.nodeid for name, one in self.services.items() if one.ownership.claims}
+
+    def _plan(self) -> None:
+        self._planned_claims = self._claims()
+        for name in plan({name: one.placement for name, one in self.services.items()}, self._planned_claims):
+            self.services[name].wake()
 
     def _affected(self, old: Snapshot, new: Snapshot) -> Collection[str]:
         """Return the names of the services whose definition or placement may differ between two snapshots."""
@@ -98,6 +113,7 @@ class Runner:
             for name, service in self.services.items():
                 assert self._snapshot is not None
                 service.place(Placement(self._snapshot, self._present, name, service.definition))
+            self._plan()
 
     def workload_changed(self, name: str) -> None:
         """Take note that an attribute of the workload of service `name` has changed."""
@@ -149,6 +165,8 @@ class Runner:
                 service.workload.close()
                 self._reporter.update(service.name, None)
                 del self.services[service.name]
+        if not self.services.keys() >= {service.name for service in due}:
+            self._plan()
         # Each poll causes a step anyway, so the idle timer fires only if a reply is late.
         return max(now, min([now + 2 * self.poll_s, *[service.due_at for service in self.services.values()]]))
 

@@ -27,13 +27,13 @@ from totemd.ha.core.timer import Timer
 from totemd.record import record, replace
 
 TURN_S: Final = 1.0
-"""The delay between successive nodes' attempts to take over a service. Nodes try in order of preference."""
+"""The delay between successive nodes' attempts to take over a service. Nodes try in the planned order."""
 MOVE_TURNS: Final = 3
 """The extra head start that the target node of `totemctl service move` gets over other nodes, in units of TURN_S."""
 WARM_UP_S: Final = 5.0
 """How long a new runner waits for the other members' reports, so that a cold start respects the preferred nodes."""
 FAILBACK_S: Final = 30.0
-"""How long a more preferred node must be available before a service with failback returns to it."""
+"""How long a better node must be available before a service moves there, for failback or to be apart."""
 KILL_LEAD_S: Final = 0.1
 """A service that is still running is killed this many seconds before its stop deadline.
 
@@ -380,11 +380,8 @@ class Service:
         problem = self._problem() if self.stopped else self._incidents.problem
         if obstacle := situation.leaving or placement.ban(nodeid) or problem:
             return f"node {nodeid} released the service because {obstacle}"
-        outranked = any(placement.preference(other) < placement.preference(nodeid) for other in placement.candidates)
-        self._outranked_since = min(self._outranked_since, now) if outranked else inf
-        if self.definition.failback and self._timer.reached(self._outranked_since + FAILBACK_S):
-            return "the service returned to a preferred node (failback)"
-        return ""
+        self._outranked_since = min(self._outranked_since, now) if placement.reason_to_move else inf
+        return placement.reason_to_move if self._timer.reached(self._outranked_since + FAILBACK_S) else ""
 
     def _state(self) -> tuple[str, str]:
         """Return the state that the owner publishes, and its reason."""
@@ -551,6 +548,8 @@ class Service:
             return "an administrator moved it"
         if self._me.nodeid in self.definition.prefer:
             reason = "the service went to the first available node in its preference list"
+        elif self.placement.candidates[0] == self._me.nodeid and not self.placement.has_old_runners:
+            reason = "the service went to the eligible node with the fewest services"
         else:
             reason = "the service went to the first eligible node that claimed it"
         if found is not None and found.has_ended(self.placement.ended):

@@ -1,0 +1,145 @@
+"""Services spread over the nodes, although writes arrive in any order and each runner reads at other times."""
+
+import random
+from collections import Counter
+
+import pytest
+from test_ha_decisions import Cluster, Node
+
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import DEFINITIONS, NODES, POLICY, Definition, Policy, Resources
+from totemd.ha.core.ownership import LeaseState, Terms
+from totemd.ha.core.ports import Condition
+from totemd.ha.core.service import FAILBACK_S
+
+STEP_S = 0.05
+
+
+class SlowNode(Node):
+    def write(self, path, data, if_version, done):
+        self.writes.append((self.cluster.now + self.cluster.random.uniform(0, 0.2), done, (path, data, if_version)))
+
+
+class Crowd(Cluster):
+    def __init__(self, seed, nodes):
+        super().__init__()
+        self.random, self.files = random.Random(seed), {}
+        self.nodes = {nodeid: SlowNode(self, nodeid) for nodeid in range(1, nodes + 1)}
+
+    def add(self, name, **settings):
+        self.put(f"{DEFINITIONS}/{name}", encode(Definition(Resources((f"{name}.service",)), revision=1, **settings)))
+
+    def drain(self, *nodeids):
+        self.put(POLICY, encode(Policy(drained=nodeids)))
+
+    def _step(self, node):
+        due = [write for write in node.writes if write[0] <= self.now]
+        node.writes = [write for write in node.writes if write[0] > self.now]
+        for _, done, arguments in due:
+            done(self.put(*arguments), self.now)
+        if self.random.random() < 0.7:
+            node.runner.observe(self.snapshot, self.now, self.now)
+        node.runner.polled(LeaseState("term", True, "", self.present, tuple(self.nodes)), self.now, self.now)
+        assert any(node.runner.step(self.now) > self.now for _ in range(10)), "the runner never rests"
+
+    def settle(self, seconds=3.0):
+        """Return the node of each running service."""
+        self.run(seconds, round(seconds / STEP_S))
+        running = [
+            (name, nodeid)
+            for nodeid, node in self.nodes.items()
+            for name, workload in node.workloads.items()
+            if workload.condition is Condition.RUNNING
+        ]
+        assert len(dict(running)) == len(running)
+        return dict(running)
+
+    def lose(self, nodeid):
+        del self.nodes[nodeid]
+        return self.settle(Terms().takeover_s + 3)
+
+
+def assert_even(where, count, nodes):
+    load = Counter(where.values())
+    assert len(where) == count
+    assert {load[nodeid] for nodeid in nodes} <= {count // len(nodes), -(-count // len(nodes))}, load
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_services_spread_evenly_at_first_and_when_a_node_goes_and_nothing_else_moves(seed):
+    draw = random.Random(seed)
+    nodes, count = (3, 30) if seed < 2 else (draw.randint(2, 6), draw.randint(1, 40))
+    cluster = Crowd(seed, nodes)
+    for number in range(count):
+        cluster.add(f"s{number}")
+        if draw.random() < seed % 3 / 5:
+            cluster.settle(STEP_S * draw.randint(1, 8))
+    before = cluster.settle()
+    assert_even(before, count, cluster.nodes)
+    gone = draw.randint(1, nodes)
+    if seed % 2:
+        cluster.drain(gone)
+        after = cluster.settle()
+    else:
+        after = cluster.lose(gone)
+    assert_even(after, count, cluster.nodes.keys() - {gone})
+    assert all(after[name] == nodeid for name, nodeid in before.items() if nodeid != gone)
+    cluster.drain()
+    cluster.nodes.setdefault(gone, SlowNode(cluster, gone))
+    cluster.settle(1)
+    assert cluster.run(FAILBACK_S * 2) == []
+
+
+def test_preferred_and_restricted_services_count_and_stopped_ones_do_not():
+    cluster = Crowd(0, 3)
+    for number in range(3):
+        cluster.add(f"any{number}")
+        cluster.add(f"preferred{number}", prefer=(1,))
+        cluster.add(f"restricted{number}", allow=(2,))
+        cluster.add(f"stopped{number}", allow=(3,), started=False)
+    assert {(name[:-1], nodeid) for name, nodeid in cluster.settle().items()} == {
+        ("preferred", 1),
+        ("restricted", 2),
+        ("any", 3),
+    }
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_partners_are_apart_despite_load_and_preference_and_after_a_failover(seed):
+    cluster = Crowd(seed, 3 + seed % 2)
+    pairs = [(f"a{number}", f"b{number}")[:: cluster.random.choice((1, -1))] for number in range(6)]
+    for one, other in pairs:
+        prefer = cluster.random.choice(((), (1,), (2, 1)))
+        cluster.add(one, apart_from=(other,), prefer=prefer)
+        cluster.add(other, prefer=prefer)
+    for where in (cluster.settle(), cluster.lose(cluster.random.randint(1, 3))):
+        assert all(where[one] != where[other] for one, other in pairs), where
+
+
+@pytest.mark.parametrize("failback", [False, True])
+@pytest.mark.parametrize("naming", ["a", "b", "ab"])
+def test_partners_share_the_last_node_and_only_one_leaves_it_when_another_returns(naming, failback):
+    cluster = Crowd(0, 2)
+    cluster.drain(1)
+    for name, other in ("ab", "ba"):
+        cluster.add(name, apart_from=(other, "removed") * (name in naming), prefer=(1,), failback=failback)
+    assert cluster.settle() == {"a": 2, "b": 2}
+    cluster.drain()
+    assert cluster.run(FAILBACK_S - 1) == []
+    where = cluster.settle(5)
+    assert cluster.starts == [1]
+    assert failback or where[naming[0]] == 1
+    assert cluster.run(FAILBACK_S * 3, 60) == []
+
+
+def test_beside_a_runner_of_release_0_2_0_all_rank_by_node_id_as_it_does():
+    cluster = Crowd(0, 3)
+    for name in "abc":
+        cluster.add(name)
+    put = cluster.put
+
+    def put_old(path, data, if_version=None):
+        return put(path, data.replace(b'"level": 1', b'"level": 0') if path == f"{NODES}/3" else data, if_version)
+
+    cluster.put = put_old
+    assert set(cluster.settle().values()) == {1}
