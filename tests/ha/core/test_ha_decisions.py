@@ -59,7 +59,8 @@ class Workload:
             self.node.cluster.starts.append(self.node.nodeid)
         self.condition, self.token = Condition.RUNNING, token
 
-    def stop(self):
+    def stop(self, *, moving=False):
+        self.was_moving = moving
         self.condition = Condition.STOPPING if self.is_slow else Condition.STOPPED
 
     def kill(self):
@@ -246,6 +247,26 @@ def test_a_new_runner_stops_what_its_predecessor_left_and_starts_it_with_a_new_t
     owner.condition = Condition.STRAY
     assert cluster.run() == [1]
     assert owner.token > token
+
+
+@pytest.mark.parametrize("cause", ["drain", "ban", "stop", "restart", "change", "failure", "quorum", "sick drain"])
+def test_only_a_healthy_service_that_leaves_as_planned_is_told_that_it_moves(cause):
+    cluster, owner = running()
+    changes = {
+        "ban": {"allow": (2,)},
+        "stop": {"started": False},
+        "restart": {"restart": 1},
+        "change": {"resources": Resources(("b.service",))},
+    }
+    cluster.change(**changes.get(cause, {}))
+    if cause.endswith("drain"):
+        cluster.put(POLICY, encode(Policy(drained=(1,))))
+    if cause in ("failure", "sick drain"):
+        owner.condition = Condition.FAILED
+    if cause == "quorum":
+        owner.term = ""
+    cluster.run(10)
+    assert owner.was_moving == (cause in ("drain", "ban"))
 
 
 def test_a_service_does_not_start_without_its_watchdog():

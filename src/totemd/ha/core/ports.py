@@ -87,10 +87,10 @@ class Workload(Protocol):
         """
         # Implementations set `condition` to STARTING.
 
-    def stop(self) -> None:
+    def stop(self, *, moving: bool = False) -> None:
         """Stop the service's units and IP addresses in reverse start order, abandoning any start in progress.
 
-        `condition` becomes STOPPING.
+        `condition` becomes STOPPING. `moving` means that a healthy service is to go on running on another node.
         """
 
     def kill(self) -> None:

@@ -312,10 +312,10 @@ class Service:
         elif condition is Condition.STOPPED and before is not Condition.UNKNOWN:
             self._host.note(self.name, "stopped", self._stop_reason)
 
-    def _stop(self, reason: str) -> None:
+    def _stop(self, reason: str, *, moving: bool = False) -> None:
         if self.workload.condition in _ACTIVE:
             self._stop_reason = reason
-            self.workload.stop()
+            self.workload.stop(moving=moving and self.workload.condition is Condition.RUNNING)
             self.wake()
 
     def _kill_at(self, moment: float) -> None:
@@ -337,7 +337,7 @@ class Service:
         """Manage a service that this node owns: start it, restart it or hand it over, as needed."""
         workload, ownership = self.workload, self.ownership
         if reason := self._reason_to_leave(situation, now):
-            self._stop(reason)
+            self._stop(reason, moving=reason != _STOPPED_BY_ADMINISTRATOR)
             if self.stopped:
                 ownership.release(reason[:REASON_LENGTH_MAX], now)
         elif self._is_outdated():

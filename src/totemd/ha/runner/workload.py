@@ -109,8 +109,12 @@ class SystemdWorkload:
         self._surveyed = ()
         self._activity.cancel()
 
-    def stop(self) -> None:
+    def stop(self, *, moving: bool = False) -> None:
         self.condition = Condition.STOPPING
+        if moving:
+            # systemd reads the file again for each stop command.
+            with suppress(OSError):
+                update(self._files.environment, f"{self._files.environment.read_text()}TOTEMD_MOVING=1\n")
         self._files.owner.unlink(missing_ok=True)
         self._activity.cancel()
 

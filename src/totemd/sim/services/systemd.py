@@ -208,7 +208,7 @@ class SimulatedWorkload:
         self._systemd.set_token(self._name, token)
         self._later(JOB_S, self._examine)
 
-    def stop(self) -> None:
+    def stop(self, *, moving: bool = False) -> None:
         systemd, before = self._systemd, (self._starts, self._units.token)
         self.condition, self._blocked_at = Condition.STOPPING, systemd.now + systemd.stop_s + STOP_TIMEOUT_S
 
