@@ -6,6 +6,7 @@ They cover totemctl, the HTTP API, the Python client and the mount alike.
 - Live state (owner records, node reports and failure logs) belongs to the runners. Any other change to an owner
   record, even a chmod, makes the owner stop its service (OWN-9), and can start it on two nodes.
 - An admin token is root in the shared files, but a check command runs as root on the hosts, so no token may set one.
+  The same goes for the definitions of guests.
 """
 
 import json
@@ -16,10 +17,10 @@ from totemd.files.core.entry import DIRECTORY, Entry, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.rights import targets_of
 from totemd.files.core.state import State
-from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
 from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, NODES, OWNERS, POLICY, ROOT
+from totemd.ha.core.model import DEFINITIONS, GUESTS, INQUIRIES, LOGS, NODES, OWNERS, POLICY, ROOT
 from totemd.ha.core.ownership import RESERVED, OwnerRecord
 from totemd.record import replace
 
@@ -27,6 +28,7 @@ RUNNER_CLIENTS: Final = "contender", "inquiries"
 """The names that the runners of all releases give in their hello."""
 
 _ROOT: Final = split(ROOT)
+_GUESTS: Final = split(GUESTS)
 _LIVE: Final = split(OWNERS), split(NODES)
 _NO_CHANGE: Final = MakeDirectory("/", may_exist=True)
 
@@ -38,6 +40,8 @@ def guarded(state: State, steps: Sequence[Step], *, is_token: bool) -> tuple[Ste
     admitted: list[Step] = []
     for step in steps:
         places = [_names(state, target) for target in targets_of(step)]
+        if is_token and not isinstance(step, CheckVersion) and any(names[:1] == _GUESTS for names in places):
+            raise FileError("access", f"only root on a node may change {GUESTS}, because guests are started as root")
         if any(names[:1] == _ROOT for names in places):
             step = _for_client(state, admitted, step, places, is_token=is_token)
         admitted.append(_for_token(state.tree, step) if is_token else step)

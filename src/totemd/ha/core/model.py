@@ -43,6 +43,8 @@ LOGS: Final = f"{NODES}/logs"
 INQUIRIES: Final = "/totemd-inquiries"
 QUESTION: Final = "question"
 LOG_QUESTION: Final = "log-question"
+GUESTS: Final = "/guests"
+"""The definitions of containers and virtual machines."""
 
 RUNNER_LEVEL: Final = 1
 """Rises when runners learn settings that older ones would ignore. Runners of release 0.2.0 have level 0."""

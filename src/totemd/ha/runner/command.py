@@ -37,6 +37,7 @@ _COMMANDS: Final = {
     "stop": "move services to other nodes, and stop totemd-services until totemd starts again",
     "hold": "let services outlast a restart of totemd that is about to begin (for use by systemd only)",
     "kill": "kill the services that a dead totemd-services has left (for use by systemd only)",
+    "container": "start a container, or clean up after it (for use by systemd only)",
     "cleanup": "stop totemd-services, and allow the units that it managed to be started by hand",
 }
 
@@ -55,6 +56,10 @@ def build_parser() -> argparse.ArgumentParser:
         default=DEVICE,
         help=f"the watchdog device, for services with watchdog fencing (default: {DEVICE})",
     )
+    container = commands.choices["container"]
+    container.add_argument("action", choices=("start", "clean"), help="what to do")
+    container.add_argument("kind", choices=("nspawn", "podman"), help="the program that runs the container")
+    container.add_argument("name", metavar="NAME", help="the container that /guests/NAME.KIND defines")
     return parser
 
 
@@ -72,6 +77,10 @@ def main() -> int:
             stop_runner()
         elif arguments.command == "hold":
             _announce_restart()
+        elif arguments.command == "container":
+            from totemd.ha.runner.guests import containers
+
+            (containers.start if arguments.action == "start" else containers.clean_up)(arguments.kind, arguments.name)
         elif arguments.command == "kill":
             if "SERVICE_RESULT" not in os.environ:
                 raise OperatorError("only systemd runs this command; to stop a service, use: totemctl service stop")

@@ -2,8 +2,11 @@
 
 from collections.abc import Collection, Iterator
 
+import trio
+
 from totemd.ha.core.model import ESCAPES, Assessment, Caveat, Definition
 from totemd.ha.runner import cgroups, escapes
+from totemd.ha.runner.guests.review import faults
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.units import Unit
@@ -63,8 +66,9 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     is_hollow = not (workers or any(unit.has_stop_command for unit in members))
     unsafe = (ESCAPES, "unmanaged-mount", *(("unmanaged-service", "unmanaged-target") if is_hollow else ()))
     wrappers = [unit.name for unit in members if unit.kind == "service"]
+    guests = await trio.to_thread.run_sync(lambda: [text for _, text in faults(scope.members)], abandon_on_cancel=True)
     return Assessment(
-        problem=next(iter(scope.problems), ""),
+        problem=next(iter((*scope.problems, *guests)), ""),
         objections=(*scope.conflicts, *objections),
         hazards=tuple(caveat.text for caveat in warnings.values() if caveat.id.partition(":")[0] in unsafe),
         warnings=tuple(warnings.values()),

@@ -9,6 +9,7 @@ from typing import Final
 
 from totemd.ha.core.model import FROZEN_UNIT, MISSING, Caveat
 from totemd.ha.runner import cgroups
+from totemd.ha.runner.guests.review import faults
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.units import INSTALLED, Unit, mount_point
 from totemd.host.processes import is_frozen
@@ -20,7 +21,7 @@ _LINKS_MAX: Final = 40
 
 
 def audit(scopes: Mapping[str, Scope]) -> dict[str, tuple[Caveat, ...]]:
-    """Return the warnings for each service. Blocks on local disks and on the lookup of users."""
+    """Return the warnings for each service. Blocks on local disks, the store and the lookup of users."""
     frozen: set[str] = set()
     exempt: tuple[str, ...] = _VOLATILE
     if names := {name for scope in scopes.values() for name in scope.members}:
@@ -39,6 +40,8 @@ def _remote_mounts() -> Iterator[str]:
 
 def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterator[Caveat]:
     exempt += tuple(f"{mount_point(name)}/" for name in scope.members if name.endswith(".mount"))
+    for path, fault in faults(scope.members):
+        yield Caveat(f"{MISSING}:{path}", f"the guest cannot start again, because {fault}")
     # Such a unit may mount a disk or create files for the others.
     preparing = {name for name, member in scope.members.items() if member.unit.type == "oneshot"}
     for name, member in scope.members.items():

@@ -1,0 +1,1 @@
+"""Containers and virtual machines whose definitions are in the shared files."""

@@ -1,0 +1,145 @@
+"""Turns the definition of a container into a command that keeps all its processes in the calling unit's cgroup."""
+
+import hashlib
+import os
+import re
+import subprocess
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final, NoReturn
+
+from totemd.errors import OperatorError, printable
+from totemd.ha.runner.guests import definition
+
+CLEANUP_TIMEOUT_S: Final = 60.0
+
+_MACHINE_LENGTH_MAX: Final = 12
+"""With a longer name, nspawn shortens the names of the host's interfaces in a way that depends on its version."""
+_OPTION: Final = re.compile(r"--([a-z][a-z0-9-]*)(?:=(.*))?", re.DOTALL)
+
+_PRESET: Final = "the unit sets it"
+_ESCAPES: Final = "the container would run outside its unit"
+_LINGERS: Final = "its addresses or rules could outlast a kill"
+_NSPAWN_REFUSED: Final = {
+    **dict.fromkeys(("machine", "keep-unit", "register", "settings", "console"), _PRESET),
+    **dict.fromkeys(("slice", "property", "oci-bundle"), _ESCAPES),
+    **dict.fromkeys(
+        ("network-macvlan", "network-ipvlan", "network-interface", "network-namespace-path", "network-veth-extra"),
+        f"{_LINGERS}; use --network-bridge",
+    ),
+    "port": f"{_LINGERS}; use --network-bridge, or the host's network",
+    "ephemeral": "each kill would leave a copy of the root file system behind; use --volatile",
+}
+_PODMAN_REFUSED: Final = {
+    **dict.fromkeys(("name", "rm", "replace", "detach", "cgroups"), _PRESET),
+    **dict.fromkeys(("cgroup-parent", "pod", "pod-id-file", "requires", "remote", "url", "connection"), _ESCAPES),
+    **dict.fromkeys(
+        ("root", "runroot", "tmpdir", "storage-driver"), "the unit could not stop the container; use storage.conf"
+    ),
+    "restart": "the cluster restarts the container",
+    "health-cmd": "podman would run it from another unit; use the service's --check or --check-command",
+}
+
+
+def _parse(
+    kind: str, name: str, text: str, refusal: Callable[[str, str], str]
+) -> tuple[list[str], set[str], list[str]]:
+    """Return a definition's options, their names, and the words that follow them.
+
+    With one word for each option, no knowledge of the program's options is needed to tell where they end.
+    """
+    options, keys, rest = list[str](), set[str](), list[str]()
+    for number, words in definition.lines(kind, name, text):
+        where = f"{definition.path_of(kind, name)}, line {number}"
+        if not words[0].startswith("-"):
+            rest += words
+        elif rest:
+            raise OperatorError(f"{where}: options must come first, and the command's arguments on its own line")
+        elif len(words) > 1 or not (match := _OPTION.fullmatch(words[0])):
+            raise OperatorError(f"{where}: write one option on each line, as --name or --name=value")
+        elif reason := refusal(match[1], match[2] or ""):
+            raise OperatorError(f"{where}: {printable(words[0][:80])} is not allowed, because {reason}")
+        else:
+            options.append(words[0])
+            keys.add(match[1])
+    return options, keys, rest
+
+
+def _nspawn_refusal(key: str, _value: str) -> str:
+    # nspawn accepts abbreviations. --network-veth is an option of its own.
+    reasons = (reason for option, reason in _NSPAWN_REFUSED.items() if option.startswith(key))
+    return "" if key == "network-veth" else next(reasons, "")
+
+
+def _podman_refusal(key: str, value: str) -> str:
+    if key in ("network", "net") and value not in ("bridge", "host", "none"):
+        return f"{_LINGERS}; use bridge, host or none, and the service's --address"
+    if key == "sdnotify" and value == "ignore":
+        return "the unit waits for the notification"
+    return _PODMAN_REFUSED.get(key, "")
+
+
+def _machine(name: str) -> str:
+    machine = f"ha-{name}"
+    if len(machine) <= _MACHINE_LENGTH_MAX and re.fullmatch(r"[A-Za-z0-9-]*[A-Za-z0-9]", name):
+        return machine
+    return f"ha-{hashlib.sha256(name.encode()).hexdigest()}"[:_MACHINE_LENGTH_MAX]
+
+
+def nspawn_command(name: str, text: str) -> list[str]:
+    """Return the command for a definition of the kind "nspawn", or raise OperatorError."""
+    options, keys, command = _parse("nspawn", name, text, _nspawn_refusal)
+    path = definition.path_of("nspawn", name)
+    if keys.isdisjoint(("directory", "image")):
+        raise OperatorError(f"{path} names no root file system: add --directory=PATH or --image=PATH")
+    if not (command or "boot" in keys):
+        raise OperatorError(f"{path} has nothing to run: add --boot, or a command on the last line")
+    defaults = [f"--hostname={name.replace('_', '-').rstrip('-')}"]
+    if "boot" not in keys:
+        # nspawn's default is SIGKILL.
+        defaults.append("--kill-signal=SIGTERM")
+    # A last option that lacks its value takes --quiet instead of one that matters.
+    fixed = ["--quiet", "--keep-unit", "--register=no", "--settings=no", f"--machine={_machine(name)}"]
+    return ["systemd-nspawn", *defaults, *options, *fixed, "--", *command]
+
+
+def podman_command(name: str, text: str) -> list[str]:
+    """Return the command for a definition of the kind "podman", or raise OperatorError."""
+    options, _, command = _parse("podman", name, text, _podman_refusal)
+    if not command:
+        raise OperatorError(f"{definition.path_of('podman', name)} names no image: put it on the last line")
+    # The stop timeout is shorter than the unit's.
+    defaults = ["--pull=never", "--sdnotify=conmon", "--stop-timeout=80", "--log-driver=passthrough"]
+    fixed = ["--quiet", "--cgroups=split", "--no-healthcheck", "--detach", "--rm", f"--name=ha-{name}"]
+    return ["podman", "run", *defaults, *options, *fixed, "--", *command]
+
+
+COMMANDS: Final[Mapping[str, Callable[[str, str], list[str]]]] = {"nspawn": nspawn_command, "podman": podman_command}
+
+
+def start(kind: str, name: str) -> NoReturn:
+    """Replace this process with the container's program. Raises OperatorError and OSError."""
+    definition.require_service(kind, name)
+    command = COMMANDS[kind](name, definition.read(kind, name))
+    clean_up(kind, name)
+    os.execvp(command[0], command)
+
+
+def clean_up(kind: str, name: str) -> None:
+    """Remove what a killed container has left on this host."""
+    definition.check_name(name)
+    if kind == "podman":
+        _run("podman", "rm", "--force", "--ignore", "--time=0", f"ha-{name}")
+        return
+    # Unfinished TCP connections keep a dead container's network namespace, and so its address, for minutes.
+    for link in (f"ve-{_machine(name)}", f"vb-{_machine(name)}"):
+        if Path("/sys/class/net", link).exists():
+            _run("ip", "link", "delete", link)
+
+
+def _run(*command: str) -> None:
+    # A failure is in the unit's log. If it matters, the start fails too.
+    try:
+        subprocess.run(command, stdout=subprocess.DEVNULL, check=False, timeout=CLEANUP_TIMEOUT_S)
+    except subprocess.TimeoutExpired:
+        raise OperatorError(f"{' '.join(command)} did not end within {CLEANUP_TIMEOUT_S:g} s") from None
