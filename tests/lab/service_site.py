@@ -43,17 +43,19 @@ def assessment(faults, resources):
         units=(*map(ManagedUnit, resources.units), *members),
         active=resources.units if "active" in faults else (),
         running="active" in faults,
+        check_failure="HTTP status 503" if "replica" in faults else "",
     )
 
 
 class FakeWorkload:
-    """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused."""
+    """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused, replica."""
 
     detail = "exit status 1 \x1b[2J"
     abandoned, unconfirmed, exposure = False, "", Exposure()
 
-    def __init__(self, faults, resources, publish_log):
-        self.faults, self.resources, self.publish_log = faults, resources, publish_log
+    def __init__(self, faults, definition, publish_log):
+        self.faults, self.resources, self.publish_log = faults, definition.resources, publish_log
+        self.follows = definition.follow
         self.wanted, self.token, self.stops = False, 0, 0
         self.condition = Condition.STRAY if "active" in faults else Condition.STOPPED
         self.update()
@@ -61,6 +63,7 @@ class FakeWorkload:
     def update(self):
         found = assessment(self.faults, self.resources)
         self.problem, self.warnings, self.units = found.problem, found.warnings, found.units
+        self.check_result = found.check_failure if self.follows else ""
         if self.wanted and "crashes" in self.faults:
             if self.condition is not Condition.FAILED:
                 self.publish_log([f"journal line {number} \x1b[2J" for number in range(50)])
@@ -76,7 +79,11 @@ class FakeWorkload:
     def stop(self):
         self.condition, self.wanted, self.stops = Condition.STOPPING, False, self.stops + 1
 
-    kill = expire_at = close = configure = lambda *_: None
+    def configure(self, definition):
+        self.follows = definition.follow
+        self.update()
+
+    kill = expire_at = close = lambda *_: None
 
 
 class FakeHost:
@@ -140,9 +147,7 @@ class FakeHost:
         self.files.write(path, data, *rest)
 
     def workload(self, name, definition):
-        self.workloads[name] = FakeWorkload(
-            self.faults, definition.resources, partial(self.inquiries.publish_log, name)
-        )
+        self.workloads[name] = FakeWorkload(self.faults, definition, partial(self.inquiries.publish_log, name))
         return self.workloads[name]
 
     feed_watchdog = note = lambda *_: ""

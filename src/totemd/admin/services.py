@@ -128,6 +128,8 @@ def _spelled_out(view: View, settings: Settings) -> Iterator[tuple[str, Any]]:
         elif key in ("prefer", "allow"):
             nodeids = dict.fromkeys(_nodeid(view, node) for node in value)
             yield key, tuple(sorted(nodeids) if key == "allow" else nodeids)
+        elif key == "apart_from":
+            yield key, tuple(sorted(set(value)))
         else:
             yield key, tuple(value) if isinstance(value, list) else value
 
@@ -146,9 +148,11 @@ def _final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
     allow = service.definition.allow if service.definition else ()
     allowed = [node for node in service.nodes if waited and (not allow or node.nodeid in allow)]
     for node in allowed:
-        if node.problem:
+        if node.problem and not node.check_fails:
             yield "\n".join([f"{node.name} cannot run {name}: {node.problem}", *failure_logs([node])])
     yield from (f"on {line}" for line in warning_lines(allowed, acknowledged=False))
+    if waited and service.definition and service.definition.started and view.awaits_check(name):
+        yield f"the followed check of {name} passes on no node, so none holds its addresses yet"
     if cause := service.no_takeover if waited else view.ring.quorum_overlap:
         yield f"no automatic takeover because {cause}"
 

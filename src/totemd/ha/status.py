@@ -64,6 +64,8 @@ class NodeFitness:
     units: tuple[ManagedUnit, ...] = ()
     log: tuple[str, ...] = ()
     """The last log lines of a recent failure. Only root and admin tokens get them."""
+    check_fails: bool = False
+    """Whether `problem` is only that the followed check fails, which is normal on a standby."""
 
 
 @record
@@ -85,6 +87,8 @@ class ServiceStatus:
     """Why no node would take over automatically if the owner failed now; empty if one would."""
     definition: Definition | None
     nodes: tuple[NodeFitness, ...]
+    shares_node_with: tuple[str, ...] = ()
+    """The services on the same node from which this one should be kept apart."""
 
 
 @record
@@ -198,11 +202,31 @@ class View:
         no_takeover = "maintenance is on" if self.in_maintenance(name) else self.ring.quorum_overlap
         if found and found.escapes:
             no_takeover = no_takeover or ESCAPING
-        if nodes and all(node.problem for node in nodes if node.nodeid != nodeid):
+        if nodes and all(node.problem and not node.check_fails for node in nodes if node.nodeid != nodeid):
             no_takeover = no_takeover or "no other node can run the service"
         token = (found.token or self.snapshot.versions[f"{OWNERS}/{name}"]) if found else None
         node = self.label(nodeid) if nodeid else None
-        return ServiceStatus(name, state, printable(reason), nodeid, node, token, no_takeover, definition, nodes)
+        beside = self._unwanted_neighbours(name, definition, nodeid) if definition and nodeid else ()
+        return ServiceStatus(
+            name, state, printable(reason), nodeid, node, token, no_takeover, definition, nodes, beside
+        )
+
+    def _unwanted_neighbours(self, name: str, definition: Definition, nodeid: NodeId) -> tuple[str, ...]:
+        related = (
+            other
+            for other, settings in self.snapshot.definitions.items()
+            if other != name and (other in definition.apart_from or name in settings.apart_from)
+        )
+        return tuple(sorted(one for one in related if (found := self.held(one)) and found.owner.nodeid == nodeid))
+
+    def awaits_check(self, name: str) -> bool:
+        """Return whether the service has no owner only because its followed check passes on no eligible node."""
+        placement = self.placement(name)
+        if self.held(name) or placement.candidates or self._read_only or not self.ring.quorate:
+            return False
+        reports = placement.fitness
+        is_undecided = any(placement.obstacle(nodeid) == NOT_EXAMINED for nodeid in self.members)
+        return not is_undecided and any(one.check_fails and not placement.ban(node) for node, one in reports.items())
 
     def _fitness(self, name: str, definition: Definition) -> tuple[NodeFitness, ...]:
         rows, placement, found = [], self.placement(name), self.held(name)
@@ -230,6 +254,7 @@ class View:
                     warnings,
                     shown_units(report.units),
                     log,
+                    report.check_fails and problem == report.problem,
                 )
             )
         return tuple(rows)
@@ -258,6 +283,8 @@ class View:
             return "waiting", f"the service has not yet been examined on {self.label(*unexamined)}"
         if placement.candidates:
             return "waiting", f"{self.label(placement.candidates[0])} is about to start the service"
+        if self.awaits_check(name):
+            return "waiting", f"no node holds the addresses until the followed check passes ({problems(nodes)})"
         undecided = not self.present or any(node.problem == NOT_EXAMINED for node in nodes)
         return "waiting" if undecided else "failed", f"no node can run the service ({problems(nodes)})"
 

@@ -51,11 +51,13 @@ _SERVICE_SETTINGS: Final = {
         ("units", "list", "Units", "systemd units in start order, like nginx.service. Install them on all nodes."),
         ("addresses", "list", "Floating addresses", "Unused addresses with a prefix length, like 192.0.2.10/24."),
         ("check", "text", "Health check", "Optional: tcp://HOST:PORT or http[s]://HOST/PATH."),
+        ("follow", "text", "Follow a check", "A URL that all nodes check. One that passes holds the addresses."),
     ),
     "Placement": (
         ("prefer", "ranking", "Preferred nodes", ""),
         ("allow", "subset", "Allowed nodes", "With none selected, all nodes may run the service."),
         ("failback", "boolean", "Fail back", "Move to a more preferred node when one becomes available."),
+        ("apart_from", "list", "Apart from", "Services that should run on other nodes than this one."),
     ),
     "Check timing": (
         ("check_interval_s", "number", "Check interval (s)", ""),

@@ -35,7 +35,7 @@ class Workload:
     """Everything succeeds at once, unless `is_slow` holds up a stop. Changes are told to the runner."""
 
     detail = "details"
-    problem = unconfirmed = ""
+    problem = unconfirmed = check_result = ""
     warnings = units = ()
     exposure = Exposure()
     abandoned = is_slow = killed = False
@@ -48,7 +48,7 @@ class Workload:
 
     def __setattr__(self, key, value):
         super().__setattr__(key, value)
-        if key in ("condition", "problem", "unconfirmed", "warnings", "units"):
+        if key in ("condition", "problem", "unconfirmed", "warnings", "units", "check_result"):
             self.node.runner.workload_changed(self.name)
 
     def configure(self, definition):

@@ -15,6 +15,8 @@ from totemd.presentation.terminal.command_line import WrongUsage
 
 def add(arguments: Namespace) -> int:
     """Run `totemctl service add`."""
+    if arguments.follow and not arguments.addresses:
+        raise WrongUsage("--follow needs --address")
     if not (arguments.units or arguments.addresses):
         raise WrongUsage("a service needs at least one --unit or --address")
     if arguments.interface and not arguments.addresses:

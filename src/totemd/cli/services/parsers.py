@@ -24,10 +24,11 @@ Each service has these keys:
   nodeid, node      the id and name of the node that owns the service
   token             the owner's fencing token
   no_takeover       why automatic failover is impossible now, or ""
+  shares_node_with  the services on its node that it should be apart from
   nodes             each node's ability to run the service:
                     [{nodeid, name, problem, warning, failures, last_failure,
                       warnings: [{id, text, acknowledged}],
-                      units: [{name, origin}], log}]"""
+                      units: [{name, origin}], log, check_fails}]"""
 
 _OPERATIONS: Final = {
     "start": "start_service",
@@ -59,10 +60,20 @@ _SETTINGS: Final[dict[str, tuple[str, str, dict[str, Any]]]] = {
         "move the service to a more preferred node when one becomes available",
         {"action": "store_true"},
     ),
+    "apart-from": (
+        "apart_from",
+        "keep this service and SERVICE on different nodes where possible, even against --prefer; may be repeated",
+        {**_LIST, "metavar": "SERVICE"},
+    ),
+    "follow": (
+        "follow",
+        "a check, as for --check, that all allowed nodes run; one on which it passes holds the addresses",
+        {"metavar": "URL"},
+    ),
     "check": ("check", "a health check: tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH", {"metavar": "URL"}),
     "check-command": (
         "check_command",
-        "a health check that runs as root in a shell on the owner, and passes with exit status 0",
+        "a health check that runs as root in a shell on the owner, or everywhere with --follow; exit status 0 passes",
         {"metavar": "COMMAND"},
     ),
     "check-interval": ("check_interval_s", "the time between checks (default: 1s)", _TIME),

@@ -86,9 +86,10 @@ def _details(view: View, service: ServiceStatus) -> str:
         parts, terms, times = definition.resources, definition.terms, definition.supervision
         checking = (
             f"every {times.check_interval_s:g} s, timeout {times.check_timeout_s:g} s, "
-            f"fails after {counted(times.check_failures, 'failure')}, startup time {times.startup_s:g} s"
-        )
+            f"fails after {counted(times.check_failures, 'failure')}"
+        ) + ("" if definition.follow else f", startup time {times.startup_s:g} s")
         waits = f"restart wait {times.restart_wait_s:g} s, stop limit {times.stop_limit_s:g} s"
+        beside = ", ".join(service.shares_node_with)
         watchdog = f"watchdog {terms.watchdog_s} s" if terms.watchdog_s else "no watchdog"
         automatic = f"automatic, {terms.takeover_s:.1f} s after the service's node is found to have failed"
         rows += [
@@ -97,12 +98,18 @@ def _details(view: View, service: ServiceStatus) -> str:
             ("Shared", ", ".join(parts.shared)),
             ("Addresses", ", ".join(parts.addresses)),
             ("Interface", parts.interface),
+            ("Follows", definition.follow),
             ("Check", parts.check),
             ("Check command", times.check_command),
-            ("Checked", checking if parts.check or times.check_command else ""),
+            ("Checked", checking if definition.follow or parts.check or times.check_command else ""),
             ("Planned stops", waits if parts.units else ""),
             ("Preferred", view.label(*definition.prefer) + (" (with failback)" if definition.failback else "")),
             ("Allowed", view.label(*definition.allow)),
+            (
+                "Apart from",
+                ", ".join(one if one in view.names else f"{one} (removed)" for one in definition.apart_from),
+            ),
+            ("Not apart", f"shares {service.node} with {beside}" if beside else ""),
             (
                 "Without quorum",
                 f"the service keeps running for {terms.grace_s:g} s, then stops within {terms.stop_s:g} s; {watchdog}",
@@ -112,7 +119,7 @@ def _details(view: View, service: ServiceStatus) -> str:
     for node in service.nodes:
         notes = ["owner"] if node.nodeid == service.nodeid else [] if node.problem else ["ready"]
         if node.problem:
-            notes.append(f"unavailable: {node.problem}")
+            notes.append(f"{'not eligible' if node.check_fails else 'unavailable'}: {node.problem}")
         elif node.failures:
             notes.append(f"{counted(node.failures, 'recent failure')}: {node.last_failure}")
         rows.append((f"On {node.name}", "; ".join(notes)))

@@ -125,7 +125,7 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
     usable = [node for node in allowed if node.nodeid not in overview.drained]
     if service.no_takeover and len(allowed) > 1:
         yield found("service_failover.no_takeover", reason=service.no_takeover)
-    for problem in dict.fromkeys(node.problem for node in usable if node.problem):
+    for problem in dict.fromkeys(node.problem for node in usable if node.problem and not node.check_fails):
         same = [node for node in usable if node.problem == problem]
         yield found("service_failover.obstacle", obstacles=problems(same), involves=tuple(node.nodeid for node in same))
     for node in usable:

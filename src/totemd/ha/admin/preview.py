@@ -70,7 +70,12 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
             stays = node.allowed and same_parts(old, new)
             stops = () if stays else (*(tuple(current) or old.resources.units), *stops)
         nodes[index] = replace(node, stops=tuple(dict.fromkeys(stops)))
-    refusals = _refusals(view, nodes, answers, recent_features(old, new))
+    refusals = list(_refusals(view, nodes, answers, recent_features(old, new)))
+    if found and old and new.follow not in ("", old.follow):
+        failures = [(view.label(nodeid), printable(answers[nodeid].check_failure)) for nodeid in able]
+        if failures and all(failure for _, failure in failures):
+            causes = "; ".join(by_text(failures))
+            refusals.append(f"no node would hold the addresses, because the check passes on none ({causes})")
     return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals))
 
 

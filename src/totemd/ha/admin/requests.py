@@ -67,6 +67,8 @@ def successor(view: View, name: str) -> NodeId:
         if nodeid != service.nodeid:
             return nodeid
     causes = problems(service.nodes) or "the cluster has only one node"
+    if any(node.check_fails for node in service.nodes):
+        causes += "; first make the followed check pass on another node"
     raise Refused(
         "invalid", f"no other node can run {name} ({causes}); to stop it instead: totemctl service stop {name}"
     )
@@ -91,12 +93,16 @@ def why_pending(name: str, written: int, view: View) -> str:
         return "" if service.state == "stopped" else summary(service)
     if any(node.failures and view.snapshot.versions[f"{NODES}/{node.nodeid}"] < written for node in service.nodes):
         return f"waiting for the nodes to reset the failure counts of {name}"
+    if view.awaits_check(name):
+        return ""
     if service.state == "failed":
         raise failure(service)
     if found is None or service.state != "running":
         return summary(service)
     placement, owner = view.placement(name), found.owner.nodeid
     done = found.request == definition.request and owner in placement.fitness and not placement.ban(owner)
+    # Until the owner has given up the addresses, a check that fails there has not had its effect.
+    done = done and not placement.fitness[owner].check_fails
     return "" if done else f"waiting for {service.node} to finish starting or moving service {name}"
 
 
@@ -110,7 +116,9 @@ def log_removals(view: View, name: str) -> Writes:
     return dict.fromkeys(path for path in view.snapshot.versions if path.startswith(f"{LOGS}/{name}."))
 
 
-def require_upgraded(view: View, feature: str) -> None:
-    """Raise Refused if a runner is connected that would ignore or reject `feature`."""
-    if old := view.old_runners():
+def require_upgraded(view: View, feature: str, *, even_absent: bool = False) -> None:
+    """Raise Refused if a runner would ignore or reject `feature`. By default only connected ones count."""
+    reports = view.snapshot.reports
+    last_old = [node.nodeid for node in view.nodes if node.nodeid in reports and not reports[node.nodeid].level]
+    if old := last_old if even_absent else view.old_runners():
         raise Refused("invalid", f"totemd-services on {view.label(*old)} is too old for {feature}: upgrade it first")

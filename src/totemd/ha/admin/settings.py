@@ -16,6 +16,7 @@ from totemd.ha.core.model import (
     Supervision,
     validate_name,
 )
+from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING
 from totemd.ha.status import View
 from totemd.record import replace
 
@@ -25,7 +26,7 @@ Settings: TypeAlias = Mapping[str, Any]
 _RESOURCES: Final = tuple(field.name for field in fields(Resources))
 _SUPERVISION: Final = tuple(field.name for field in fields(Supervision))
 _TERMS: Final = ("grace_s", "stop_s", "watchdog_s")
-_PLACEMENT: Final = ("prefer", "allow", "failback")
+_PLACEMENT: Final = ("prefer", "allow", "failback", "apart_from", "follow")
 _BLANK: Final = Definition(Resources())
 
 
@@ -46,11 +47,12 @@ def applied(settings: Settings, old: Definition | None) -> Definition:
         return {key: settings[key] for key in keys if key in settings}
 
     old = old or _BLANK
+    mode = FOLLOWING if settings.get("follow", old.follow) else AUTOMATIC
     return replace(
         old,
         resources=replace(old.resources, **among(_RESOURCES)),
         supervision=replace(old.supervision, **among(_SUPERVISION)),
-        terms=replace(old.terms, **among(_TERMS)),
+        terms=replace(old.terms, mode=mode, **among(_TERMS)),
         **among(_PLACEMENT),
     )
 
@@ -66,6 +68,7 @@ def needs_inquiry(old: Definition | None, new: Definition) -> bool:
         old is None
         or not same_parts(old, new)
         or new.resources.check not in ("", old.resources.check)
+        or new.follow not in ("", old.follow)
         or (old.allow, old.terms.watchdog_s) != (new.allow, new.terms.watchdog_s)
     )
 
@@ -77,6 +80,8 @@ def recent_features(old: Definition | None, new: Definition) -> str:
     features = {
         "shared units": "shared" in changed,
         "https checks": "check" in changed and new.resources.check.lower().startswith("https:"),
+        "followed checks": "follow" in changed,
+        "keeping services apart": "apart_from" in changed,
         "check commands": "check_command" in changed,
         "custom check and wait times": bool(changed & set(_SUPERVISION) - {"check_command"}),
     }
@@ -88,8 +93,17 @@ def validate_change(view: View, name: str, new: Definition) -> None:
     old = view.snapshot.definitions.get(name)
     if features := recent_features(old, new):
         require_upgraded(view, features)
+    if name in new.apart_from:
+        raise Refused("invalid", f"{name} cannot be kept apart from itself: name another service in --apart-from")
+    # A service that was named earlier may have been removed since.
+    if unknown := sorted(set(new.apart_from) - {*view.names, *(old.apart_from if old else ())}):
+        others = ", ".join(one for one in view.names if one != name) or "none"
+        raise Refused("invalid", f"there is no service {unknown[0]!r} to keep {name} apart from; others: {others}")
     if old is not None:
         changeable(view, name)
+        if new.follow and not old.follow:
+            # An old runner that is cut off now would go on with the definition that it knows.
+            require_upgraded(view, "followed checks", even_absent=True)
         # An absent owner may still use the dropped parts, and another service could start them at once.
         found, dropped = view.held(name), ", ".join(sorted(old.resources.exclusive - new.resources.exclusive))
         if dropped and found and found.owner.instance not in view.present:

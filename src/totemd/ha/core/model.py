@@ -192,7 +192,7 @@ class Supervision:
     """How the owner checks a service, and how long it waits for it. A change takes effect without a restart."""
 
     check_command: str = ""
-    """A shell command that runs as root on the owner, and passes with exit status 0."""
+    """A shell command that runs as root, and passes with exit status 0. It runs where the URL check runs."""
     check_interval_s: float = 1.0
     check_timeout_s: float = 3.0
     check_failures: int = 3
@@ -359,6 +359,8 @@ class Assessment:
     """Other active units that systemd would stop together with `units`."""
     running: bool = False
     """Whether a unit that does the service's work is active, as opposed to only a mount or a wrapper."""
+    check_failure: str = ""
+    """Why the URL that the service is to follow fails here."""
 
 
 @record
@@ -396,6 +398,8 @@ class Fitness:
     """All warnings, acknowledged or not. `warning` joins the unacknowledged ones for readers of release 0.2.0."""
     units: tuple[ManagedUnit, ...] = ()
     exposure: Exposure = Exposure()
+    check_fails: bool = False
+    """Whether `problem` is only that the followed check fails, which is normal on a standby."""
 
 
 @record

@@ -21,6 +21,11 @@ MANUAL: Final = "manual"
 """The mode without automatic failover. A service stops without quorum, and only an administrator reassigns it."""
 FROZEN: Final = "frozen"
 """The mode during maintenance: an owner keeps running without quorum, and no node takes over."""
+FOLLOWING: Final = "following"
+"""Stands for AUTOMATIC in the definition of a service that follows a check, and never in an owner record.
+
+Runners of release 0.2.0 would not run that check. This mode makes them reject the definition.
+"""
 
 RESERVED: Final = "reserved"
 """The instance id in a record that keeps a service for whichever runner is on the record's node."""
@@ -52,7 +57,7 @@ class Terms:
     @property
     def takeover_s(self) -> float:
         """How long other nodes must wait before they take over a service or leader role whose owner has disappeared."""
-        if self.mode != AUTOMATIC:
+        if self.mode not in (AUTOMATIC, FOLLOWING):
             return inf
         # The kernel feeds a watchdog once more when its process dies, which can double the timeout.
         return DRIFT * (self.grace_s + max(self.stop_s, 2 * self.watchdog_s / SOFTDOG_RATE)) + KILL_MARGIN_S
@@ -70,7 +75,7 @@ class Terms:
         for name, value, least in ranges:
             if not least <= value <= TIME_MAX_S:
                 raise InvalidDocument(f"invalid {name} {value:g} s: expected {least:g} to {TIME_MAX_S:g} s")
-        if self.mode not in (AUTOMATIC, MANUAL, FROZEN):
+        if self.mode not in (AUTOMATIC, MANUAL, FROZEN, FOLLOWING):
             raise InvalidDocument(f"invalid mode {self.mode!r}: expected {AUTOMATIC}, {MANUAL} or {FROZEN}")
 
 

@@ -65,6 +65,10 @@ class Workload(Protocol):
         """Why this host cannot run the service, for example a missing unit; empty if it can."""
 
     @property
+    def check_result(self) -> str | None:
+        """Why the followed check fails here; empty if it passes or there is none, None until its first result."""
+
+    @property
     def warnings(self) -> tuple[Caveat, ...]:
         """All warnings about the service on this host, acknowledged or not."""
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import Examination, was_examined
+from totemd.ha.core.following import FollowedCheck
 from totemd.ha.core.incidents import Incidents
 from totemd.ha.core.model import ESCAPES, OWNERS, Caveat, Definition, Fitness, Resources
 from totemd.ha.core.ownership import (
@@ -96,6 +97,7 @@ class Service:
         self._timer = Timer()
         self._incidents = Incidents(self._timer)
         self._examination = Examination(self._me.nodeid, self._timer)
+        self._followed = FollowedCheck(self._timer)
         self._noted = Condition.UNKNOWN
         self._was_stopped = False
         """Whether the current workload has been seen stopped."""
@@ -196,12 +198,16 @@ class Service:
         workload, failures, accepted = self.workload, self._incidents.failures, self.definition.acknowledged
         if workload.condition is Condition.UNKNOWN or self._is_outdated():
             return None
+        # Others wait for a missing report, so a slower check on the preferred node does not cost it the service.
+        if self._followed.is_pending and (self.stopped or self.ownership.token):
+            return None
+        problem = situation.leaving or self._problem()
         # The open warnings go first, because a report that is too large loses the last ones.
         warnings = sorted((*workload.warnings, *self._incidents.warnings), key=lambda one: one.id in accepted)
         return Fitness(
             self.name,
             self.definition.revision,
-            problem=situation.leaving or self._problem(),
+            problem=problem or self._followed.problem,
             warning="; ".join(one.text for one in warnings if one.id not in accepted),
             stray=not (self.stopped or self.ownership.token or self.ownership.may_inherit(now)),
             failures=len(failures),
@@ -209,6 +215,7 @@ class Service:
             warnings=tuple(warnings),
             units=workload.units,
             exposure=workload.exposure,
+            check_fails=bool(self._followed.failure) and not problem,
         )
 
     def _is_outdated(self) -> bool:
@@ -256,6 +263,7 @@ class Service:
         found, nodeid = self.ownership.record, self._me.nodeid
         self._timer.begin(now)
         self._note_condition()
+        self._followed.update(self.workload.check_result)
         if situation.lease.quorate:
             self._quorate_since = min(self._quorate_since, now)
         self._examination.step(self.definition, found, self.placement, situation.lease)
@@ -355,7 +363,7 @@ class Service:
 
     def _may_start(self, situation: Situation) -> bool:
         assert self.ownership.record is not None
-        if self._escapes() and self.ownership.record.terms.mode == AUTOMATIC:
+        if self._followed.problem or (self._escapes() and self.ownership.record.terms.mode == AUTOMATIC):
             return False
         # The definition that led to the claim may have been outdated, so it is read again first.
         return self.ownership.reread and self._is_stopped_elsewhere() and self._is_watchdog_ready(situation)
@@ -378,7 +386,7 @@ class Service:
             return "an administrator moved it"
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.
         problem = self._problem() if self.stopped else self._incidents.problem
-        if obstacle := situation.leaving or placement.ban(nodeid) or problem:
+        if obstacle := situation.leaving or placement.ban(nodeid) or problem or self._followed.failure:
             return f"node {nodeid} released the service because {obstacle}"
         self._outranked_since = min(self._outranked_since, now) if placement.reason_to_move else inf
         return placement.reason_to_move if self._timer.reached(self._outranked_since + FAILBACK_S) else ""
@@ -391,6 +399,8 @@ class Service:
             return Condition.BLOCKED.value, workload.detail if condition is Condition.BLOCKED else found.reason
         if workload.unconfirmed:
             return Condition.UNKNOWN.value, workload.unconfirmed
+        if condition is Condition.RUNNING and self._followed.failure:
+            return Condition.FAILED.value, self._followed.failure
         states = {
             Condition.RUNNING: (condition.value, self._placed_reason),
             Condition.PAUSED: ("waiting", workload.detail),
@@ -531,7 +541,8 @@ class Service:
     def _has_turn(self, situation: Situation, now: float) -> bool:
         placement, timer = self.placement, self._timer
         wanted = self.definition.started and not (self.removed or self._in_maintenance(situation) or situation.leaving)
-        able = self.stopped and not self._problem() and self._me.nodeid in placement.candidates
+        problem = self._problem() or self._followed.problem
+        able = self.stopped and not problem and self._me.nodeid in placement.candidates
         informed = not placement.unexamined(situation.lease.members) or timer.reached(self._quorate_since + WARM_UP_S)
         if not (wanted and able and informed and self._is_stopped_elsewhere() and self.ownership.may_claim(now)):
             self._claimable_since = inf

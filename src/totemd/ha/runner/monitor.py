@@ -1,19 +1,22 @@
-"""Decides from the states of a started service's units whether it runs, has been stopped on request, or has failed."""
+"""Decides from a service's units and checks whether it runs, has been stopped on request, or has failed."""
 
 from collections.abc import Callable, Mapping
 from typing import Final
 
 import trio
 
-from totemd.ha.core.model import Definition
+from totemd.ha.core.model import Definition, Supervision
 from totemd.ha.runner.checks import check
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import UnitState
 from totemd.host.clock import clock
+from totemd.ids import NodeId
 
 WORKED_S: Final = 5.0
 """An optional unit that fails sooner than this has failed to start."""
 FIRST_RETRY_S: Final = 0.1
+CONFIRM_SHARE: Final = 0.25
+"""A followed check that has begun to fail is repeated after this share of its interval."""
 
 
 class Findings:
@@ -70,7 +73,8 @@ class HealthCheck:
         self._environment = environment
         self._changed = changed
         self.cancel_scope = trio.CancelScope()
-        self.is_pending = bool(definition().resources.check or definition().supervision.check_command)
+        has_check = definition().resources.check or definition().supervision.check_command
+        self.is_pending = bool(has_check) and not definition().follow
         """Whether the service is within its start-up time, and has not passed yet."""
         self.failure = ""
 
@@ -93,3 +97,51 @@ class HealthCheck:
                     self.is_pending, self.failure = False, failure
                     self._changed()
                 await trio.sleep(settings.check_interval_s)
+
+
+class CheckFollower:
+    """Runs the check that a service follows, whether or not this node owns the service."""
+
+    def __init__(self, name: str, nodeid: NodeId, definition: Definition, changed: Callable[[], object]) -> None:
+        self._environment = {"TOTEMD_SERVICE": name}
+        self._nodeid = nodeid
+        self._changed = changed
+        self._url, self._settings = "", Supervision()
+        self._round = trio.CancelScope()
+        self._closed = False
+        self.result: str | None = ""
+        """See `Workload.check_result`."""
+        self.configure(definition)
+
+    def configure(self, definition: Definition) -> None:
+        """Apply changed settings. The result of another check no longer counts."""
+        is_allowed = not definition.allow or self._nodeid in definition.allow
+        url, settings = definition.follow if is_allowed else "", definition.supervision
+        if (url, settings.check_command) != (self._url, self._settings.check_command):
+            self.result = None if url else ""
+        if (url, settings) != (self._url, self._settings):
+            self._url, self._settings = url, settings
+            self._round.cancel()
+
+    def close(self) -> None:
+        """Make `run` return."""
+        self._closed = True
+        self._round.cancel()
+
+    async def run(self) -> None:
+        """Check repeatedly, and call `changed` when `result` changes."""
+        while not self._closed:
+            with trio.CancelScope() as self._round:
+                await (self._repeat(self._url, self._settings) if self._url else trio.sleep_forever())
+
+    async def _repeat(self, url: str, settings: Supervision) -> None:
+        failures = 0
+        while True:
+            failure = await check(url, settings, self._environment)
+            await trio.lowlevel.checkpoint_if_cancelled()
+            failures = failures + 1 if failure else 0
+            is_unconfirmed = self.result == "" and 0 < failures < settings.check_failures
+            if not is_unconfirmed and failure != self.result:
+                self.result = failure
+                self._changed()
+            await trio.sleep(settings.check_interval_s * (CONFIRM_SHARE if is_unconfirmed else 1))

@@ -127,6 +127,7 @@ class RunnerProcess:
         self._killer = Killer()
         self._to_kill: list[Footprint] = []
         self._facilities = Facilities(
+            me.nodeid,
             self._inventory,
             self._network,
             watchdog,
@@ -290,10 +291,15 @@ class RunnerProcess:
         objections = units.objections + addresses.objections
         if name in self._workloads and (failure := await self._workloads[name].try_check(definition)):
             objections += (f"the running service would fail, because {failure}",)
+        check_failure = ""
+        if definition.follow and (not definition.allow or self._me.nodeid in definition.allow):
+            objection, check_failure = await review.try_followed_check(definition)
+            objections += (objection,) if objection else ()
         return replace(
             units,
             problem=units.problem or addresses.problem or watchdog,
             objections=objections,
+            check_failure=check_failure,
             warnings=units.warnings + addresses.warnings,
         )
 

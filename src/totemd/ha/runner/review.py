@@ -1,15 +1,22 @@
 """Judges whether a service's units suit failover, and what a proposed definition would do to this host."""
 
 from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import Final
+from urllib.parse import urlsplit
 
 import trio
 
-from totemd.ha.core.model import ESCAPES, Assessment, Caveat, Definition
+from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, Assessment, Caveat, Definition, Supervision
 from totemd.ha.runner import cgroups, escapes
+from totemd.ha.runner.checks import check
 from totemd.ha.runner.guests.review import faults
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.units import Unit
+
+TRIAL_S: Final = 5.0
+"""The longest timeout of a followed check during an inquiry."""
 
 
 def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
@@ -90,3 +97,14 @@ async def _dependents(inventory: Inventory, members: Collection[Unit]) -> list[U
             found.append(await inventory.describe(name))
             names.extend(found[-1].dependents)
     return found
+
+
+async def try_followed_check(definition: Definition) -> tuple[str, str]:
+    """Return an objection to the URL that a service is to follow, and why it fails here. Either may be empty."""
+    timeout_s = min(definition.supervision.check_timeout_s, TRIAL_S)
+    with trio.move_on_after(timeout_s), suppress(OSError, ValueError):
+        for *_, (found, *_) in await trio.socket.getaddrinfo((urlsplit(definition.follow).hostname or "").encode(), 0):
+            if (address := str(found).removeprefix("::ffff:")) in definition.resources.exclusive:
+                return ASKS_ITSELF.format(address=address), ""
+    # Not the command, because API tokens can ask too.
+    return "", await check(definition.follow, Supervision(check_timeout_s=timeout_s), {})

@@ -19,13 +19,14 @@ from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.bus import SILENT
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.inventory import Inventory
-from totemd.ha.runner.monitor import Findings, HealthCheck
+from totemd.ha.runner.monitor import CheckFollower, Findings, HealthCheck
 from totemd.ha.runner.review import caveats
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.host.clock import clock
 from totemd.host.processes import process_name
+from totemd.ids import NodeId
 from totemd.record import record, replace
 
 KILL_AGAIN_S: Final = 0.1
@@ -40,6 +41,7 @@ ESCAPE_CHECK_S: Final = 1.0, 300.0
 class Facilities:
     """What all workloads on a host share. The callbacks take the service's name."""
 
+    nodeid: NodeId
     inventory: Inventory
     network: Network
     watchdog: Watchdog
@@ -70,6 +72,7 @@ class SystemdWorkload:
         self._recorded = footprint.load(name)
         self._group = UnitGroup(self._systemd)
         self._addresses = host.network.group(self.resources.addresses, self.resources.interface, self._group.wake)
+        self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name))
 
         self.condition = Condition.UNKNOWN
         self.detail = self.problem = self.unconfirmed = ""
@@ -96,7 +99,12 @@ class SystemdWorkload:
 
     # The interface `Workload`
 
+    @property
+    def check_result(self) -> str | None:
+        return self._follower.result
+
     def configure(self, definition: Definition) -> None:
+        self._follower.configure(definition)
         if definition.revision != self.revision:
             self._host.inventory.forget(())
         self._definition = definition
@@ -135,6 +143,7 @@ class SystemdWorkload:
         self._host.inventory.unsubscribe(self._name)
         self._group.follow(Scope())
         self._addresses.close()
+        self._follower.close()
         self._activity.cancel()
 
     async def try_check(self, definition: Definition) -> str:
@@ -248,6 +257,11 @@ class SystemdWorkload:
 
     async def run(self) -> None:
         """Manage the service until `close` is called."""
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._follower.run)
+            await self._manage()
+
+    async def _manage(self) -> None:
         activities = {
             Condition.STARTING: self._start,
             Condition.STOPPING: self._stop,
@@ -321,7 +335,8 @@ class SystemdWorkload:
                 findings, definition = Findings(group.scope, group.states), self._definition
                 is_down = bool(findings.stopped or findings.starting or self._addresses.interruption)
                 # After a restart of a unit, or with a new check, the start-up time begins again.
-                subject = is_down, group.starts, definition.resources.check, definition.supervision.check_command
+                checks_now = definition.resources.check, definition.supervision.check_command, definition.follow
+                subject = is_down, group.starts, checks_now
                 if check is None or subject != checked:
                     if check is not None:
                         check.cancel_scope.cancel()

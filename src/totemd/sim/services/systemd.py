@@ -130,6 +130,7 @@ class SimulatedWorkload:
 
     detail = "a simulated fault"
     problem = unconfirmed = ""
+    check_result: str | None = ""
     abandoned = False
     units = ()
 

@@ -50,6 +50,8 @@ class _KeptSettings(Body):
     """The settings that stay if they are omitted, even in a PUT, because clients of release 0.2.0 do not know them."""
 
     shared: tuple[str, ...] | UnsetType = UNSET
+    follow: str | UnsetType = UNSET
+    apart_from: tuple[str, ...] | UnsetType = UNSET
     check_interval_s: float | UnsetType = UNSET
     check_timeout_s: float | UnsetType = UNSET
     check_failures: Number | UnsetType = UNSET
