@@ -32,7 +32,7 @@ class NamedHosts:
     """The hosts hake, ling and tope (or `names`) on one switch, each with the further unit files `units`."""
 
     def __init__(self, room: MachineRoom, units: dict[str, str], names: Sequence[str] = NAMES) -> None:
-        self.switch = room.bridge.place
+        self.bridge, self.switch = room.bridge, room.bridge.place
         self.units = {"stop-all.target": _SHUTDOWN, **units}
         self.hosts = {name: room.power_on(number, 0, self.units, ()) for number, name in enumerate(names, 1)}
         for name in names:
