@@ -193,6 +193,8 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "service_moves": (True, 2),
     "service_restart": (False, 1),
     "service_freeze": (False, 1),
+    "service_follow": (False, 1),
+    "check_fail": (True, 1),
     "runner_expect": (True, 0),
     "runner_kill": (True, 1),
     "runner_leave": (True, 1),

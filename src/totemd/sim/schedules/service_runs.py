@@ -87,6 +87,30 @@ class ServiceRun:
         within_s = self._fail_without_store() if without_store else self._replace_owner(terms)
         return replace(self._schedule(self._now + within_s + 0.2), locks=1)
 
+    def switchovers(self) -> Schedule:
+        """Return a schedule in which a followed check passes on one node at a time, and the address must keep up."""
+        random, primary = self._random, self._owner
+        self._define(0, primary)
+        self._add("service_follow", 0, 0, after_s=2.0)
+        self._now = BEGIN_S
+        for _ in range(random.randint(3, 8)):
+            former, primary = primary, random.choice([nodeid for nodeid in self._nodes if nodeid != primary])
+            seconds = HANDOVER_S + random.uniform(0.1, 3.0)
+            for nodeid in self._nodes:
+                self._add("check_fail", nodeid, 0 if nodeid == primary else seconds + 0.1)
+            self._add("service_leaves", former, HANDOVER_S)
+            self._now += seconds
+        return self._schedule(self._now + 0.2)
+
+    def _follow_checks(self, count: int, calm_s: float) -> None:
+        random = Random(f"followed checks {self._base.seed}")
+        if random.random() < 0.3:
+            self._now = 0.0
+            self._add("service_follow", 0, random.randrange(count), after_s=random.uniform(3.0, 2 * BEGIN_S))
+            for _ in range(random.randint(5, 30)):
+                nodeid, seconds = random.choice(self._nodes), random.choice((0.5, 6.0)) * random.random()
+                self._add("check_fail", nodeid, seconds, after_s=random.uniform(3.0, calm_s - BEGIN_S))
+
     def _restart_daemon(self, seconds: float) -> None:
         self._add("service_steady", 0, seconds + 11.9)
         self._add("runner_expect", self._owner)
@@ -152,6 +176,7 @@ class ServiceRun:
                     self._fault(random.choice(verbs), nodeid, seconds)
                 self._now += random.choice((0.01, 0.3, 1.5)) * random.random()
             self._now += random.uniform(1.0, 8.0 if node_faults else 25.0)
+        self._follow_checks(count, calm_s)
         return self._schedule(calm_s)
 
     def _command(self, number: int, nodeid: NodeId, seconds: float) -> None:
@@ -203,4 +228,6 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
     drifts = [Action(0.0, "drift", start.node, (random.choice(("0.996", "1.004")),)) for start in starts]
     path, sections = NetworkPath(delay_s=0.001), (tuple(totem.items()), tuple(quorum.items()))
     run = ServiceRun(Schedule(seed, count, (1,) * count, path, *sections, (*drifts, *starts), 40.0))
+    if seed % 15 == 12:
+        return run.switchovers()
     return run.timed() if is_timed else run.mixed(node_faults=True)

@@ -9,6 +9,7 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     service_stop S                 stop S
     service_restart S              restart S on its node
     service_freeze S               turn maintenance on for S, until the next service_start
+    service_follow S               make S an address that follows a check, until the next service_add
     service_remove S               delete S if it is stopped
     service_takeover S             if the node that ran S is powered off, let another node take over
     service_erase S                delete the shared file that records which node runs S
@@ -20,6 +21,7 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     runner_kill N SECONDS          the runner is killed, and restarts after SECONDS
     runner_leave N SECONDS         the runner shuts down cleanly, and restarts after SECONDS
     runner_hang N SECONDS          the runner is not scheduled
+    check_fail N SECONDS           the followed checks fail on N
     unit_fail N SECONDS            the running services fail, and so do all starts for SECONDS
     unit_crash N S                 S fails once
     unit_pause N SECONDS           someone stops a unit of each running service, and starts it after SECONDS
@@ -59,6 +61,7 @@ _COMMANDS: Final[dict[str, Callable[..., None]]] = {
     "service_stop": Administrator.stop,
     "service_restart": Administrator.restart,
     "service_freeze": Administrator.freeze,
+    "service_follow": Administrator.follow,
     "service_remove": Administrator.remove,
     "service_takeover": Administrator.take_over,
     "service_erase": Administrator.erase,
@@ -165,6 +168,8 @@ class ServiceCluster:
                 runner.hangs_until = until
             case "runner_expect":
                 runner.expect_restart()
+            case "check_fail":
+                systemd.check_fails_until = until
             case "unit_escapes":
                 systemd.escapes = True
             case "unit_pause":

@@ -108,6 +108,11 @@ class Administrator:
         """Turn maintenance on for service `name`, until it is next started."""
         self._edit(name, lambda old: replace(old, maintenance=True))
 
+    def follow(self, name: str) -> None:
+        """Replace the unit of service `name` with an address that follows a check."""
+        address = Resources(addresses=(f"192.0.2.{int(name[1:]) + 1}/24",))
+        self._edit(name, lambda old: replace(old, resources=address, follow="tcp://[::1]:1", revision=old.revision + 1))
+
     def stop(self, name: str) -> None:
         """Request a stop of the simulated highly available service `name`."""
         self._edit(name, lambda old: replace(old, started=False))

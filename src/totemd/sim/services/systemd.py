@@ -14,6 +14,8 @@ JOB_S: Final = 0.05
 STOP_TIMEOUT_S: Final = 1.0
 """A simulated stop or kill is reported as failed when it is overdue by this many seconds."""
 RESTART_WAIT_S: Final = 2.0
+CHECK_S: Final = 0.2
+"""The interval of a followed check."""
 UNMANAGED: Final = -1
 """Stands for the fencing token of processes that no runner has started."""
 
@@ -49,7 +51,7 @@ class Systemd:
         self.stop_s = JOB_S
         self.escapes = False
         """Whether the services' processes are outside their units, so that only an orderly stop ends them."""
-        self.fails_until = self.jammed_until = 0.0
+        self.fails_until = self.jammed_until = self.check_fails_until = 0.0
         self._watchdog_s = 0
         self._reset_at = inf
         self.boots = 0
@@ -157,14 +159,26 @@ class SimulatedWorkload:
         self._units = systemd.units.setdefault(name, Units())
         self._blocked_at = inf
         self._starts = 0
+        self._follows = self._is_checking = False
         later(JOB_S, self._examine)
+        self.configure(definition)
 
     @property
     def warnings(self) -> tuple[Caveat, ...]:
         return (Caveat(f"{ESCAPES}:{self._name}", self.detail),) if self._systemd.escapes else ()
 
     def configure(self, definition: Definition) -> None:
-        """Do nothing, because simulated units have no settings."""
+        if self._follows != bool(definition.follow):
+            self._follows, self.check_result = bool(definition.follow), None if definition.follow else ""
+        if self._follows and not self._is_checking:
+            self._is_checking = True
+            self._later(CHECK_S, self._check)
+
+    def _check(self) -> None:
+        self._is_checking = self._follows
+        if self._follows:
+            self.check_result = self.detail if self._systemd.sim.now < self._systemd.check_fails_until else ""
+            self._later(CHECK_S, self._check)
 
     def _examine(self) -> None:
         systemd, condition = self._systemd, self.condition
@@ -204,6 +218,7 @@ class SimulatedWorkload:
         assert self.condition is Condition.STOPPED or self._units.token in (0, UNMANAGED, token), (
             "the stop was not verified"
         )
+        assert self.check_result == "", "the followed check has not passed"
         self.condition, self.abandoned = Condition.STARTING, False
         self._starts += 1
         self._systemd.set_token(self._name, token)
@@ -238,3 +253,4 @@ class SimulatedWorkload:
 
     def close(self) -> None:
         assert not self._units.token, "a running service was abandoned"
+        self._follows = False

@@ -1,0 +1,102 @@
+"""What the commands say about followed checks, and about services that should stay apart."""
+
+import json
+import subprocess
+import sys
+
+from test_service_settings import failover_concerns, stored
+
+from managed_nodes import wait
+from totemd.ha.core.documents import encode
+from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
+from totemd_lab.requirements import refuse
+
+ADD = "service add web --address 192.0.2.10/24 --follow http://127.0.0.1:8008/primary --grace 60"
+
+
+def promote(site, primary):
+    for host in site.hosts:
+        (host.faults.discard if host is primary else host.faults.add)("replica")
+
+
+def test_replicas_are_normal_and_the_address_follows_the_primary(site):
+    promote(site, site.ling)
+    done = site.ctl(ADD)
+    assert ("web is running on ling" in done.out, done.err, failover_concerns(site)) == (True, "", [])
+    status = site.ctl("service status web").out
+    assert "not eligible: HTTP status 503" in status
+    assert "http://127.0.0.1:8008/primary" in status
+    assert [node["check_fails"] for node in site.services()["web"]["nodes"]] == [True, False, True]
+    for line in ("service move web hake", "service move web", "cluster drain ling"):
+        assert "HTTP status 503" in site.ctl(line, 1).err
+    promote(site, site.hake)
+    wait(lambda: site.active() == ["hake"], "the address moves")
+
+
+def test_an_address_may_be_added_before_any_node_passes_but_a_typo_does_not_take_it_down(site):
+    promote(site, None)
+    done = site.ctl(ADD)
+    assert "web is waiting: no node holds the addresses" in done.out
+    assert "passes on no node" in done.err
+    checks = json.loads(site.ctl("health --json", None).out)["checks"]
+    assert "no node holds the addresses" in str([one for one in checks if one["id"] == "services"])
+    site.ctl("service set web --clear follow")
+    assert "passes on none" in site.ctl("service set web --follow tcp://localhost:1", 1).err
+    assert len(site.active()) == 1
+
+
+def test_mistakes_are_refused(site):
+    assert "--follow needs --address" in site.ctl("service add web --unit a --follow tcp://localhost:1", 64).err
+    for options, words in (
+        ("--unit nginx", "moves only addresses"),
+        ("--follow http://192.0.2.10/", "asks the floating address"),
+        ("--apart-from web", "apart from itself"),
+        ("--apart-from db", "there is no service 'db'"),
+    ):
+        assert words in site.ctl(f"{ADD} {options}", 1).err
+    assert not site.services()
+
+
+def test_an_old_runner_prevents_both_settings_even_while_it_is_absent(site):
+    site.changes("service add db --unit db --grace 60")
+    site.hake.faults.add("old")
+    site.changes("service add web --address 192.0.2.10/24 --grace 60 --allow ling")
+    for option in ("--apart-from db", "--follow tcp://localhost:1"):
+        assert "on hake is too old for" in site.ctl(f"service set web --force {option}", 1).err
+    site.hake.halt()
+    site.wait_for("totemd-services is not running")
+    assert "on hake is too old for" in site.ctl("service set web --force --follow tcp://localhost:1", 1).err
+
+
+def test_release_0_2_0_rejects_a_definition_only_while_it_follows_a_check(site, tmp_path):
+    try:
+        source = extract_source(THIRD_RELEASE, tmp_path, "src") / "src"
+    except NoHistoryError as error:
+        refuse(str(error))
+
+    def is_accepted():
+        code = "import sys, totemd.ha.core.model as m, totemd.ha.core.documents as d; d.decode(m.Definition, input())"
+        environment = {"PYTHONPATH": str(source)}
+        done = subprocess.run(
+            [sys.executable, "-c", code], input=encode(stored(site)), env=environment, capture_output=True, check=False
+        )
+        assert not done.returncode or b"invalid mode" in done.stderr
+        return not done.returncode
+
+    site.changes(ADD)
+    assert not is_accepted()
+    site.changes("service set web --clear follow")
+    assert is_accepted()
+
+
+def test_status_tells_both_services_that_they_share_a_node_and_a_removal_is_harmless(site):
+    site.changes("service add db --unit db --allow hake --grace 60")
+    site.changes("service add web --unit nginx --allow hake --grace 60 --apart-from db --apart-from db")
+    assert {name: one["shares_node_with"] for name, one in site.services().items()} == {"db": ["web"], "web": ["db"]}
+    assert "shares hake with web" in site.ctl("service status db").out
+    site.ctl("service remove db")
+    site.changes("service set web --grace 61")
+    status = site.ctl("service status web").out
+    assert ("db (removed)" in status, "shares" in status) == (True, False)
+    site.changes("service set web --clear apart-from")
+    assert stored(site).apart_from == ()
