@@ -76,7 +76,7 @@ class FakeWorkload:
     def start(self, token):
         self.condition, self.wanted, self.token = Condition.STARTING, True, token
 
-    def stop(self):
+    def stop(self, *, moving=False):
         self.condition, self.wanted, self.stops = Condition.STOPPING, False, self.stops + 1
 
     def configure(self, definition):

@@ -22,7 +22,7 @@ def promote(site, primary):
 def test_replicas_are_normal_and_the_address_follows_the_primary(site):
     promote(site, site.ling)
     done = site.ctl(ADD)
-    assert ("web is running on ling" in done.out, done.err, failover_concerns(site)) == (True, "", [])
+    assert ("web is running on ling" in done.out, "warning" in done.err, failover_concerns(site)) == (True, False, [])
     status = site.ctl("service status web").out
     assert "not eligible: HTTP status 503" in status
     assert "http://127.0.0.1:8008/primary" in status

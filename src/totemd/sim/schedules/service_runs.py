@@ -100,7 +100,7 @@ class ServiceRun:
                 self._add("check_fail", nodeid, 0 if nodeid == primary else seconds + 0.1)
             self._add("service_leaves", former, HANDOVER_S)
             self._now += seconds
-        return self._schedule(self._now + 0.2)
+        return replace(self._schedule(self._now + 0.2), locks=1)
 
     def _follow_checks(self, count: int, calm_s: float) -> None:
         random = Random(f"followed checks {self._base.seed}")
