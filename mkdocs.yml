@@ -73,6 +73,7 @@ nav:
       - ha-services.md
       - ha-units.md
       - ha-addresses.md
+      - haproxy.md
       - witness.md
       - nodes.md
       - unattended.md

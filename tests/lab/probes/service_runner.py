@@ -19,10 +19,10 @@ NODEID, NAME, DAEMON, STORE, JOURNAL = sys.argv[1:]
 
 
 def recording(method, *words):
-    def call(*arguments):
+    def call(*arguments, **options):
         with Path(JOURNAL).open("a") as journal:
             print(NAME, *words, *arguments, file=journal)
-        method(*arguments)
+        method(*arguments, **options)
 
     return call
 
