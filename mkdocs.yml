@@ -74,6 +74,7 @@ nav:
       - ha-units.md
       - ha-addresses.md
       - haproxy.md
+      - containers.md
       - witness.md
       - nodes.md
       - unattended.md

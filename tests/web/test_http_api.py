@@ -401,6 +401,36 @@ def test_a_token_cannot_change_a_check_command(cluster, api, monkeypatch):
         api("DELETE", "/services/db")
 
 
+def test_a_token_cannot_change_the_definition_of_a_guest(cluster, api, monkeypatch):
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
+    path = "/guests/web.nspawn"
+    with open_files() as files, closing(Session(token=cluster.tokens["admin"]).store) as as_token:
+
+        def refuses(**step):
+            with pytest.raises(Refused, match="only root on a node may change /guests"):
+                as_token.change([step])
+
+        as_token.change(
+            [{"do": "directory", "path": "/staged"}, {"do": "link", "path": "/staged/in", "to": "../guests"}]
+        )
+        refuses(do="directory", path="/guests")
+        refuses(do="rename", path="/staged", to="/guests")
+        refuses(do="link", path="/guests", to="staged")
+        files.change([{"do": "directory", "path": "/guests"}, {"do": "put", "path": path, "data": b"--boot"}])
+        before = files.get(path)
+        api("PUT", f"/files{path}", b"x", status=403)
+        for target in (path, f"/{path}/", before.ident):
+            refuses(do="put", path=target, data=b"x")
+            refuses(do="rights", path=target, mode=0o666)
+            refuses(do="rename", path=target, to="/staged/out")
+            refuses(do="remove", path=target)
+        with pytest.raises(Refused):
+            as_token.put("/staged/in/web.nspawn", b"x")
+        assert as_token.get(path) == before
+        for directory in ("/guests", "/staged"):
+            files.remove(directory, whole=True)
+
+
 def test_a_reconnected_store_client_keeps_the_tokens_rights(cluster, monkeypatch):
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
     files = Session(token=cluster.tokens["viewer"]).store

@@ -23,13 +23,19 @@ _READERS: Final = trio.CapacityLimiter(4)
 
 _COMMAND: Final = r"(?<![\w.-])"
 _WORDS: Final = r" +(?:[^\s;&|]+ +){0,12}?"
+_LATER: Final = r"[^;&|]*"
+"""Leads to a later word of the same command. An option of the next command proves nothing."""
+_STAYS: Final = r"(?:split|disabled)(?![\w-])"
 _HANDS_OVER: Final = re.compile(
     rf"""{_COMMAND}(?:(docker|docker-compose|podman-compose|nerdctl|ctr){_WORDS}(?:run|start|up|exec)(?!\S)"""
-    rf"""|(podman)(?!.*--cgroups[= ](?:split|disabled)){_WORDS}(?:run|start|play)(?!\S)"""
+    rf"""|(podman-remote){_WORDS}(?:run|start|restart|play)(?!\S)"""
+    rf"""|(podman)(?:(?!{_LATER}--cgroups[= ]+["']?{_STAYS})|(?={_LATER}--cgroups[= ]+(?![ "']*{_STAYS}))"""
+    rf"""|(?= +(?:(?!run )[^\s;&|]+ +)*?(?:-[rc]|--remote(?!=false)|--url|--connection)\b))"""
+    rf"""{_WORDS}(?:run|start|restart|play|up)(?!\S)"""
     rf"""|(virsh|xl|machinectl|lxc|incus|qm|pct){_WORDS}(?:start|create|launch)(?!\S)"""
     # Scripts such as apachectl start their own unit, through a variable, when they run outside systemd.
     rf"""|(systemctl){_WORDS}start +(?:--\S+ +)*\w"""
-    r"""|(systemd-nspawn) (?!.*--keep-unit)|(systemd-run|lxc-start|cgexec) )"""
+    rf"""|(systemd-nspawn) (?!{_LATER}--keep-unit)|(systemd-run|lxc-start|cgexec) )"""
 )
 _LOGS_IN: Final = re.compile(rf"{_COMMAND}(su|runuser (?:-l?|--login)) ")
 

@@ -90,14 +90,14 @@ def nspawn_command(name: str, text: str) -> list[str]:
     """Return the command for a definition of the kind "nspawn", or raise OperatorError."""
     options, keys, command = _parse("nspawn", name, text, _nspawn_refusal)
     path = definition.path_of("nspawn", name)
-    if keys.isdisjoint(("directory", "image")):
+    given = {full for full in ("directory", "image", "boot", "as-pid2") if any(map(full.startswith, keys))}
+    if given.isdisjoint(("directory", "image")):
         raise OperatorError(f"{path} names no root file system: add --directory=PATH or --image=PATH")
-    if not (command or "boot" in keys):
+    if not (command or "boot" in given):
         raise OperatorError(f"{path} has nothing to run: add --boot, or a command on the last line")
-    defaults = [f"--hostname={name.replace('_', '-').rstrip('-')}"]
-    if "boot" not in keys:
-        # nspawn's default is SIGKILL.
-        defaults.append("--kill-signal=SIGTERM")
+    # Without --boot, nspawn's default is SIGKILL. Its stub for --as-pid2 shuts down on the same signal as systemd.
+    signal = "SIGTERM" if given.isdisjoint(("boot", "as-pid2")) else "SIGRTMIN+3"
+    defaults = [f"--hostname={name.replace('_', '-').rstrip('-')}", f"--kill-signal={signal}"]
     # A last option that lacks its value takes --quiet instead of one that matters.
     fixed = ["--quiet", "--keep-unit", "--register=no", "--settings=no", f"--machine={_machine(name)}"]
     return ["systemd-nspawn", *defaults, *options, *fixed, "--", *command]
@@ -111,7 +111,8 @@ def podman_command(name: str, text: str) -> list[str]:
     # The stop timeout is shorter than the unit's.
     defaults = ["--pull=never", "--sdnotify=conmon", "--stop-timeout=80", "--log-driver=passthrough"]
     fixed = ["--quiet", "--cgroups=split", "--no-healthcheck", "--detach", "--rm", f"--name=ha-{name}"]
-    return ["podman", "run", *defaults, *options, *fixed, "--", *command]
+    # containers.conf could hand the container to a podman service.
+    return ["podman", "--remote=false", "run", *defaults, *options, *fixed, "--", *command]
 
 
 COMMANDS: Final[Mapping[str, Callable[[str, str], list[str]]]] = {"nspawn": nspawn_command, "podman": podman_command}
