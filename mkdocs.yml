@@ -75,6 +75,7 @@ nav:
       - ha-addresses.md
       - haproxy.md
       - containers.md
+      - virtual-machines.md
       - witness.md
       - nodes.md
       - unattended.md

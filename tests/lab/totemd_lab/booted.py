@@ -60,6 +60,7 @@ mount --rbind "$SOURCE" lab/source
 mount --rbind "$INSTALLED" lab/installed
 mount --rbind "$PACKAGES" lab/packages
 mount --rbind "$OUT" lab/out
+[ -z "$SHARED" ] || mount --bind --mkdir "$SHARED" lab/shared
 cp -r "$GIVEN/." lab/
 mount -t proc proc proc
 mount -t sysfs -o ro sysfs sys
@@ -137,6 +138,8 @@ class Image:
     """Python packages that take precedence over `source`."""
     prepare: str = ""
     """Shell commands that run inside the host at each boot, just before systemd."""
+    shared: Path | None = None
+    """A directory that all hosts have as /lab/shared, like a shared disk."""
 
 
 WORK_TREE = Image()
@@ -267,6 +270,7 @@ class BootedMachine:
                 "PYTHON": sys.base_prefix,
                 "SOURCE": str(self.image.source),
                 "INSTALLED": str(self.image.installed),
+                "SHARED": str(self.image.shared or ""),
                 "PREPARE": self.image.prepare,
                 "PACKAGES": site.getsitepackages()[0],
             },

@@ -38,6 +38,7 @@ _COMMANDS: Final = {
     "hold": "let services outlast a restart of totemd that is about to begin (for use by systemd only)",
     "kill": "kill the services that a dead totemd-services has left (for use by systemd only)",
     "container": "start a container, or clean up after it (for use by systemd only)",
+    "qemu": "start or stop a virtual machine (for use by systemd only)",
     "cleanup": "stop totemd-services, and allow the units that it managed to be started by hand",
 }
 
@@ -60,6 +61,9 @@ def build_parser() -> argparse.ArgumentParser:
     container.add_argument("action", choices=("start", "clean"), help="what to do")
     container.add_argument("kind", choices=("nspawn", "podman"), help="the program that runs the container")
     container.add_argument("name", metavar="NAME", help="the container that /guests/NAME.KIND defines")
+    qemu = commands.choices["qemu"]
+    qemu.add_argument("action", choices=("start", "stop"), help="what to do")
+    qemu.add_argument("name", metavar="NAME", help="the guest that /guests/NAME.qemu defines")
     return parser
 
 
@@ -81,6 +85,10 @@ def main() -> int:
             from totemd.ha.runner.guests import containers
 
             (containers.start if arguments.action == "start" else containers.clean_up)(arguments.kind, arguments.name)
+        elif arguments.command == "qemu":
+            from totemd.ha.runner.guests.qemu import lifecycle
+
+            lifecycle.main(arguments.action, arguments.name)
         elif arguments.command == "kill":
             if "SERVICE_RESULT" not in os.environ:
                 raise OperatorError("only systemd runs this command; to stop a service, use: totemctl service stop")

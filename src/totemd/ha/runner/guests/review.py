@@ -6,10 +6,12 @@ from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.ha.runner.guests import containers, definition
+from totemd.ha.runner.guests.qemu import settings
 
 PARSERS: Final[Mapping[str, Callable[[str, str], object]]] = {
     "nspawn": containers.nspawn_command,
     "podman": containers.podman_command,
+    "qemu": settings.parse,
 }
 """By kind of guest. Each takes a guest's name and the text of its definition, and raises OperatorError."""
 

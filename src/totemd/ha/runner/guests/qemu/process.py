@@ -1,0 +1,158 @@
+"""Starts a QEMU process, and controls it through its machine protocol, QMP."""
+
+import json
+import socket
+import subprocess
+import time
+from collections.abc import Generator, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from totemd.ha.runner import cgroups
+
+CHUNK_BYTES: Final = 1 << 20
+SILENCE_MAX_S: Final = 120.0
+"""How long QEMU may take for one reply or chunk. It may have to allocate all memory, or flush its disks."""
+QUIT_WAIT_S: Final = 10.0
+_POLL_S: Final = 0.02
+_LINE_BYTES_MAX: Final = 16 << 20
+
+
+class QemuError(OSError):
+    """QEMU has refused a command, or does not answer."""
+
+
+class Qemu:
+    """One QEMU process, whose socket is in `directory`. Its methods raise OSError."""
+
+    def __init__(self, directory: Path, pid: int) -> None:
+        self.pid = pid
+        self._started = cgroups.start_time(pid)
+        self._path = directory / "qmp"
+        self._socket: socket.socket | None = None
+
+    @classmethod
+    def launch(cls, directory: Path, command: Sequence[str], *, incoming: bool) -> "Qemu":
+        """Start QEMU. With `incoming`, the guest waits for `load` and `unpause`."""
+        (directory / "qmp").unlink(missing_ok=True)
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.bind(str(directory / "qmp"))
+            listener.listen()
+            options = ["-chardev", f"socket,id=totemd,fd={listener.fileno()},server=on,wait=off"]
+            options += ["-mon", "totemd,mode=control", *(("-S", "-incoming", "defer") if incoming else ())]
+            child = subprocess.Popen(
+                [command[0], *options, *command[1:]], stdin=subprocess.DEVNULL, pass_fds=[listener.fileno()]
+            )
+        # QEMU outlives this process, and systemd then collects its status.
+        child.returncode = 0
+        return cls(directory, child.pid)
+
+    def _ask(self, command: str, arguments: dict[str, object] | None = None, fds: Sequence[int] = ()) -> Any:
+        try:
+            if self._socket is None:
+                self._socket = socket.socket(socket.AF_UNIX)
+                self._socket.settimeout(SILENCE_MAX_S)
+                self._replies = self._socket.makefile("rb")
+                self._socket.connect(str(self._path))
+                self._ask("qmp_capabilities")
+            request = json.dumps({"execute": command, "arguments": arguments or {}}).encode()
+            if fds:
+                socket.send_fds(self._socket, [request], fds)
+            else:
+                self._socket.sendall(request)
+            while line := self._replies.readline(_LINE_BYTES_MAX):
+                reply = json.loads(line)
+                if "error" in reply:
+                    raise QemuError(f"QEMU refuses {command}: {reply['error']['desc']}")
+                if "return" in reply:
+                    return reply["return"]
+        except TimeoutError:
+            raise QemuError(f"QEMU has not answered for {SILENCE_MAX_S:g} s") from None
+        except ValueError:
+            raise QemuError("QEMU's reply is not JSON") from None
+        except ConnectionError:
+            pass
+        raise QemuError("QEMU has exited")
+
+    def status(self) -> str:
+        """Return the guest's run state, such as "running" or "io-error"."""
+        return str(self._ask("query-status")["status"])
+
+    def version(self) -> tuple[int, int]:
+        """Return QEMU's major and minor version."""
+        found = self._ask("query-version")["qemu"]
+        return found["major"], found["minor"]
+
+    def writable_disks(self) -> list[str]:
+        """Return the paths or URLs of the images that the guest can write."""
+        return sorted({node["file"] for node in self._ask("query-named-block-nodes") if not node["ro"]})
+
+    def save(self) -> Generator[bytes, None, None]:
+        """Pause the guest, and yield its state."""
+        self._ask("stop")
+        self._ask("migrate-set-parameters", {"max-bandwidth": 1 << 40})
+        with self._open_stream("migrate") as stream:
+            while chunk := stream.recv(CHUNK_BYTES):
+                yield chunk
+        self._check_migration()
+
+    def load(self, chunks: Iterable[bytes]) -> None:
+        """Load what `save` has yielded. The guest stays paused."""
+        with self._open_stream("migrate-incoming") as stream:
+            for chunk in chunks:
+                # QEMU may hang up early, but the caller verifies the state only at its end.
+                with suppress(ConnectionError):
+                    stream.sendall(chunk)
+        self._check_migration()
+
+    def _open_stream(self, command: str) -> socket.socket:
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            self._ask("getfd", {"fdname": "state"}, [theirs.fileno()])
+            self._ask(command, {"uri": "fd:state"})
+            ours.settimeout(SILENCE_MAX_S)
+            return ours.dup()
+
+    def _wait_for_migration(self) -> dict[str, Any]:
+        deadline = time.monotonic() + SILENCE_MAX_S
+        while (found := self._ask("query-migrate")).get("status") not in (None, "completed", "failed", "cancelled"):
+            if time.monotonic() > deadline:
+                raise QemuError(f"QEMU's migration is still {found['status']} after {SILENCE_MAX_S:g} s")
+            time.sleep(_POLL_S)
+        return dict(found)
+
+    def _check_migration(self) -> None:
+        if (found := self._wait_for_migration()).get("status") != "completed":
+            raise QemuError(f"QEMU's migration has failed: {found.get('error-desc', 'see its messages above')}")
+
+    def unpause(self) -> None:
+        """Let the guest run, after `load` or an abandoned `save`."""
+        self._wait_for_migration()
+        self._ask("cont")
+
+    def announce(self) -> None:
+        """Tell the switches where the guest's MAC addresses are now. The times are QEMU's defaults, in ms."""
+        self._ask("announce-self", {"initial": 50, "max": 550, "rounds": 5, "step": 100})
+
+    def press_power_button(self) -> None:
+        """Ask the guest to shut down."""
+        self._ask("system_powerdown")
+
+    def wait_for_exit(self, timeout_s: float) -> bool:
+        """Return whether the process has ended in time."""
+        deadline = time.monotonic() + timeout_s
+        while self._started and cgroups.start_time(self.pid) == self._started:
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(_POLL_S)
+        return True
+
+    def end(self) -> None:
+        """End the process, without notice to the guest. Raise QemuError if it survives."""
+        with suppress(OSError):
+            self._ask("quit")
+        if not self.wait_for_exit(QUIT_WAIT_S):
+            cgroups.kill_processes([self.pid])
+            if not self.wait_for_exit(QUIT_WAIT_S):
+                raise QemuError(f"QEMU (pid {self.pid}) does not end")

@@ -1,0 +1,388 @@
+"""Saving and resuming a guest, with a real store and a model of QEMU that notices memory of another time."""
+
+import inspect
+import os
+import random
+import sys
+import time
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from lonely_files import LonelyFiles
+from totemd.client import ConnectionLost, open_files
+from totemd.client.files import FileEntry
+from totemd.errors import OperatorError
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import OWNERS
+from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
+from totemd.ha.runner.guests.qemu import lifecycle, runs, settings, state
+from totemd.ha.runner.guests.qemu.process import QemuError
+
+TOKEN = 7
+RUN = "/guests/vm.run"
+
+
+class Crash(BaseException):
+    """A kill, which no handler sees."""
+
+
+class Model:
+    """A QEMU process. Its guest writes a new number to its disk and memory whenever it continues."""
+
+    pid = 1
+
+    def __init__(self, world, incoming):
+        self.world, self.memory, self.state = world, None, "inmigrate"
+        assert world.qemu is None, "two copies"
+        world.qemu = self
+        if not incoming:
+            world.boots += 1
+            self._work()
+
+    def _work(self):
+        self.memory, self.state = str(next(self.world.numbers)).encode() * 3, "running"
+        self.world.disk.write_bytes(self.memory)
+
+    def status(self):
+        return self.state
+
+    def version(self):
+        return self.world.version
+
+    def writable_disks(self):
+        return [self.world.disk_name]
+
+    def save(self):
+        self.state = "postmigrate"
+        yield self.memory[:1]
+        yield self.memory[1:]
+
+    def load(self, chunks):
+        self.memory = b"".join(chunks)
+        if self.world.rejects:
+            raise QemuError("QEMU has exited")
+
+    def unpause(self):
+        assert self.memory == self.world.disk.read_bytes(), "the memory does not belong to the disk"
+        if self.state == "inmigrate":
+            assert self.memory not in self.world.resumed, "a state is used twice"
+            self.world.resumed.append(self.memory)
+        self._work()
+
+    def announce(self):
+        assert self.state == "running"
+
+    def press_power_button(self):
+        if self.state == "running":
+            self.world.shutdowns += 1
+            self.end()
+
+    def wait_for_exit(self, timeout_s):
+        return self.world.qemu is not self
+
+    def end(self):
+        self.world.qemu = None
+
+
+class World:
+    """The shared files and the shared disk. It is also the client of the files, to play the owner record."""
+
+    def __init__(self, directory, files, monkeypatch):
+        self.files, self.shared, self.disk = files, directory / "shared", directory / "disk"
+        self.shared.mkdir()
+        self.guest = lifecycle.Guest("vm", directory)
+        self.qemu, self.numbers, self.resumed = None, count(), []
+        self.boots = self.shutdowns = 0
+        self.version, self.rejects, self.token, self.disk_name = (7, 2), False, TOKEN, str(self.disk)
+        self.durable_names, self.durable_data, self.backups = {}, {}, {}
+        self.put = files.put
+        files.make_directory("/guests", may_exist=True)
+        self.define()
+        monkeypatch.setattr(lifecycle.Qemu, "launch", lambda _, command, incoming: Model(self, incoming))
+        monkeypatch.setattr(lifecycle.shutil, "which", lambda program: program == "kvm")
+        monkeypatch.setattr(state, "os", Patched(os, fsync=self.fsync))
+        monkeypatch.setattr(runs, "_RETRY_S", 0)
+
+    def define(self, command="kvm"):
+        self.files.put("/guests/vm.qemu", f"StateDirectory={self.shared}\n{command}".encode())
+
+    def get(self, path, consistent):
+        if path != f"{OWNERS}/vm":
+            return self.files.get(path, consistent=consistent)
+        data = encode(OwnerRecord(Contender("instance", 1, "machine"), Terms(), token=self.token))
+        return FileEntry(path, "file", 1, len(data), 0o644, "root", "root", 0, 1, data=data)
+
+    def fsync(self, descriptor):
+        path = Path(f"/proc/self/fd/{descriptor}").readlink()
+        if path == self.shared:
+            self.durable_names = {one.name: one.stem for one in path.iterdir()}
+        else:
+            self.durable_data[path.stem] = path.read_bytes()
+
+    def lose_power(self, *, keeps_names):
+        """Undo the writes that were not flushed, and possibly the changes to the directory too."""
+        names = {one.name: one.stem for one in self.shared.iterdir()} if keeps_names else self.durable_names
+        for one in self.shared.iterdir():
+            one.unlink()
+        for name, stem in names.items():
+            (self.shared / name).write_bytes(self.durable_data.get(stem, b""))
+
+    def back_up(self):
+        self.backups |= {one: one.read_bytes() for one in self.shared.glob("*.state")}
+
+    def restore(self):
+        for path, data in self.backups.items():
+            path.write_bytes(data)
+
+    def start(self):
+        """Return whether the guest has kept its memory."""
+        before = self.boots
+        self.guest.start(self, "vm", TOKEN)
+        assert self.qemu.state == "running"
+        return self.boots == before
+
+    def save(self):
+        self.guest.stop(self.qemu, moving=True)
+        assert self.qemu is None
+        self.back_up()
+
+    @property
+    def state(self):
+        (path,) = self.shared.iterdir()
+        return path
+
+
+class Patched:
+    """A module with some other attributes."""
+
+    def __init__(self, module, **attributes):
+        vars(self).update(vars(module) | attributes)
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    with LonelyFiles(tmp_path_factory.mktemp("store")) as lonely:
+        yield lonely
+
+
+@pytest.fixture
+def world(store, tmp_path, monkeypatch):
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(store.socket))
+    with open_files() as files:
+        world = World(tmp_path, files, monkeypatch)
+        assert not world.start()
+        yield world
+
+
+def crashes(action, steps):
+    """Run `action`, and return whether it was killed after this many lines of the package."""
+    left, before = count(steps, -1), sys.gettrace()
+
+    def trace(frame, event, _):
+        if event == "line" and next(left) == 0:
+            raise Crash
+        # An exception in a generator that is being closed would be lost.
+        is_generator = frame.f_code.co_flags & inspect.CO_GENERATOR
+        is_traced = frame.f_globals.get("__package__") == lifecycle.__package__ and not is_generator
+        return trace if is_traced else None
+
+    sys.settrace(trace)
+    try:
+        action()
+    except Crash:
+        return True
+    finally:
+        sys.settrace(before)
+    return False
+
+
+# A kill closes files, but an exception at some lines leaves that to the garbage collector.
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning", "ignore::ResourceWarning")
+@pytest.mark.parametrize("phase", ["save", "resume"])
+@pytest.mark.parametrize(
+    "fault", ["restore", *(pytest.param(one, marks=pytest.mark.slow) for one in ("kill", "data lost", "names lost"))]
+)
+def test_a_crash_at_any_line_never_resumes_a_state_twice_or_on_a_newer_disk(world, capsys, phase, fault):
+    # Such a disk does not show its changes, so only the record of the runs protects it.
+    world.disk_name = "nbd://storage/vm"
+    outcomes = []
+    for steps in count():
+        if phase == "resume":
+            world.save()
+        crashed = crashes(world.start if phase == "resume" else world.save, steps)
+        world.qemu = None
+        if fault == "restore":
+            world.restore()
+        elif fault != "kill":
+            world.lose_power(keeps_names=fault == "data lost")
+        outcomes.append(world.start())
+        assert list(world.shared.iterdir()) == []
+        world.backups = dict(list(world.backups.items())[-2:])
+        if not crashed:
+            break
+    # One step decides: before it a save is lost, and after it a resume is used up.
+    assert outcomes == sorted(outcomes, reverse=phase == "resume")
+    assert set(outcomes) == {False, True}
+    log = capsys.readouterr().out
+    assert "damaged" not in log
+    assert "wrong" not in log
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_no_restore_of_states_and_records_brings_old_memory_back(world, seed):
+    world.disk_name, rng, records = "nbd://storage/vm", random.Random(seed), []
+    for _ in range(20):
+        records.append(world.files.get(RUN).data)
+        saves, tampers = rng.random() < 0.7, rng.random() < 0.5
+        if saves:
+            world.save()
+        world.qemu = None
+        world.restore()
+        if tampers and rng.random() < 0.3:
+            world.files.remove(RUN)
+        if tampers:
+            world.files.put(RUN, rng.choice(records))
+        assert world.start() == (saves and not tampers)
+
+
+def flip(path, offset):
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+
+
+def rewrite_keeping_the_time(path):
+    before = path.stat()
+    time.sleep(0.02)
+    flip(path, 0)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+DOUBTS = {
+    "its definition has changed": lambda world: world.define("kvm -m 2G"),
+    "newer QEMU 7.2": lambda world: setattr(world, "version", (7, 1)),
+    "cannot be loaded: QEMU has exited": lambda world: setattr(world, "rejects", True),
+    "disk has changed": lambda world: rewrite_keeping_the_time(world.disk),
+    "wrong checksum": lambda world: flip(world.state, -1),
+    "wrong size": lambda world: os.truncate(world.state, state.HEADER_BYTES + 1),
+    "header of its saved state is damaged": lambda world: flip(world.state, 0),
+    "has left no saved state": lambda world: world.state.unlink(),
+    "no earlier run is recorded": lambda world: world.files.put(RUN, b"../\xff"),
+}
+
+
+@pytest.mark.parametrize("reason", DOUBTS)
+def test_in_doubt_the_guest_boots_cold_and_the_log_says_why(world, capsys, reason):
+    world.save()
+    capsys.readouterr()
+    DOUBTS[reason](world)
+    assert not world.start()
+    assert reason in capsys.readouterr().out.partition("vm boots cold, because ")[2]
+    assert list(world.shared.iterdir()) == []
+
+
+def test_a_newer_qemu_and_a_new_comment_keep_the_memory(world):
+    world.save()
+    world.version = (10, 0)
+    world.define("# comment\n  kvm")
+    assert world.start()
+
+
+@pytest.mark.parametrize("disk", ["file", "nbd://storage/vm"])
+@pytest.mark.parametrize("age_s", [-700, 500, 700])
+def test_a_state_expires_if_its_disk_does_not_show_changes(world, monkeypatch, disk, age_s):
+    world.disk_name = world.disk_name if disk == "file" else disk
+    world.save()
+    monkeypatch.setattr(state, "time", Patched(time, time=lambda: time.time() + age_s))
+    assert world.start() == (disk == "file" or age_s == 500)
+
+
+def test_a_disk_error_at_any_flush_of_a_save_leaves_nothing_unsafe(world, monkeypatch):
+    outcomes = []
+    for failing in range(6):
+
+        def fsync(_, calls=count(failing, -1)):  # noqa: B008
+            if next(calls) == 0:
+                raise OSError("no space left")
+
+        monkeypatch.setattr(state.os, "fsync", fsync)
+        before = world.shutdowns
+        with suppress(OSError):
+            world.save()
+        monkeypatch.setattr(state.os, "fsync", world.fsync)
+        outcomes.append("resumed" if world.start() else "shut down" if world.shutdowns > before else "cut")
+    assert outcomes == ["shut down", "shut down", "cut", "cut", "resumed", "resumed"]
+
+
+@pytest.mark.parametrize("cause", ["stop", "definition", "snapshot", "paused"])
+def test_a_guest_whose_state_would_be_useless_is_not_saved(world, cause):
+    if cause == "definition":
+        world.define("kvm -m 2G")
+    elif cause == "snapshot":
+        world.disk_name += ".deleted"
+    elif cause == "paused":
+        world.qemu.state = "io-error"
+    world.guest.stop(world.qemu, moving=cause != "stop")
+    assert (world.qemu, world.shutdowns, list(world.shared.iterdir())) == (None, int(cause != "paused"), [])
+
+
+@pytest.mark.parametrize("obstacle", ["does not own", "is not installed", "other users can change", "cannot record"])
+def test_a_start_that_is_refused_leaves_the_state_to_another_node(world, monkeypatch, obstacle):
+    def lost(*_, **__):
+        raise ConnectionLost("no store")
+
+    world.save()
+    with monkeypatch.context() as patch:
+        patch.setattr(runs, "PATIENCE_S", 0.05)
+        if obstacle == "does not own":
+            patch.setattr(world, "token", TOKEN + 1)
+        elif obstacle == "is not installed":
+            world.define("qemu-missing")
+        elif obstacle == "cannot record":
+            patch.setattr(world, "put", lost)
+        else:
+            world.files.set_rights("/guests/vm.qemu", mode=0o664)
+        with pytest.raises(OperatorError, match=obstacle):
+            world.start()
+    world.files.set_rights("/guests/vm.qemu", mode=0o644)
+    world.define()
+    assert world.start()
+
+
+@pytest.mark.parametrize("event", ["lost request", "lost answer", "rival"])
+def test_the_record_of_a_run_survives_a_lost_message_and_notices_a_rival(world, event):
+    def put(*arguments, **options):
+        world.put = world.files.put
+        if event == "rival":
+            runs.begin(world, "vm", "vm", TOKEN)
+        if event != "lost request":
+            world.put(*arguments, **options)
+        raise ConnectionLost("the store has restarted")
+
+    world.save()
+    world.put = put
+    assert world.start() == (event != "rival")
+    world.save()
+    assert world.start()
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("", "found nothing"),
+        ("-m 1G", "found '-m'"),
+        ("virsh start vm", "found 'virsh'"),
+        ("State=/srv kvm", "unknown setting 'State'"),
+        ("StateDirectory=srv kvm", "absolute path"),
+        ("kvm\nStateDirectory=/srv", "move StateDirectory before kvm"),
+        *((f"ShutdownTimeout={value} kvm", "1 to 600") for value in ("", "0", "601", "1m", "²", "9" * 5000)),
+        *((f"kvm {option}", f"remove the option {option}") for option in ("-S", "--daemonize", "-incoming", "-loadvm")),
+    ],
+    ids=lambda value: value[:30],
+)
+def test_a_mistyped_definition_names_its_file_and_the_fault(text, error):
+    with pytest.raises(OperatorError, match=f"^/guests/vm.qemu: .*{error}"):
+        settings.parse("vm", text)
