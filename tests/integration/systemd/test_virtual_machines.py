@@ -63,7 +63,7 @@ class Site(NamedHosts):
         found = []
         for name, host in self.hosts.items():
             with suppress(OSError):
-                for file in host.cgroup.glob("system.slice/*qemu*/**/cgroup.procs"):
+                for file in host.cgroup.glob(f"system.slice/*/{UNIT}/cgroup.procs"):
                     found += [(name, int(pid)) for pid in file.read_text().split() if is_qemu(pid)]
         return found
 

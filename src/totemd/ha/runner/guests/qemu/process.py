@@ -55,6 +55,8 @@ class Qemu:
                 self._socket.settimeout(SILENCE_MAX_S)
                 self._replies = self._socket.makefile("rb")
                 self._socket.connect(str(self._path))
+                # QEMU greets first.
+                self._replies.readline(_LINE_BYTES_MAX)
                 self._ask("qmp_capabilities")
             request = json.dumps({"execute": command, "arguments": arguments or {}}).encode()
             if fds:
