@@ -12,8 +12,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from totemd.ha.core.model import Supervision
-from totemd.ha.runner import checks
+from totemd.ha.core.model import Definition, Resources, Supervision
+from totemd.ha.runner import checks, monitor
+from totemd.record import replace
 
 pytestmark = pytest.mark.trio
 
@@ -140,3 +141,27 @@ async def test_no_child_outlives_a_check(tmp_path, mock_clock, ending):
     with trio.fail_after(20), suppress(psutil.NoSuchProcess):
         while psutil.Process(int(file.read_text())).status() != psutil.STATUS_ZOMBIE:
             await trio.sleep(0.01)
+
+
+async def test_a_followed_check_confirms_a_failure_quickly_and_recovers_at_once(nursery, autojump_clock, monkeypatch):
+    replies, seen = ["down", "", "blip", "blip", "", "down", "down", "down", ""], []
+
+    async def scripted(*_):
+        return replies.pop(0) if replies else await trio.sleep_forever()
+
+    monkeypatch.setattr(monitor, "check", scripted)
+    definition = Definition(Resources(addresses=("192.0.2.10/24",)), follow="tcp://localhost:1")
+    follower = monitor.CheckFollower("web", 1, definition, lambda: seen.append((trio.current_time(), follower.result)))
+    nursery.start_soon(follower.run)
+    assert follower.result is None
+    await trio.sleep(60)
+    assert seen == [(0, "down"), (1, ""), (4, "down"), (5, "")]
+
+    follower.configure(replace(definition, supervision=Supervision(check_interval_s=5)))
+    assert follower.result == ""
+    follower.configure(replace(definition, follow="tcp://localhost:2"))
+    assert follower.result is None
+    replies.append("not asked on a node that is not allowed")
+    follower.configure(replace(definition, allow=(2,)))
+    await trio.sleep(60)
+    assert replies

@@ -374,6 +374,20 @@ def test_a_service_can_be_put_as_it_was_got(cluster):
     assert api("GET", path).body["definition"] == new
 
 
+def test_a_put_keeps_the_followed_check_and_the_services_to_stay_apart_from(cluster):
+    api, path, old = cluster.api, "/services/db", {"addresses": ["192.0.2.77/24"], "grace_s": 60}
+    recent = {"follow": "tcp://127.0.0.1:1", "apart_from": ["web"]}
+    api("PUT", path, old | recent)
+    try:
+        got = api("GET", path).body
+        assert recent.items() <= got["definition"].items()
+        assert [api("PUT", path, body).body["changed"] for body in (got, old)] == [False, False]
+        api("PATCH", path, {"follow": "", "apart_from": []})
+        assert api("GET", path).body["definition"]["terms"]["mode"] == "automatic"
+    finally:
+        api("DELETE", f"{path}?stop=true")
+
+
 def test_the_tag_of_a_service_changes_with_its_state(cluster):
     api, path = cluster.api, "/services/web"
     tag = api("GET", path).headers["ETag"]
