@@ -77,6 +77,7 @@ nav:
       - containers.md
       - virtual-machines.md
       - witness.md
+      - postgresql.md
       - nodes.md
       - unattended.md
       - replace-node.md

@@ -92,7 +92,7 @@ def build(**environment: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture(scope="module")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
-    """Return both packages by name, plus "newer": totemd with a higher version number."""
+    """Return the packages by name, plus "newer": totemd with a higher version number."""
     output = tmp_path_factory.mktemp("deb")
     done = build(OUTPUT=str(output), COMPILE="0")
     if done.returncode and re.search("Failed to establish a new connection|python3-venv", done.stderr):

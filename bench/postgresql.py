@@ -1,0 +1,99 @@
+"""Measure the failover of PostgreSQL under Patroni, on totemd and on etcd (needs root; about ten minutes).
+
+Two databases with the settings of examples/patroni run side by side on the same two booted servers. One uses totemd and
+its witness, the other three members of Debian's etcd. Each fault hits the host that has both primaries. Exits with 1 if
+an acknowledged transaction is lost, or a database has two primaries.
+"""
+
+import argparse
+import random
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
+
+from totemd_lab.named_hosts import NAMES
+from totemd_lab.postgresql.hosts import PORT, Site, build_packages
+from totemd_lab.witnessed.hosts import NODES, other
+
+PORTS = {"totemd": PORT, "etcd": PORT + 1}
+LOOP_WAIT_S = 2
+ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate(NAMES, 1)}
+
+_ETCD = """\
+ETCD_NAME={name}
+ETCD_LISTEN_PEER_URLS=http://{address}:2380
+ETCD_INITIAL_ADVERTISE_PEER_URLS=http://{address}:2380
+ETCD_LISTEN_CLIENT_URLS=http://{address}:2379
+ETCD_ADVERTISE_CLIENT_URLS=http://{address}:2379
+ETCD_INITIAL_CLUSTER={members}
+ETCD_DATA_DIR=/var/lib/etcd/bench
+"""
+_SECOND_PATRONI = """\
+sed -e 's/^totemd:.*/etcd3: {{hosts: "{hosts}"}}/' \
+    -e 's/:5432/:5433/; s/:8008/:8009/; s,postgresql/patroni,postgresql/etcd,' \
+    -e '/^postgresql:/a\\  pgpass: /var/lib/postgresql/pgpass-etcd' /etc/patroni/config.yml >/etc/patroni/etcd.yml
+sed 's,/config.yml,/etcd.yml,' /lib/systemd/system/patroni.service >/etc/systemd/system/patroni-etcd.service
+systemctl enable --now patroni-etcd
+"""
+
+
+def start_database_on_etcd(site: Site) -> None:
+    members = ",".join(f"{name}=http://{address}:2380" for name, address in ADDRESSES.items())
+    for name, address in ADDRESSES.items():
+        site.slowly(name, "apt-get install etcd-server")
+        settings = _ETCD.format(name=name, address=address, members=members)
+        site.shell(name, "cat >/etc/default/etcd && systemctl restart --no-block etcd", settings)
+    for node in NODES:
+        site.shell(node, _SECOND_PATRONI.format(hosts=",".join(f"{one}:2379" for one in ADDRESSES.values())))
+    site.start_clients(PORTS["etcd"])
+
+
+def gather_primaries(site: Site) -> str:
+    """Wait until both databases can fail over, with their primaries on one host. Return that host."""
+    site.wait_for_ring()
+    primary = site.wait_for_standby()
+    if site.wait_for_standby(PORTS["etcd"]) != primary:
+        site.shell(primary, "patronictl -c /etc/patroni/etcd.yml switchover --force")
+        assert site.wait_for_standby(PORTS["etcd"]) == primary
+    return primary
+
+
+def measure(site: Site, rounds: int) -> None:
+    print("| fault | host had etcd's leader | totemd, s | etcd, s |\n|---|---|---|---|")
+    times: dict[str, list[float]] = {name: [] for name in PORTS}
+    for fault in [site.powered_off, site.cut_off] * rounds:
+        primary = gather_primaries(site)
+        metrics = site.shell(primary, f"curl -s --noproxy '*' http://{ADDRESSES[primary]}:2379/metrics")
+        # The fault comes at any point of Patroni's cycle.
+        time.sleep(random.uniform(1, 2) * LOOP_WAIT_S)
+        began = time.monotonic()
+        with fault(primary):
+            for name, port in PORTS.items():
+                times[name].append(site.wait_for_write(other(primary), began, port))
+        had_leader = "yes" if "\netcd_server_is_leader 1" in metrics else "no"
+        print(f"| {fault.__name__} | {had_leader} | {times['totemd'][-1]:.1f} | {times['etcd'][-1]:.1f} |", flush=True)
+    print(f"| median | | {median(times['totemd']):.1f} | {median(times['etcd']):.1f} |")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=4, choices=range(1, 51), metavar="N", help="of each fault (4)")
+    parser.add_argument("--packages", type=Path, metavar="DIRECTORY", help="from make deb (default: build them)")
+    arguments = parser.parse_args()
+    with ExitStack() as stack:
+        site = Site(stack, arguments.packages or build_packages(stack))
+        site.start_database()
+        start_database_on_etcd(site)
+        measure(site, arguments.rounds)
+        failures = [f"FAILED on {name}: {text}" for name, port in PORTS.items() for text in site.violations(port)]
+    for failure in failures:
+        print(failure, file=sys.stderr)
+    return int(bool(failures))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

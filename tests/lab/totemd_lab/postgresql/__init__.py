@@ -1,0 +1,1 @@
+"""PostgreSQL under Patroni on booted hosts, as docs/postgresql.md sets it up."""
