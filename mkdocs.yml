@@ -76,6 +76,7 @@ nav:
       - haproxy.md
       - containers.md
       - virtual-machines.md
+      - firewall.md
       - witness.md
       - postgresql.md
       - nodes.md

@@ -21,6 +21,7 @@ UNITS = (
     *("totemd-metrics.service", "totemd-metrics.timer", "totemd-web.service", "totemd-witness.service"),
     *("totemd-alerts.service", "totemd-alerts-run.socket", "totemd-alerts-run@.service"),
     *("totemd-services.service", "totemd-services.path", "totemd-web.path"),
+    *("totemd-firewall.service", "totemd-firewall.path", "totemd-firewall.timer", "totemd-firewall-boot.service"),
 )
 pytestmark = pytest.mark.systemd
 

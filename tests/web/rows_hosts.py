@@ -8,5 +8,7 @@ ROWS = (
         effect=lambda cluster, values, result: [each["name"] for each in result["hosts"]] == ["hake", "ling"]),
     Row("read_unit_log", "admin", "cluster node log cod app.service", "GET /nodes/cod/log?unit=app.service",
         refusal=(1, 404, "is not a node of this cluster")),
+    Row("firewall_status", "viewer", "firewall status", "GET /firewall",
+        effect=lambda cluster, values, result: [each["state"] for each in result["nodes"]] == ["off", "off"]),
 )
 # fmt: on

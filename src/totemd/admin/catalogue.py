@@ -7,7 +7,15 @@ from typing import Any, Final
 from totemd.admin.operation import Declaration, Operation
 
 AREAS: Final[dict[str, tuple[str, ...]]] = {
-    "management": ("nodes.tickets", "nodes.nodelist", "nodes.daemons", "nodes.tokens", "hosts", "web_access"),
+    "management": (
+        "nodes.tickets",
+        "nodes.nodelist",
+        "nodes.daemons",
+        "nodes.tokens",
+        "hosts",
+        "web_access",
+        "firewall",
+    ),
     "monitoring": ("monitoring.doctor", "monitoring.report"),
     "configuration": (
         "configuration.versions",

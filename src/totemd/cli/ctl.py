@@ -132,7 +132,7 @@ examples:
 
 
 _COMMAND_GROUPS: Final = {
-    "cluster management": ("cluster", "service", "witness", "reload", "votes", "token", "replace-corosync"),
+    "cluster management": ("cluster", "service", "firewall", "witness", "reload", "votes", "token", "replace-corosync"),
     "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
@@ -179,6 +179,7 @@ def build_parser(words: Collection[str] | None = None) -> Parser:
     _add_daemon_commands(commands)
     _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
     _add_service_commands(commands, common, fill=words is None or "service" in words)
+    _add_firewall_commands(commands, common, fill=words is None or "firewall" in words)
     _add_files_commands(commands, fill=words is None or not {"files", "lock"}.isdisjoint(words))
     _add_web_commands(commands, fill=words is None or "web" in words)
     _add_token_commands(commands, common, fill=words is None or "token" in words)
@@ -716,6 +717,21 @@ def _add_service_commands(commands: Commands, common: argparse.ArgumentParser, *
         from totemd.cli.services.parsers import add_commands
 
         add_commands(Commands(service, common, "actions"))
+
+
+def _add_firewall_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
+    firewall = commands.add(
+        "firewall",
+        None,
+        "apply one nftables ruleset on all nodes",
+        "The firewall is an nftables ruleset in the shared files, which every node applies in a table of its own. "
+        "It is off until you enable it.",
+        "example:\n  totemctl firewall set rules.nft\n  totemctl firewall enable",
+    )
+    if fill:
+        from totemd.cli.firewall_parsers import add_commands
+
+        add_commands(Commands(firewall, common, "actions"))
 
 
 def _add_token_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:

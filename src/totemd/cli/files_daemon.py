@@ -181,6 +181,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.files.store.disk import REPLACED_BYTES, Disk
     from totemd.files.store.server import Server
     from totemd.files.store.store import FileStore
+    from totemd.firewall.shared import ChangeFlag
     from totemd.ha.flag import Flag, ServicesFlag
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
@@ -205,6 +206,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__)
     store.commit_followers.append(ServicesFlag(store.view, arguments.run_dir).update)
+    store.commit_followers.append(ChangeFlag(store.view, arguments.run_dir).update)
     view = store.view
     store.commit_followers.append(Flag(arguments.run_dir / FLAG, lambda: view.tree.find(SETTINGS) is not None).update)
     # With up to a million files in memory, a garbage collection that scans them all would stall clients.

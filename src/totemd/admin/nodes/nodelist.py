@@ -5,6 +5,7 @@ from typing import Annotated, Final
 
 from totemd.admin import replica_setup
 from totemd.admin.errors import CommandError
+from totemd.admin.firewall import unload_after_leaving
 from totemd.admin.nodes.evacuation import evacuated
 from totemd.admin.operation import Declaration, Field, NodeName, Timeout, operation
 from totemd.admin.service_units import has_runner, release_managed_units, stop_runner
@@ -135,6 +136,7 @@ def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
         ended = session.daemon.wait_closed(timeout_s) is not None
     if has_runner(session.socket) and stop_runner():
         release_managed_units()
+    unload_after_leaving(session)
     return decode(Departure, found, secrets=replica_setup.secrets(session), ended=ended)
 
 

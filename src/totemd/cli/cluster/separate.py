@@ -8,12 +8,14 @@ from argparse import Namespace
 from pathlib import Path
 from shlex import quote
 
+from totemd.admin.firewall import unload_after_leaving
 from totemd.admin.service_units import daemon_unit, release_managed_units
 from totemd.cli.cluster.files import NodeFiles, read_leniently
 from totemd.client.protocol import socket_path
 from totemd.config.parser import Section, value_of
 from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.presentation.terminal.command_line import DEFAULT_FILE
+from totemd.presentation.terminal.operations import local_session
 
 _DEFAULT_KEYFILE = "/etc/corosync/authkey"
 _DEFAULT_STATE_DIR = "/var/lib/totemd"
@@ -54,6 +56,8 @@ def separate(arguments: Namespace) -> int:
     files.put_aside()
     if str(configuration) == DEFAULT_FILE:
         release_managed_units()
+        with local_session(arguments) as session:
+            unload_after_leaving(session)
     moved = [str(files.aside / path.name) for path in (*kept, *found)]
     text = (
         f"This node is no longer a member of {name}. The node's configuration, keys and state were moved to "

@@ -16,6 +16,7 @@ from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unk
 from totemd.diagnosis.health.host_reports import current_hosts
 from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults
 from totemd.diagnosis.store_startup import store_absence
+from totemd.firewall.status import UNUSED, Shared, read_shared
 from totemd.ha.admin import Admin
 from totemd.ha.core.model import ROOT
 from totemd.ha.status import Overview
@@ -74,7 +75,14 @@ def measure(
         delivery = found("symptom", text=text)
     services = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
     hosts = _read_hosts(daemon_socket, timeout_s, 0.0 if delivery.failed else timeout_s)
-    return Measured(now, status, nodes, events, delivery, reply, store, commit, *services, hosts)
+    firewall = _read_firewall(store_socket, timeout_s) if store and store.entries else UNUSED
+    return Measured(now, status, nodes, events, delivery, reply, store, commit, *services, hosts, firewall)
+
+
+def _read_firewall(socket: str | None, timeout_s: float) -> Shared | None:
+    with suppress(TotemdClientError), open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+        return read_shared(files)
+    return None
 
 
 def _read_hosts(socket: str | None, timeout_s: float, wait_s: float) -> tuple[HostReport, ...] | None:

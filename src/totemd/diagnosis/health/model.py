@@ -5,6 +5,7 @@ from typing import Final
 from totemd.client.records import ConnectionUsage, HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
 from totemd.files.core.survey import Mount
+from totemd.firewall.status import UNUSED, Shared
 from totemd.ha.status import Overview
 from totemd.ids import NodeId
 from totemd.record import record
@@ -153,6 +154,8 @@ class Measured:
     services_error: str = ""
     hosts: tuple[HostReport, ...] | None = ()
     """The members' reports on their hosts. Empty if the daemon is too old, and None if it could not be asked."""
+    firewall: Shared | None = UNUSED
+    """The firewall's entries in the shared files. None if they could not be read."""
 
     @property
     def host_facts(self) -> dict[NodeId, HostFacts]:

@@ -8,7 +8,7 @@ from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.absences import absent_nodes
 from totemd.diagnosis.explanation import by_root_cause, with_causes
 from totemd.diagnosis.finding import Finding, Outcome, Severity, passed, unknown
-from totemd.diagnosis.health import checks, file_checks, host_checks, service_checks
+from totemd.diagnosis.health import checks, file_checks, firewall_checks, host_checks, service_checks
 from totemd.diagnosis.health.file_checks import of_store
 from totemd.diagnosis.health.host_checks import of_hosts
 from totemd.diagnosis.health.model import Measured
@@ -80,6 +80,7 @@ CHECKS: Final = (
     Check("latency", Severity.WARNING, host_checks.latency),
     Check("files_space", Severity.WARNING, of_store(file_checks.space)),
     FAILOVER,
+    Check("firewall_rules", Severity.WARNING, firewall_checks.firewall),
     Check("connections", Severity.WARNING, host_checks.connections),
     Check("slow_clients", Severity.WARNING, checks.slow_clients),
     Check("clock_skew", Severity.WARNING, checks.clock_skew),

@@ -182,6 +182,17 @@ RULES: Final = {
         "if another node has an intact replica, " + _RUN + ". Otherwise make a backup first",
         "systemctl restart totemd-files",
     ),
+    # The cluster-wide firewall
+    "firewall_rules": Rule(
+        "the firewall's ruleset is not applied on {nodes}: {error}",
+        "fix that, or store a valid ruleset with `totemctl firewall set FILE`; then run `{command}` there",
+        "totemctl firewall apply",
+    ),
+    "firewall_rules.behind": Rule(
+        "{nodes} {nodes:has|have} not followed the last change of the firewall",
+        "upgrade totemd there if it has no firewall command; otherwise run `{command}` there",
+        "systemctl restart totemd-firewall.path totemd-files",
+    ),
     # Services
     "services.frozen": Rule(
         "service {service} does not work on {nodes}: {text}",

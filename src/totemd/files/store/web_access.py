@@ -1,6 +1,6 @@
 """Signs the web service's certificates, so that a process that faces the network never has the authority's key.
 
-API tokens can neither read that key nor change the settings of remote access, whatever their role.
+API tokens can neither read that key nor change the settings of remote access or the firewall, whatever their role.
 """
 
 from datetime import UTC, datetime
@@ -15,17 +15,20 @@ from totemd.files.core.rights import targets_of
 from totemd.files.core.steps import CheckVersion, Remove, Step
 from totemd.files.core.tree import Tree
 from totemd.files.store.requests import Answer, Handler, Request
+from totemd.firewall.shared import ROOT as FIREWALL
 from totemd.host.web.settings import HOSTS_MAX, KEY, ROOT, as_host
 from totemd.ipc.native.arguments import BYTES, Argument, Arguments, Kind
 
 
 def check_token_step(tree: Tree, step: Step) -> None:
-    """Raise FileError if an API token's step would change the files of remote access."""
+    """Raise FileError if an API token's step would change the files of remote access or of the firewall."""
     for target in () if isinstance(step, CheckVersion) else targets_of(step):
         names = tree.names_of(tree.at(target)) if isinstance(target, int) else split(target)
         removes_key = isinstance(step, Remove) and names == split(KEY)[:1] and tree.find(KEY) is not None
         if names[:1] == split(ROOT) or names == split(KEY) or removes_key:
             raise FileError("access", f"only root on a node may change {ROOT} and {KEY}: see totemctl web enable")
+        if names[:1] == split(FIREWALL):
+            raise FileError("access", f"only root on a node may change {FIREWALL}: see totemctl firewall")
 
 
 class WebRequests(Handler):

@@ -1,0 +1,182 @@
+"""The operations on the cluster-wide firewall."""
+
+import os
+import sys
+import time
+from pathlib import Path
+from typing import Final
+
+from totemd.admin.errors import CommandError
+from totemd.admin.operation import Declaration, Timeout, operation
+from totemd.admin.session import Session
+from totemd.client.errors import Refused
+from totemd.client.protocol import TOTEMD, socket_path
+from totemd.firewall import node
+from totemd.firewall.ruleset import FirewallError, compile_ruleset
+from totemd.firewall.shared import ENABLED, ROOT, RULESET
+from totemd.firewall.status import NodeFirewall, Shared, read_shared
+from totemd.record import record
+
+RULESET_MAX_BYTES: Final = 1024 * 1024
+POLL_S: Final = 0.1
+
+_LOCAL: Final = "It decides who can reach the hosts, and nft checks the ruleset as root."
+_ON_HOST: Final = "It changes this host's nftables."
+_NOTES: Final = {"behind": "see `journalctl -u totemd-firewall` there", "absent": "follows when it returns"}
+
+
+@record
+class Firewall:
+    """The state of the firewall. `version` is that of the stored ruleset; 0 if there is none."""
+
+    enabled: bool
+    version: int
+    nodes: tuple[NodeFirewall, ...]
+
+    def __str__(self) -> str:
+        lines = [f"The firewall is {'enabled' if self.enabled else 'disabled'}."]
+        if not self.enabled:
+            lines[0] += " A ruleset is stored." if self.version else " No ruleset is stored."
+        width = max((len(each.name) for each in self.nodes), default=0)
+        for each in self.nodes:
+            if self.enabled or each.state != "off":
+                note = each.error or _NOTES.get(each.state)
+                lines.append(f"  {each.name:{width}}  {each.state}{f': {note}' if note else ''}")
+        return "\n".join(lines)
+
+
+@record
+class LocalTable:
+    """The result of an operation on this host's table."""
+
+    changed: bool
+    summary: str
+
+    def __str__(self) -> str:
+        return self.summary
+
+
+@operation(Declaration("Firewall", "firewall status", route="GET /firewall", right="files_read"))
+def firewall_status(session: Session) -> Firewall:
+    """Show whether the firewall is enabled, and whether each node has applied the ruleset."""
+    shared = read_shared(session.store)
+    return Firewall(shared.is_enabled, shared.version, tuple(map(shared.of_node, session.daemon.nodes())))
+
+
+@operation(Declaration("Set the ruleset", "firewall set FILE", "It can cut clients off from all nodes.", local=_LOCAL))
+def set_ruleset(session: Session, file: str, timeout_s: Timeout = 10.0) -> Firewall:
+    """Check a ruleset and store it. If the firewall is enabled, all nodes apply it."""
+    shared = _current(session, "/")
+    try:
+        with sys.stdin.buffer if file == "-" else Path(file).open("rb") as opened:
+            data = opened.read(RULESET_MAX_BYTES + 1)
+    except OSError as error:
+        raise CommandError(f"cannot read {file}: {error.strerror}", "not_exist") from None
+    if len(data) > RULESET_MAX_BYTES:
+        raise CommandError(f"{file} has more than {RULESET_MAX_BYTES} bytes", "invalid")
+    _check(session, data)
+    return _change(session, _put(shared, RULESET, data), timeout_s)
+
+
+@operation(Declaration("Enable the firewall", "firewall enable", "It can cut clients off.", local=_LOCAL))
+def enable_firewall(session: Session, timeout_s: Timeout = 10.0) -> Firewall:
+    """Apply the stored ruleset on all nodes, now and at every boot."""
+    shared = _current(session, "/", ROOT, RULESET)
+    if not shared.version:
+        raise CommandError("no ruleset is stored: run totemctl firewall set FILE first", "not_exist")
+    _check(session, shared.ruleset)
+    # Even if it is enabled already, the new file makes all nodes look again.
+    return _change(session, _put(shared, ENABLED, b"Remove this file to disable the firewall.\n"), timeout_s)
+
+
+@operation(Declaration("Disable the firewall", "firewall disable", "All ports become reachable.", local=_LOCAL))
+def disable_firewall(session: Session, timeout_s: Timeout = 10.0) -> Firewall:
+    """Remove the table from all nodes. The ruleset stays stored."""
+    shared = _current(session, "/", ROOT)
+    return _change(session, [{"do": "remove", "path": ENABLED, "whole": True}] if shared.is_enabled else [], timeout_s)
+
+
+@operation(Declaration("Apply the firewall here", "firewall apply", local=_ON_HOST))
+def apply_firewall(session: Session, keep_unloaded: bool = False) -> LocalTable:
+    """Bring this host's table in line with the shared files."""
+    _require_root()
+    try:
+        error = node.synchronize(keep_unloaded=keep_unloaded)
+    except (OSError, FirewallError) as failure:
+        error = str(failure)
+    if error:
+        raise CommandError(error)
+    return LocalTable(True, "This host's table is up to date." if node.SCRIPT.exists() else "This host has no table.")
+
+
+@operation(Declaration("Unload the firewall here", "firewall unload", "All ports become reachable.", local=_ON_HOST))
+def unload_firewall(session: Session, purge: bool = False) -> LocalTable:
+    """Remove this host's table until the next `apply` or boot. This needs no quorum."""
+    _require_root()
+    try:
+        was_used = node.unload(purge=purge)
+    except (OSError, FirewallError) as error:
+        raise CommandError(f"cannot remove the firewall's table: {error}") from None
+    return LocalTable(was_used, "This host's table is removed." if was_used else "This host has no table.")
+
+
+def unload_after_leaving(session: Session) -> None:
+    """Remove the table from a host that has left the cluster, and warn if that fails."""
+    if socket_path(session.socket) == TOTEMD.socket:
+        try:
+            node.unload(purge=True)
+        except (OSError, FirewallError) as error:
+            session.warn(f"the firewall is still in force ({error}): run totemctl firewall unload --purge as root")
+
+
+def _require_root() -> None:
+    if os.geteuid():
+        raise CommandError("only root may change the firewall: use sudo", "access")
+
+
+def _current(session: Session, *trusted: str) -> Shared:
+    _require_root()
+    try:
+        session.store.barrier()
+    except Refused as refusal:
+        hint = "To turn the firewall off on this host only, run totemctl firewall unload"
+        raise CommandError(f"{refusal.message}. {hint}", refusal.code) from None
+    shared = read_shared(session.store)
+    if problem := shared.exposed(trusted):
+        raise CommandError(problem, "access")
+    return shared
+
+
+def _check(session: Session, data: bytes) -> None:
+    try:
+        compiled = compile_ruleset(data, node.local_traffic())
+    except FirewallError as error:
+        raise CommandError(f"nothing was changed: {error}", "invalid") from None
+    for port in compiled.filtered_ssh_ports:
+        session.warn(f"the ruleset filters ssh on port {port}: try a new login before you close this one")
+
+
+def _put(shared: Shared, path: str, data: bytes) -> list[dict[str, object]]:
+    steps: list[dict[str, object]] = [
+        {"do": "directory", "path": ROOT, "may_exist": True},
+        {"do": "rights", "path": ROOT, "owner": "root", "mode": 0o755},
+    ]
+    if shared.exposed([path]):
+        steps.append({"do": "remove", "path": path, "whole": True})
+    return [*steps, {"do": "put", "path": path, "data": data, "mode": 0o644}]
+
+
+def _change(session: Session, steps: list[dict[str, object]], timeout_s: float) -> Firewall:
+    """Commit `steps`, and wait for the members' reports. Raise CommandError if one has not followed."""
+    if steps:
+        session.store.change(steps)
+    deadline = time.monotonic() + timeout_s
+    while _in_state(status := firewall_status(session), "behind") and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+    if timeout_s and (names := _in_state(status, "behind", "failed")):
+        raise CommandError(f"the change is stored, but not in force on {', '.join(names)}. {status}", "open")
+    return status
+
+
+def _in_state(status: Firewall, *states: str) -> list[str]:
+    return [each.name for each in status.nodes if each.state in states]

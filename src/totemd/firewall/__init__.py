@@ -1,0 +1,1 @@
+"""The cluster-wide nftables firewall. See docs/firewall.md."""

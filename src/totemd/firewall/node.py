@@ -1,0 +1,241 @@
+"""Brings this host's table in line with the shared files. totemd-firewall.service runs this, and then ends."""
+
+import fcntl
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from totemd.client import blocking
+from totemd.client._files import Files, files_at
+from totemd.client.errors import TotemdClientError
+from totemd.config.document import Document
+from totemd.errors import MachineError, OperatorError
+from totemd.firewall.ruleset import REMOVAL, TABLE, FirewallError, compile_ruleset, run
+from totemd.firewall.shared import REPORTS, ROOT, RULESET
+from totemd.firewall.status import Report, Shared, read_shared
+from totemd.firewall.traffic import Traffic, traffic_of
+from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.host.configuration import DEFAULT_FILE, read_text
+from totemd.host.state import replace_file
+from totemd.record import record
+
+# The units name these paths too.
+STATE: Final = Path("/var/lib/totemd-firewall")
+SCRIPT: Final = STATE / "table.nft"
+LAST_GOOD: Final = STATE / "ruleset.nft"
+FACTS: Final = STATE / "host.json"
+RUN: Final = Path("/run/totemd-firewall")
+LISTING: Final = RUN / "listing"
+UNLOADED: Final = RUN / "unloaded"
+BEGUN: Final = RUN / "begun"
+SETTLED: Final = RUN / "settled"
+"""While this file is missing, the timer tries again."""
+
+BOOT_UNIT: Final = "totemd-firewall-boot.service"
+TIMER: Final = "totemd-firewall.timer"
+ANSWER_S: Final = 3.0
+_NAME: Final = "totemd-firewall"
+
+
+@record
+class HostFacts:
+    """What the daemon and sshd last said, for the times when they cannot be asked."""
+
+    nodeid: int = 0
+    running: tuple[tuple[str, str], ...] = ()
+    """The daemon's ports and addresses by cmap key. After a change of the file, it keeps its ports until a restart."""
+    ssh_ports: tuple[int, ...] = (22,)
+
+
+def synchronize(*, keep_unloaded: bool) -> str:
+    """Apply, repair or remove the table, and report to the cluster. Return the error, or "" if there is none."""
+    with _locked(), files_at(None, _NAME, ANSWER_S) as files:
+        SETTLED.unlink(missing_ok=True)
+        BEGUN.touch()
+        if not keep_unloaded:
+            UNLOADED.unlink(missing_ok=True)
+        shared = None
+        with suppress(TotemdClientError):
+            shared = _wanted(files)
+        is_off = shared is not None and not shared.is_enabled and not shared.exposed(["/", ROOT])
+        # The store of a host that has left the cluster may still be running.
+        if not STATE.exists() and not (shared and shared.is_enabled and Path(DEFAULT_FILE).exists()):
+            return ""
+        facts, error = _host_facts(), ""
+        if is_off:
+            _remove_table(SCRIPT, LAST_GOOD)
+        else:
+            error = (
+                "the table was removed with totemctl firewall unload" if UNLOADED.exists() else _apply(shared, facts)
+            )
+            _arm()
+        if not (is_loaded := bool(_listing())):
+            # A node that cannot get a table need not try every few seconds.
+            LISTING.write_bytes(b"")
+        with suppress(TotemdClientError):
+            if shared is not None and facts.nodeid:
+                report = None if is_off else Report(shared.version, error, is_loaded)
+                _send(files, shared, facts.nodeid, report)
+                SETTLED.touch()
+                if is_off:
+                    _disarm()
+        return error
+
+
+def unload(*, purge: bool) -> bool:
+    """Remove the table, and with `purge` the local copy. Return whether this host had used the firewall."""
+    if not STATE.exists():
+        return False
+    with _locked():
+        _remove_table(SETTLED)
+        UNLOADED.touch()
+        if purge:
+            _disarm()
+    return True
+
+
+def local_traffic(facts: HostFacts | None = None) -> Traffic:
+    """Return what this node needs with its running configuration, and with the one of its next start."""
+    facts = facts or HostFacts(ssh_ports=_ssh_ports() or (22,))
+    running = {key: int(value) if value.isdecimal() else value for key, value in facts.running}
+    configurations: list[Mapping[str, object]] = [running] if running else []
+    with suppress(OSError, OperatorError, MachineError):
+        tables = Document(read_text(Path(DEFAULT_FILE)), DEFAULT_FILE, running=True).all_tables
+        configurations.append({f"{one.path}.{key}": it.entry.value for one in tables for key, it in one.values.items()})
+    return traffic_of(configurations or [{}], facts.ssh_ports)
+
+
+@contextmanager
+def _locked() -> Iterator[None]:
+    RUN.mkdir(mode=0o700, exist_ok=True)
+    with (RUN / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _wanted(files: Files) -> Shared:
+    shared = read_shared(files)
+    if shared.is_enabled or not STATE.exists():
+        return shared
+    # A replica that is empty or out of date must not turn the firewall off.
+    files.barrier(timeout_s=ANSWER_S)
+    return read_shared(files)
+
+
+def _apply(shared: Shared | None, facts: HostFacts) -> str:
+    """Load the cluster's ruleset, or else the last good one. Return what is wrong with the former."""
+    traffic, error = local_traffic(facts), ""
+    try:
+        STATE.mkdir(mode=0o700, exist_ok=True)
+        _save(FACTS, encode(facts))
+    except (OSError, MachineError) as failure:
+        error = str(failure)
+    if shared is not None:
+        try:
+            if problem := shared.exposed() or ("" if shared.version else f"{RULESET} is missing"):
+                raise FirewallError(problem)
+            _load(compile_ruleset(shared.ruleset, traffic).script, shared.ruleset)
+        except FirewallError as failure:
+            error = str(failure)
+        except MachineError as failure:
+            return f"the ruleset would not survive a reboot: {failure}"
+        else:
+            return error
+    with suppress(OSError, FirewallError, MachineError):
+        ruleset = LAST_GOOD.read_bytes()
+        _load(compile_ruleset(ruleset, traffic).script, ruleset)
+    return error
+
+
+def _load(script: str, ruleset: bytes) -> None:
+    # Loading resets counters and dynamic sets, so an intact table is left alone.
+    loaded = RUN / "loaded.nft"
+    if not (_has(loaded, script.encode()) and (listing := _listing()) and _has(LISTING, listing)):
+        run(["nft", "-f", "-"], script)
+        loaded.write_bytes(script.encode())
+        LISTING.write_bytes(_listing())
+    _save(LAST_GOOD, ruleset)
+    _save(SCRIPT, script.encode())
+
+
+def _listing() -> bytes:
+    with suppress(FirewallError):
+        return run(["nft", "--stateless", "--terse", "list", "table", *TABLE.split()]).encode()
+    return b""
+
+
+def _has(path: Path, data: bytes) -> bool:
+    return path.exists() and path.read_bytes() == data
+
+
+def _save(path: Path, data: bytes) -> None:
+    if not _has(path, data):
+        replace_file(path, data)
+
+
+def _remove_table(*files: Path) -> None:
+    for path in files:
+        path.unlink(missing_ok=True)
+    if shutil.which("nft"):
+        run(["nft", "-f", "-"], REMOVAL)
+
+
+def _arm() -> None:
+    """Start the periodic repair, and have the table loaded at boot."""
+    if not Path("/etc/systemd/system/sysinit.target.wants", BOOT_UNIT).exists():
+        _output("systemctl", "enable", "--no-reload", BOOT_UNIT)
+    _output("systemctl", "start", "--no-block", TIMER)
+
+
+def _disarm() -> None:
+    _output("systemctl", "disable", "--no-reload", BOOT_UNIT)
+    _output("systemctl", "stop", "--no-block", TIMER)
+    shutil.rmtree(STATE, ignore_errors=True)
+    UNLOADED.unlink(missing_ok=True)
+
+
+def _send(files: Files, shared: Shared, nodeid: int, report: Report | None) -> None:
+    path = f"{REPORTS}/{nodeid}"
+    if report is None and path in shared.entries:
+        files.change([{"do": "remove", "path": path, "whole": True}], timeout_s=ANSWER_S)
+    elif report is not None and report != shared.report(nodeid):
+        steps: list[dict[str, object]] = [
+            {"do": "directory", "path": REPORTS, "may_exist": True},
+            {"do": "rights", "path": REPORTS, "owner": "root", "mode": 0o755},
+            {"do": "put", "path": path, "data": encode(report)},
+            {"do": "rights", "path": path, "owner": "root", "mode": 0o644},
+        ]
+        files.change(steps, timeout_s=ANSWER_S)
+
+
+def _host_facts() -> HostFacts:
+    before = HostFacts()
+    with suppress(OSError, InvalidDocument):
+        before = decode(HostFacts, FACTS.read_bytes())
+    nodeid, running = before.nodeid, before.running
+    with suppress(TotemdClientError), blocking.connect(name=_NAME, timeout_s=ANSWER_S) as daemon:
+        keys = [one for prefix in ("totem.", "quorum.witness.") for one in daemon.cmap_list(prefix)]
+        found = [(one.key, str(one.value)) for one in keys if one.key.endswith(("port", ".address"))]
+        for position, node in enumerate(daemon.nodes()):
+            # The daemon has resolved any names.
+            addresses = dict.fromkeys([node.address, *(link.address for link in node.links)])
+            found += [(f"nodelist.node.{position}.ring{link}_addr", one) for link, one in enumerate(addresses) if one]
+            nodeid = node.nodeid if node.local else nodeid
+        running = tuple(found)
+    return HostFacts(nodeid, running, _ssh_ports() or before.ssh_ports)
+
+
+def _ssh_ports() -> tuple[int, ...]:
+    """Return the ports in sshd's configuration and socket units. sshd may refuse to answer while it is stopped."""
+    text = _output("sshd", "-T") + _output("systemctl", "show", "--property=Listen", "ssh.socket", "sshd.socket")
+    return tuple(sorted({int(port) for port in re.findall(r"(?im)^listen(?:address |=)\S*:(\d+)\b", text)}))
+
+
+def _output(*command: str) -> str:
+    with suppress(OSError, subprocess.TimeoutExpired):
+        return subprocess.run(command, capture_output=True, errors="replace", timeout=10, check=False).stdout
+    return ""

@@ -1,0 +1,33 @@
+"""The firewall's place in the shared files, and the flag by which totemd-files announces changes there."""
+
+from pathlib import Path
+from typing import Final
+
+from totemd.files.core.reads.committed import CommittedView
+from totemd.files.core.state import State
+
+ROOT: Final = "/totemd-firewall"
+RULESET: Final = f"{ROOT}/ruleset.nft"
+ENABLED: Final = f"{ROOT}/enabled"
+REPORTS: Final = f"{ROOT}/nodes"
+
+FLAG: Final = "firewall-changed"
+
+
+class ChangeFlag:
+    """Creates a file after each change. totemd-firewall.service removes it before reading, so no change is missed."""
+
+    def __init__(self, state: State | CommittedView, directory: Path) -> None:
+        self._state = state
+        self._path = directory / FLAG
+        self._seen: list[tuple[int, str, int]] = []
+        self.update()
+
+    def update(self, _changes: object = None) -> None:
+        """Create the flag file if the firewall's files differ from those at the last call."""
+        tree = self._state.tree
+        entries = [] if tree.find(ROOT) is None else map(tree.find, ("/", ROOT, RULESET, ENABLED))
+        seen = [(one.version if one.data else one.ident, one.owner, one.mode) for one in entries if one]
+        if seen != self._seen:
+            self._path.touch()
+            self._seen = seen

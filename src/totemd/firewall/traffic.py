@@ -1,0 +1,98 @@
+"""The traffic that passes whatever the ruleset says."""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+from totemd.config.knet import DEFAULT_PORT
+from totemd.config.model import JOIN_PORT_DEFAULT
+from totemd.config.transport import PORT_MAX, link_port
+from totemd.limits import LINKS_MAX, WITNESS_PORT_DEFAULT
+from totemd.record import record
+
+# Offsets from the ring's port, of the probes of hosts and of the doctor's test. Their modules are slow to import.
+PROBE_OFFSET: Final = 7
+DOCTOR_OFFSET: Final = 10
+
+# These rules keep no state, so a flushed connection tracking table does not affect them.
+_NOT_OPENING: Final = "tcp flags & (syn | ack) != syn"
+_BOTH_WAYS: Final = (
+    "meta l4proto igmp",
+    "icmp type { destination-unreachable, time-exceeded, parameter-problem }",
+    # Errors, MLD and neighbour discovery.
+    "icmpv6 type { 1-4, 130-136, 143 }",
+    # IPv6 is filtered before reassembly, and only the first fragment has ports.
+    "frag frag-off != 0",
+    # A node's address may come from DHCP.
+    "meta nfproto ipv4 udp sport { 67, 68 } udp dport { 67, 68 }",
+    "meta nfproto ipv6 udp sport { 546, 547 } udp dport { 546, 547 }",
+)
+
+
+@record
+class Traffic:
+    """The ports and addresses that a node needs."""
+
+    ring_ports: tuple[int, ...] = ()
+    join_ports: tuple[int, ...] = ()
+    witness_ports: tuple[int, ...] = ()
+    peers: tuple[str, ...] = ()
+    needs_dns: bool = False
+    ssh_ports: tuple[int, ...] = (22,)
+
+
+def traffic_of(configurations: list[Mapping[str, object]], ssh_ports: tuple[int, ...]) -> Traffic:
+    """Return what a node needs to run with any of `configurations`, which map cmap keys to values."""
+    ring, join, witness, peers, needs_dns = set[int](), set[int](), {WITNESS_PORT_DEFAULT}, set[str](), False
+    for keys in configurations:
+        ports = {key: value for key, value in keys.items() if isinstance(value, int) and 0 < value <= PORT_MAX}
+        ring |= {port for key, port in ports.items() if re.fullmatch(r"totem\.interface\.\d+\.mcastport", key)}
+        if "totem.interface.0.mcastport" not in ports or keys.get("totem.transport", "knet") == "knet":
+            ring.add(DEFAULT_PORT)
+        join.add(ports.get("totem.join_port", JOIN_PORT_DEFAULT))
+        witness.add(ports.get("quorum.witness.port", WITNESS_PORT_DEFAULT))
+        for key, value in keys.items():
+            is_peer = re.fullmatch(r"nodelist\.node\.\d+\.ring\d_addr", key)
+            if is_peer and (address := _numeric(value)):
+                peers.add(address)
+            elif is_peer or (key == "quorum.witness.address" and not _numeric(value)):
+                needs_dns = True
+    ring_ports, join_ports, witness_ports = (tuple(sorted(each)) for each in (ring, join, witness))
+    return Traffic(ring_ports, join_ports, witness_ports, tuple(sorted(peers)), needs_dns, ssh_ports)
+
+
+def _numeric(address: object) -> str:
+    with suppress(ValueError):
+        return str(ip_address(str(address).partition("%")[0]))
+    return ""
+
+
+def matches(traffic: Traffic, *, is_input: bool) -> Iterator[str]:
+    """Yield nft's matches for the cluster's packets in one direction."""
+    yield "iif lo" if is_input else "oif lo"
+    yield from _BOTH_WAYS
+    # Any address may use these ports: a new node, link or address sends before this node's nodelist has it.
+    for port in traffic.ring_ports:
+        yield f"udp dport {max(port - 1, 1)}-{min(link_port(port, LINKS_MAX - 1) + DOCTOR_OFFSET, PORT_MAX)}"
+    for port in (*traffic.join_ports, *map(_probe_port, traffic.ring_ports)):
+        yield from (f"tcp dport {port}", f"tcp sport {port} {_NOT_OPENING}")
+    for port in traffic.witness_ports:
+        yield f"tcp sport {port} {_NOT_OPENING}" if is_input else f"tcp dport {port}"
+    for family, icmp in (("ip", "icmp"), ("ip6", "icmpv6")):
+        if addresses := ", ".join(each for each in traffic.peers if (":" in each) == (family == "ip6")):
+            peer = f"{family} {'saddr' if is_input else 'daddr'} {{ {addresses} }}"
+            # The daemons also probe each other between ephemeral ports.
+            yield from (f"{peer} meta l4proto udp", f"{peer} {icmp} type {{ echo-request, echo-reply }}")
+    if traffic.needs_dns:
+        yield "meta l4proto { tcp, udp } " + ("th sport 53 ct direction reply" if is_input else "th dport 53")
+
+
+def _probe_port(port: int) -> int:
+    return port + PROBE_OFFSET if port + PROBE_OFFSET <= PORT_MAX else port - PROBE_OFFSET
+
+
+def ssh_match(port: int, *, is_input: bool) -> str:
+    """Return nft's match for the packets to or from this host's sshd."""
+    return f"tcp dport {port}" if is_input else f"tcp sport {port} {_NOT_OPENING}"
