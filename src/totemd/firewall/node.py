@@ -28,6 +28,8 @@ STATE: Final = Path("/var/lib/totemd-firewall")
 SCRIPT: Final = STATE / "table.nft"
 LAST_GOOD: Final = STATE / "ruleset.nft"
 FACTS: Final = STATE / "host.json"
+LEFT: Final = Path("/var/lib/totemd-firewall.left")
+"""Marks a host that has left the cluster. Its replica may still say that the firewall is enabled."""
 RUN: Final = Path("/run/totemd-firewall")
 LISTING: Final = RUN / "listing"
 UNLOADED: Final = RUN / "unloaded"
@@ -62,10 +64,13 @@ def synchronize(*, keep_unloaded: bool) -> str:
         with suppress(TotemdClientError):
             shared = _wanted(files)
         is_off = shared is not None and not shared.is_enabled and not shared.exposed(["/", ROOT])
-        # The store of a host that has left the cluster may still be running.
-        if not STATE.exists() and not (shared and shared.is_enabled and Path(DEFAULT_FILE).exists()):
+        if not STATE.exists() and not (shared and shared.is_enabled):
             return ""
         facts, error = _host_facts(), ""
+        # The daemon runs again only after a new join.
+        if LEFT.exists() and not facts.nodeid:
+            return ""
+        LEFT.unlink(missing_ok=True)
         if is_off:
             _remove_table(SCRIPT, LAST_GOOD)
         else:
@@ -94,6 +99,7 @@ def unload(*, purge: bool) -> bool:
         _remove_table(SETTLED)
         UNLOADED.touch()
         if purge:
+            LEFT.touch()
             _disarm()
     return True
 

@@ -134,6 +134,8 @@ def test_the_manual_with_a_ruleset_that_drops_everything(site):
     site.wait("the port is followed", lambda: "dport 5600" in site.shell("ling", "nft list table inet totemd"))
     site.shell("dab", "totemctl cluster leave")
     assert site.has_open(ALL, ["dab"])
+    site.shell("dab", "systemctl restart totemd-files && totemctl firewall apply")
+    assert site.has_no_trace("dab")
 
     for damage in ("systemctl restart nftables", "nft flush chain inet totemd totemd_input"):
         before = site.shell("tope", "nft -s list table inet totemd")
