@@ -137,6 +137,7 @@ def test_the_manual_with_a_ruleset_that_drops_everything(site):
     site.shell("dab", "systemctl restart totemd-files && totemctl firewall apply")
     assert site.has_no_trace("dab")
 
+    site.wait("dab is forgotten", lambda: address not in site.shell("tope", "nft list table inet totemd"), 80)
     for damage in ("systemctl restart nftables", "nft flush chain inet totemd totemd_input"):
         before = site.shell("tope", "nft -s list table inet totemd")
         site.shell("tope", damage)
