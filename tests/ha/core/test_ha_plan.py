@@ -11,6 +11,7 @@ from totemd.ha.core.model import DEFINITIONS, NODES, POLICY, Definition, Policy,
 from totemd.ha.core.ownership import LeaseState, Terms
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.service import FAILBACK_S
+from totemd.record import replace
 
 STEP_S = 0.05
 
@@ -143,3 +144,57 @@ def test_beside_a_runner_of_release_0_2_0_all_rank_by_node_id_as_it_does():
 
     cluster.put = put_old
     assert set(cluster.settle().values()) == {1}
+
+
+def freeze(cluster, name):
+    cluster.put(f"{DEFINITIONS}/{name}", encode(replace(cluster.snapshot.definitions[name], maintenance=True)))
+    cluster.settle()
+
+
+def test_nothing_fails_back_to_the_node_of_a_partner_that_maintenance_keeps_there():
+    cluster = Crowd(0, 3)
+    cluster.drain(2)
+    cluster.add("a", prefer=(2, 1), failback=True)
+    cluster.settle()
+    cluster.add("b", prefer=(1, 3), failback=True, apart_from=("a",))
+    assert cluster.settle() == {"a": 1, "b": 3}
+    freeze(cluster, "a")
+    cluster.drain()
+    assert cluster.run(FAILBACK_S * 5, 300) == []
+
+
+@pytest.mark.parametrize("frozen", "ab")
+def test_of_two_partners_the_one_that_is_not_in_maintenance_moves(frozen):
+    cluster = Crowd(0, 2)
+    cluster.drain(2)
+    for name, other in ("ab", "ba"):
+        cluster.add(name, apart_from=(other,))
+    cluster.settle()
+    freeze(cluster, frozen)
+    cluster.drain()
+    assert cluster.run(FAILBACK_S * 3, 200) == [2]
+    assert cluster.settle()[frozen] == 1
+
+
+@pytest.mark.parametrize("seed", range(100, 140))
+def test_moves_for_failback_and_partners_end_and_none_returns_to_the_node_that_it_left(seed):
+    draw = random.Random(seed)
+    nodes = range(1, draw.randint(2, 4) + 1)
+    cluster, names = Crowd(seed, len(nodes)), "abcdef"[: draw.randint(2, 6)]
+    cluster.drain(*draw.sample(nodes, len(nodes) - 1))
+    for name in names:
+        prefer, failback = tuple(draw.sample(nodes, draw.randint(0, len(nodes)))), draw.random() < 0.6
+        partners = tuple(other for other in names if other != name and draw.random() < 0.3)
+        cluster.add(name, prefer=prefer, failback=failback, apart_from=partners)
+    before = cluster.settle(5)
+    cluster.drain()
+    cluster.settle(2)
+    for _ in range(3 * len(names)):
+        # Long steps are only for the wait: in a move they would cost the best node its turn.
+        assert cluster.run(FAILBACK_S - 5, 10) == []
+        after = cluster.settle(5.5)
+        assert len(cluster.starts) == sum(before[name] != after[name] for name in names)
+        if after == before:
+            return
+        before = after
+    pytest.fail("the services keep moving")

@@ -22,6 +22,8 @@ class _Layout:
         self._nodes: dict[str, NodeId] = {}
         self._load = Counter[NodeId]()
         self._partners = defaultdict[str, set[str]](set)
+        self.movers = set[str]()
+        """The running services that have a reason to move."""
         for name, placement in placements.items():
             for other in placement.definition.apart_from:
                 if other != name and other in placements:
@@ -29,8 +31,6 @@ class _Layout:
                     self._partners[other].add(name)
 
     def put(self, name: str, nodeid: NodeId) -> None:
-        if name in self._nodes:
-            self._load[self._nodes[name]] -= 1
         self._nodes[name] = nodeid
         self._load[nodeid] += 1
 
@@ -58,6 +58,9 @@ class _Layout:
     def reason_to_move(self, name: str, best: NodeId) -> str:
         """Return why a running service should move to the node `best`, or "" if it should stay."""
         placement, nodeid = self._placements[name], self._nodes[name]
+        # Partners move one at a time. One that counted on another's move could find its new node taken, and return.
+        if placement.definition.maintenance or not self.movers.isdisjoint(self._partners[name]):
+            return ""
         here, there = self.clashes(name, nodeid), self.clashes(name, best)
         named = [other for other in here if other in placement.definition.apart_from]
         if named and len(there) < len(here):
@@ -84,8 +87,7 @@ def plan(placements: Mapping[str, Placement], claims: Mapping[str, NodeId]) -> l
         if name in waiting:
             layout.put(name, ranking[0])
         elif ranking and settled[name] and (reason := layout.reason_to_move(name, ranking[0])):
-            # Its partners then see no reason to move too.
-            layout.put(name, ranking[0])
+            layout.movers.add(name)
         if reason != placement.reason_to_move or (placement.needs_node and ranking != placement.candidates):
             changed.append(name)
         placement.candidates, placement.reason_to_move = ranking, reason
