@@ -431,6 +431,25 @@ def test_a_token_cannot_change_the_definition_of_a_guest(cluster, api, monkeypat
             files.remove(directory, whole=True)
 
 
+def test_a_token_cannot_let_a_local_user_rename_its_files_into_place(cluster, monkeypatch):
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
+    with open_files() as files, closing(Session(token=cluster.tokens["admin"]).store) as as_token:
+        root = files.stat("/")
+
+        def refuses(**rights):
+            for target in ("/", root.ident):
+                with pytest.raises(Refused, match="only root on a node may change who can write"):
+                    as_token.change([{"do": "rights", "path": target, **rights}])
+
+        for rights in ({"mode": 0o777}, {"mode": 0o775}, {"owner": "nobody"}):
+            refuses(**rights)
+            files.change([{"do": "rights", "path": "/", **rights}])
+            # Nor may it hide that others could write there.
+            refuses(mode=root.mode, owner="root")
+            files.change([{"do": "rights", "path": "/", "mode": root.mode, "owner": "root"}])
+        as_token.change([{"do": "rights", "path": "/", "mode": root.mode}])
+
+
 def test_a_reconnected_store_client_keeps_the_tokens_rights(cluster, monkeypatch):
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
     files = Session(token=cluster.tokens["viewer"]).store

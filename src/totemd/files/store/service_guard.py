@@ -197,10 +197,13 @@ def _for_token(tree: Tree, step: Step) -> Step:
 
 
 def _is_setting(tree: Tree, target: str | int) -> bool:
-    """Return whether `target` is a definition, or one of the two directories above it."""
+    """Return whether `target` is a definition, or one of the three directories above it.
+
+    Whoever can write the topmost can also rename a token's files to GUESTS, or to the firewall's directory.
+    """
     # An unknown id is refused, because an earlier step may create its entry.
     names = tree.names_of(tree.at(target)) if isinstance(target, int) else split(target)
-    return bool(names) and names[:2] == split(DEFINITIONS)[: len(names)]
+    return names[:2] == split(DEFINITIONS)[: len(names)]
 
 
 def _check_rights(owner: str, mode: int) -> None:
