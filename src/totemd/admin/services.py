@@ -192,6 +192,11 @@ def move_service(session: Session, name: Name, node: _Target = None, wait_s: Wai
                 f"service {name} has failback enabled, so it will move to a more preferred node "
                 f"once that node has been available for {FAILBACK_S:g} s"
             )
+        if found and (partners := view.service(name).shares_node_with):
+            yield (
+                f"service {name} should be apart from {', '.join(partners)}, so one of them will move "
+                f"once a better node has been available for {FAILBACK_S:g} s"
+            )
 
     return _finish(session, session.services.move(name, nodeid), wait_s, [name], "", warnings)
 

@@ -272,7 +272,7 @@ def add_cluster_commands(commands: Commands) -> None:
         commands,
         "undrain",
         "let a drained node run services again",
-        "Let a drained node run highly available services again. Only services with --failback return by themselves.",
+        "Let a drained node run highly available services again. Only --failback and --apart-from move services there.",
         "cluster undrain hake",
     )
     for parser in (drain, undrain):

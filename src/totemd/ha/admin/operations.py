@@ -287,7 +287,7 @@ class Admin:
         return Operation(bool(version), pending)
 
     def undrain(self, nodeid: NodeId) -> Operation:
-        """Let a drained node run services again. A service moves back to it only if failback is enabled."""
+        """Let a drained node run services again. A service moves there only for failback, or to be apart."""
 
         def decide(view: View) -> Writes:
             policy = view.snapshot.policy
