@@ -235,6 +235,17 @@ def test_names_in_the_configuration_need_dns(network):
     assert not network.wrong([(NODE[4], STRANGER[4], "tcp", 53, True), (STRANGER[4], NODE[4], "udp", 53, False)])
 
 
+@pytest.mark.parametrize(("setting", "port"), [({}, 5403), ({"quorum.device.net.port": "5500"}, 5500)])
+def test_the_quorum_device_reaches_its_server(network, setting, port):
+    text = table(input_chain("") + "\nchain output { type filter hook output priority 0; policy drop; }")
+    device = {"quorum.device.model": "net", "quorum.device.net.host": "qnetd", **setting}
+    for keys in ({}, device):
+        ((script, _),) = network.compile([text], CONFIGURATION | keys)
+        network.load(script)
+        outgoing = [(NODE[4], STRANGER[4], "tcp", each, bool(keys)) for each in (port, 53)]
+        assert not network.wrong([*outgoing, (STRANGER[4], NODE[4], "tcp", port, False)])
+
+
 def test_the_examples(network):
     files = sorted(EXAMPLES.iterdir())
     for file, (script, error) in zip(files, network.compile([file.read_text() for file in files]), strict=True):

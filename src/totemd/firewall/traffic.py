@@ -16,6 +16,8 @@ from totemd.record import record
 PROBE_OFFSET: Final = 7
 DOCTOR_OFFSET: Final = 10
 
+QNETD_PORT: Final = 5403
+
 # These rules keep no state, so a flushed connection tracking table does not affect them.
 _NOT_OPENING: Final = "tcp flags & (syn | ack) != syn"
 _BOTH_WAYS: Final = (
@@ -53,11 +55,15 @@ def traffic_of(configurations: list[Mapping[str, object]], ssh_ports: tuple[int,
             ring.add(DEFAULT_PORT)
         join.add(ports.get("totem.join_port", JOIN_PORT_DEFAULT))
         witness.add(ports.get("quorum.witness.port", WITNESS_PORT_DEFAULT))
+        if keys.get("quorum.device.model") == "net":
+            # The keys of corosync-qdevice are all text.
+            text = str(keys.get("quorum.device.net.port"))
+            witness.add(int(text) if re.fullmatch("[1-9][0-9]{0,4}", text) and int(text) <= PORT_MAX else QNETD_PORT)
         for key, value in keys.items():
             is_peer = re.fullmatch(r"nodelist\.node\.\d+\.ring\d_addr", key)
             if is_peer and (address := _numeric(value)):
                 peers.add(address)
-            elif is_peer or (key == "quorum.witness.address" and not _numeric(value)):
+            elif is_peer or (key in ("quorum.witness.address", "quorum.device.net.host") and not _numeric(value)):
                 needs_dns = True
     ring_ports, join_ports, witness_ports = (tuple(sorted(each)) for each in (ring, join, witness))
     return Traffic(ring_ports, join_ports, witness_ports, tuple(sorted(peers)), needs_dns, ssh_ports)
