@@ -162,6 +162,8 @@ class Site(NamedHosts):
 
     def wait_for_ring(self) -> None:
         """Wait until either node could continue alone."""
+        for node in NODES:
+            self.hosts[node].wait_active("totemd.service")
         self.wait("both nodes are in the ring", lambda: min([self.readmit(other(one), one) for one in NODES]) == 2, 90)
         for node in NODES:
             self.wait_for_witness(node)
