@@ -41,9 +41,9 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     for source in COPIED:
         files.append(File.generated(config, site_path(source), abs_src_path=str(source)))
     sections = [
-        f"## {path.name}\n\n````{path.suffix[1:]}\n{path.read_text()}````\n"
-        for path in sorted(EXAMPLES.iterdir())
-        if path.is_file()
+        f"## {path.relative_to(EXAMPLES)}\n\n````{path.suffix[1:]}\n{path.read_text()}````\n"
+        for path in sorted(EXAMPLES.rglob("*"), key=lambda path: (path.parent, path.name))
+        if path.is_file() and "__pycache__" not in path.parts
     ]
     files.append(File.generated(config, "examples.md", content="\n".join(["# Examples\n", *sections])))
 
@@ -63,7 +63,8 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
         elif target == ROOT / "README.md":
             path, anchor = "index.md", ""
         elif target.is_relative_to(EXAMPLES):
-            path, anchor = "examples.md", f"#{target.name.replace('.', '')}" if target.is_file() else ""
+            slug = re.sub(r"[./]", "", target.relative_to(EXAMPLES).as_posix())
+            path, anchor = "examples.md", f"#{slug}" if target.is_file() else ""
         else:
             # Source files are not part of the site.
             return link["text"]
