@@ -16,7 +16,7 @@ from totemd.client import ConnectionLost, open_files
 from totemd.client.files import FileEntry
 from totemd.errors import OperatorError
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import OWNERS
+from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Resources
 from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
 from totemd.ha.runner.guests.qemu import lifecycle, runs, settings, state
 from totemd.ha.runner.guests.qemu.process import QemuError
@@ -96,6 +96,7 @@ class World:
         self.guest = lifecycle.Guest("vm", directory)
         self.qemu, self.numbers, self.resumed = None, count(), []
         self.boots = self.shutdowns = 0
+        self.request = 1
         self.version, self.rejects, self.token, self.disk_name = (7, 2), False, TOKEN, str(self.disk)
         self.durable_names, self.durable_data, self.backups = {}, {}, {}
         self.put = files.put
@@ -109,7 +110,10 @@ class World:
     def define(self, command="kvm"):
         self.files.put("/guests/vm.qemu", f"StateDirectory={self.shared}\n{command}".encode())
 
-    def get(self, path, consistent):
+    def get(self, path, consistent=False):
+        if path == f"{DEFINITIONS}/vm":
+            data = encode(Definition(Resources(("ha-qemu@vm.service",)), request=self.request))
+            return FileEntry(path, "file", 1, len(data), 0o644, "root", "root", 0, 1, data=data)
         if path != f"{OWNERS}/vm":
             return self.files.get(path, consistent=consistent)
         data = encode(OwnerRecord(Contender("instance", 1, "machine"), Terms(), token=self.token))
@@ -145,7 +149,7 @@ class World:
         return self.boots == before
 
     def save(self):
-        self.guest.stop(self.qemu, moving=True)
+        self.guest.stop(self.qemu, runs.last_request(self, "vm"), moving=True)
         assert self.qemu is None
         self.back_up()
 
@@ -298,6 +302,15 @@ def test_a_state_expires_if_its_disk_does_not_show_changes(world, monkeypatch, d
     world.save()
     monkeypatch.setattr(state, "time", Patched(time, time=lambda: time.time() + age_s))
     assert world.start() == (disk == "file" or age_s == 500)
+
+
+@pytest.mark.parametrize("disk", ["", "nbd://storage/vm"])
+@pytest.mark.parametrize(("at_save", "at_start"), [(4, 4), (4, 5), (0, 0)])
+def test_a_stop_and_start_since_the_save_end_a_state_unless_the_disk_shows_changes(world, disk, at_save, at_start):
+    world.disk_name, world.request = disk or world.disk_name, at_save
+    world.save()
+    world.request = at_start
+    assert world.start() == (not disk or at_start == 4)
 
 
 def test_a_disk_error_at_any_flush_of_a_save_leaves_nothing_unsafe(world, monkeypatch):

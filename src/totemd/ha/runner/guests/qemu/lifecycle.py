@@ -37,14 +37,17 @@ def main(action: str, name: str) -> None:
     if not (directory and token.isdecimal()):
         raise OperatorError(f"only ha-{KIND}@{name}.service runs this command; use: totemctl service {action}")
     guest = Guest(name, Path(directory))
+    service = os.environ["TOTEMD_SERVICE"]
     if action == "start":
         with files_at(None, "totemd-services") as files:
-            guest.start(files, os.environ["TOTEMD_SERVICE"], int(token))
+            guest.start(files, service, int(token))
     # systemd also runs the stop command after QEMU has exited, but then without MAINPID.
     elif pid := os.environ.get("MAINPID"):
         # At a host's shutdown, systemd may stop the unit before the runner does.
         moving = "TOTEMD_MOVING" in os.environ or systemctl("is-system-running").stdout.strip() == "stopping"
-        guest.stop(Qemu(Path(directory), int(pid)), moving=moving)
+        with files_at(None, "totemd-services") as files:
+            request = runs.last_request(files, service) if moving else 0
+        guest.stop(Qemu(Path(directory), int(pid)), request, moving=moving)
 
 
 def _log(text: str) -> None:
@@ -67,7 +70,7 @@ class Guest:
             raise OperatorError(f"the StateDirectory {wanted.state_directory} does not exist on this node")
         previous, run = runs.begin(files, self._name, service, token)
         (self._directory / "started").write_bytes(encode(Started(run, wanted)))
-        qemu = self._resume(wanted, previous) or self._boot(wanted)
+        qemu = self._resume(wanted, previous, runs.last_request(files, service)) or self._boot(wanted)
         (self._directory / "pid").write_text(f"{qemu.pid}\n")
 
     def _boot(self, wanted: Settings) -> Qemu:
@@ -79,7 +82,7 @@ class Guest:
             raise OperatorError(f"{error}; see its messages above, and check {path}") from None
         return qemu
 
-    def _resume(self, wanted: Settings, previous: Run) -> Qemu | None:
+    def _resume(self, wanted: Settings, previous: Run, request: int) -> Qemu | None:
         qemu = None
         try:
             if not wanted.state_directory:
@@ -92,7 +95,7 @@ class Guest:
             if not previous.ident:
                 raise Unusable("no earlier run is recorded")
             with saved.take() as file:
-                header = state.check(file, previous, wanted.digest)
+                header = state.check(file, previous, wanted.digest, request)
                 qemu = Qemu.launch(self._directory, wanted.command, incoming=True)
                 if qemu.version() < header.qemu_version:
                     raise Unusable(f"its state is from the newer QEMU {'.'.join(map(str, header.qemu_version))}")
@@ -109,10 +112,10 @@ class Guest:
         _log(f"{self._name} has resumed from its saved state")
         return qemu
 
-    def stop(self, qemu: Qemu, *, moving: bool) -> None:
-        """Return once QEMU has ended."""
+    def stop(self, qemu: Qemu, request: int = 0, *, moving: bool) -> None:
+        """Return once QEMU has ended. `request` is from `runs.last_request`."""
         started = decode(Started, (self._directory / "started").read_bytes())
-        if not (moving and self._save(qemu, started)):
+        if not (moving and self._save(qemu, started, request)):
             self._shut_down(qemu, started.settings.shutdown_timeout_s)
 
     def _obstacle(self, qemu: Qemu, running: Settings) -> str:
@@ -125,7 +128,7 @@ class Guest:
                 return "its definition has changed"
         return "" if (status := qemu.status()) == "running" else f"its state in QEMU is {status}"
 
-    def _save(self, qemu: Qemu, started: Started) -> bool:
+    def _save(self, qemu: Qemu, started: Started, request: int) -> bool:
         """Save the guest and end QEMU. Return False if QEMU is left running."""
         saved = StateFile(Path(started.settings.state_directory), self._name, started.run)
         try:
@@ -146,7 +149,7 @@ class Guest:
                 qemu.unpause()
             return False
         qemu.end()
-        saved.publish(started.settings.digest, version, disks)
+        saved.publish(started.settings.digest, request, version, disks)
         _log(f"{self._name} is saved in {saved.path} ({saved.size / 2**20:.1f} MiB)")
         return True
 

@@ -14,8 +14,8 @@ from totemd.client import NotApplied, TotemdClientError
 from totemd.client._files import Files
 from totemd.client.files import FileEntry
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import decode
-from totemd.ha.core.model import OWNERS
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition
 from totemd.ha.core.ownership import OwnerRecord
 from totemd.ha.runner.guests import definition
 from totemd.record import record
@@ -54,6 +54,14 @@ def begin(files: Files, name: str, service: str, token: int) -> tuple[Run, Run]:
             if time.monotonic() > deadline:
                 raise OperatorError(f"cannot record the start in the shared file {path}: {error}") from None
             time.sleep(_RETRY_S)
+
+
+def last_request(files: Files, service: str) -> int:
+    """Return the number of the latest request to start, move or change a service, or 0 if it cannot be read."""
+    try:
+        return decode(Definition, files.get(f"{DEFINITIONS}/{service}").data or b"").request
+    except (TotemdClientError, InvalidDocument):
+        return 0
 
 
 def _get(files: Files, path: str) -> FileEntry | None:

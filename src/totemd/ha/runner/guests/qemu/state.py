@@ -45,6 +45,7 @@ class Header:
     qemu_version: tuple[int, ...]
     disks: tuple[Disk, ...]
     saved_at: int
+    request: int
     size: int
     checksum: int
 
@@ -95,10 +96,11 @@ class StateFile:
                 self._partial.unlink()
             raise
 
-    def publish(self, digest: str, qemu_version: tuple[int, ...], disks: Sequence[str]) -> None:
+    def publish(self, digest: str, request: int, qemu_version: tuple[int, ...], disks: Sequence[str]) -> None:
         """Make the written state usable. QEMU must have ended."""
         stamped = tuple(map(examine_disk, disks))
-        header = encode(Header(self._run, digest, qemu_version, stamped, int(time.time()), self.size, self._checksum))
+        now = int(time.time())
+        header = encode(Header(self._run, digest, qemu_version, stamped, now, request, self.size, self._checksum))
         if len(header) > HEADER_BYTES:
             raise OSError("the guest has too many disks")
         with open(os.open(self._partial, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
@@ -128,7 +130,7 @@ class StateFile:
         return file
 
 
-def check(file: BinaryIO, run: Run, digest: str) -> Header:
+def check(file: BinaryIO, run: Run, digest: str, request: int) -> Header:
     """Read a state's header. Raise Unusable unless it is that of `run`, and nothing has changed since."""
     try:
         header = decode(Header, file.read(HEADER_BYTES))
@@ -145,6 +147,9 @@ def check(file: BinaryIO, run: Run, digest: str) -> Header:
             raise Unusable(f"{disk.path} has changed since its state was saved")
         if not disk.stamp and abs(time.time() - header.saved_at) > UNVERIFIED_AGE_MAX_S:
             raise Unusable(f"its state is over {UNVERIFIED_AGE_MAX_S} s old, and {disk.path} may have changed since")
+        # After `service stop`, an administrator may work on the disk. The `service start` shows as a new request.
+        if not disk.stamp and not 0 < header.request == request:
+            raise Unusable(f"its service may have been stopped since the save, and {disk.path} changed")
     return header
 
 
