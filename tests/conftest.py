@@ -12,10 +12,11 @@ from hypothesis import settings
 
 import inherited
 import lanes
-import suites
+import markers
 from file_times import FileTimes
 from totemd_lab import fork_server
 from totemd_lab.network.reservations import release_ports
+from totemd_lab.requirements import require
 
 # No deadline: a busy host must not fail a test. Speed is measured in bench/.
 settings.register_profile("totemd", deadline=None, print_blob=True)
@@ -29,15 +30,6 @@ sys.dont_write_bytecode = False
 # Six thousand tests make a large heap. With the default threshold, the garbage collector rescanned it during test
 # collection and in every simulation, which took a quarter of the time.
 gc.set_threshold(50_000)
-
-FORKED = ("tests/integration/", "tests/management/", "tests/promise/", "tests/witness/", "tests/cli/services/")
-"""Tests that start totemd's programs through the fork server (tests/lab/totemd_lab/fork_server.py)."""
-
-NOT_FORKED = tuple(
-    f"tests/integration/test_{name}.py"
-    for name in ("bad_machine", "cold_start", "flood", "lab", "loopback", "one_order", "sealed_wire", "start")
-)
-"""Exceptions to FORKED: tests of startup, of memory use, and of agreement between nodes with different hash seeds."""
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -57,7 +49,7 @@ def _ports() -> Iterator[None]:
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the option for `pytest tests/scenarios --rewrite`. Review the diff before you commit it."""
     parser.addoption("--rewrite", action="store_true", help="write what happens into tests/scenarios/*.txt")
-    parser.addoption("--suite", choices=suites.NAMES, help="run only this suite (tests/lab/suites.py)")
+    parser.addoption("--suite", choices=markers.SUITES, help="run only this suite (tests/lab/markers.py)")
     parser.addoption("--quick", action="store_true", help="a part: no daemons, nothing slow, few examples")
     parser.addoption("--file-times", type=int, metavar="N", help="list the N test files that use the most CPU time")
 
@@ -76,15 +68,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Any:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Save each worker of the basic suite from importing files whose tests would all be deselected."""
-    if config.getoption("--suite") != "basic" or collection_path.is_dir():
+    if config.getoption("--suite") != "basic" or not collection_path.match("test_*.py"):
         return None
-    return suites.is_system_only(os.path.relpath(collection_path, config.rootpath)) or None
+    return markers.suite(markers.of_file(collection_path)) == "system" or None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     quick, suite = config.getoption("--quick"), config.getoption("--suite")
     left_out = [
-        item for item in items if (quick and lanes.takes_long(item)) or suite not in (None, suites.suite_of(item))
+        item
+        for item, marked in zip(items, map(markers.of_test, items), strict=True)
+        if (quick and not markers.is_quick(marked)) or suite not in (None, markers.suite(marked))
     ]
     if left_out:
         config.hook.pytest_deselected(items=left_out)
@@ -103,4 +97,9 @@ def pytest_collection_finish() -> None:
 def pytest_runtest_protocol(item: pytest.Item) -> None:
     """This hook runs before the test's fixtures, which also start daemons."""
     lanes.set_priority(item)
-    fork_server.enabled = item.nodeid.startswith(FORKED) and not item.nodeid.startswith(NOT_FORKED)
+    fork_server.enabled = item.get_closest_marker("forked") is not None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    require(item)

@@ -20,6 +20,8 @@ from totemd.alerts import delivery, monitor, policy, programs
 from totemd.cli import ctl
 from totemd.errors import MachineError, OperatorError
 
+pytestmark = pytest.mark.realtime
+
 EXAMPLES = Path(__file__).parents[2] / "packaging" / "alerts"
 OWN = os.geteuid()
 WENT = {"node": 1, "number": 7, "time": 1e9, "kind": "membership", "nodes": [4], "text": "node 4 is silent",

@@ -14,6 +14,8 @@ from totemd.ipc.native.events import history_map
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from worlds.noting import Cluster, with_outcome
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 
 class Watched(Cluster):
     """A cluster in which each node evaluates its alerts every second while its daemon runs."""

@@ -12,6 +12,8 @@ import pytest
 from totemd_bench import __main__ as command
 from totemd_bench.plan import QUICK, Options
 
+pytestmark = pytest.mark.realtime
+
 
 def options(*words: str) -> Options:
     return command.options_of(command._parser().parse_args(words))

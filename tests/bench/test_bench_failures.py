@@ -19,6 +19,8 @@ from totemd_bench.plan import CELLS, DETECT, Engine, Options, choose, schedule, 
 from totemd_bench.suite import Key, Outcome, Results
 from totemd_bench.watch import View
 
+pytestmark = pytest.mark.realtime
+
 SECOND = 1_000_000_000
 
 

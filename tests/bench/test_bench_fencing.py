@@ -6,6 +6,8 @@ from fencing import Case, problem
 from totemd_lab.places import LabError
 from totemd_lab.stack.fencing import Failover
 
+pytestmark = pytest.mark.realtime
+
 TOTEMD, COROSYNC = Case("cut", "long", "totemd"), Case("cut", "long", "corosync")
 
 

@@ -15,6 +15,8 @@ from totemd_bench.figures import (
     percentile,
 )
 
+pytestmark = pytest.mark.realtime
+
 LATENCIES = st.lists(st.integers(0, 10**9), min_size=1, max_size=300).map(sorted)
 SHARES = st.sampled_from([0.5, 0.99, 0.999])
 

@@ -5,6 +5,8 @@ import pytest
 from totemd_incidents.plan import DRAWN, KINDS, Incident, Run, Scope, draw_runs
 from totemd_incidents.scoring import ACCEPTED, false_healthy, longest_outage_s, passes, score
 
+pytestmark = pytest.mark.realtime
+
 
 def test_a_run_depends_only_on_its_seed_and_number():
     assert draw_runs(7, 40)[:5] == draw_runs(7, 5) != draw_runs(8, 5)

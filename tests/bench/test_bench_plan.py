@@ -19,6 +19,8 @@ from totemd_bench.plan import (
     token_s,
 )
 
+pytestmark = pytest.mark.realtime
+
 COROSYNC, TOTEMD, OTHER = Engine("corosync"), Engine("totemd", "python3"), Engine("other", "python3")
 ENGINES = (COROSYNC, TOTEMD)
 

@@ -4,6 +4,8 @@ import pytest
 
 from totemd_lab.postgresql.judge import violations
 
+pytestmark = pytest.mark.realtime
+
 
 def reports(*periods):
     return [[at + 0.1, at, any(start <= at <= end for start, end in periods)] for at in range(30)]

@@ -2,8 +2,12 @@
 
 import os
 
+import pytest
+
 from totemd_bench.probes import cpu_ns, kilobytes, memory
 from totemd_bench.watch import View, parse_views, since
+
+pytestmark = pytest.mark.realtime
 
 
 def test_proc_status_lines_are_parsed() -> None:

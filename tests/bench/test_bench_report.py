@@ -9,6 +9,8 @@ from totemd_bench import record, report
 from totemd_bench.report import BEGIN, END, TARGETS, Row, put_between_marks
 from totemd_bench.suite import Key, Outcome, Results
 
+pytestmark = pytest.mark.realtime
+
 
 def results(found: dict[tuple[str, int, str, str], list[Outcome]]) -> Results:
     run = Results(began=0.0)

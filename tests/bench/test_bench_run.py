@@ -7,6 +7,8 @@ import pytest
 from totemd_bench.plan import BASELINE, CUT_NETWORK, LIBCPG, Engine, Options, choose
 from totemd_bench.suite import Key, Suite
 
+pytestmark = [pytest.mark.realtime, pytest.mark.long]
+
 CELLS = choose(["idle", "64@300", "all:64@300", "rate-16k", "rate-1m", "loss-rate-16k", "memory", "leave", "join"])
 
 

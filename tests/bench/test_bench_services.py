@@ -5,6 +5,8 @@ import pytest
 from totemd_lab.failover.observer import Outcome, Sample, summarize
 from totemd_lab.failover.scale import margin_s
 
+pytestmark = pytest.mark.realtime
+
 ANSWERED = [[1, True], [2, True], [3, True]]
 PARTS = {"nginx", "address"}
 

@@ -9,6 +9,8 @@ from totemd_sick.plan import sweep
 from totemd_sick.sickness import KINDS
 from totemd_sick.traces import Trace, all_delivered_since, overlap_s, parse_trace, timely_share
 
+pytestmark = pytest.mark.realtime
+
 WHOLE = "0 Q 1 1.4 1,2,3"
 
 

@@ -19,6 +19,8 @@ from totemd_bench.suite import FORM_ATTEMPTS, Key, Results, Suite
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import TotemdNode
 
+pytestmark = pytest.mark.realtime
+
 SHORT = "--nodes 2 --work all-1000/5ms --clients libcpg,native --samples 300 --seconds 0.1 --scheduling other"
 
 

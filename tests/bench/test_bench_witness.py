@@ -6,6 +6,8 @@ import pytest
 
 from totemd_lab.witnessed.cases import violations
 
+pytestmark = pytest.mark.realtime
+
 FAILOVER = {
     ("hake", "write"): [[1, "a"], [5, "b"]],
     ("hake", "quorum"): [[1, 0.9, True, 2], [4, 3.9, True, 1], [6, 5.9, True, 1], [8, 7.9, True, 2]],

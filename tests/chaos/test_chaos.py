@@ -17,7 +17,7 @@ from totemd_chaos.run import MIXED, PURE, Plan, Run
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError, install_released
 from totemd_lab.requirements import refuse
 
-pytestmark = [pytest.mark.root, pytest.mark.slow]
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.first]
 
 IN_CI = os.environ.get("CI") == "true"
 

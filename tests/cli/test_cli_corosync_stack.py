@@ -8,6 +8,8 @@ from totemd.cli.corosync_stack import check_no_locks, resources, votes
 from totemd.cli.replace_corosync import _check_safe_to_stop
 from totemd.presentation.terminal.command import CommandError
 
+pytestmark = pytest.mark.realtime
+
 QUORUM = """\
 Quorum information
 ------------------

@@ -18,6 +18,8 @@ from totemd import __version__
 from totemd.cli import ctl
 from totemd.presentation.terminal.command_line import seconds
 
+pytestmark = pytest.mark.realtime
+
 Run = Callable[..., int]
 RING = {"rep": 1, "seq": 13, "id": "1.d"}
 

@@ -19,6 +19,8 @@ from totemd.cli.developer.pcap import FRAGMENTED_DATAGRAMS_MAX, Datagram, parse_
 from totemd.errors import OperatorError
 from totemd_protocol.describe import describe, jsonable
 
+pytestmark = pytest.mark.realtime
+
 FOLDER = Path(__file__).parents[1] / "captures"
 CAPTURES = sorted(FOLDER.glob("*.pcap.gz"))
 KEYFILES = [str(path) for path in sorted(FOLDER.glob("*.key"))]

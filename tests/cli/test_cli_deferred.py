@@ -3,6 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.realtime
+
 SCRIPT = """
 import sys
 from totemd.cli.deferred import defer

@@ -17,6 +17,8 @@ from store_process import StoreProcess, stores
 from totemd.cli.developer import demo
 from totemd.cli.developer.demo_cluster import Cluster, Daemon, DemoFailed
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 DEMO = [sys.executable, "-m", "totemd.cli.ctl", "demo"]
 EXAMPLES = Path(__file__).parents[2] / "examples"
 

@@ -24,6 +24,8 @@ from worlds.node_world import World, lose
 from worlds.noting import Cluster
 from worlds.small_configuration import small_configuration
 
+pytestmark = pytest.mark.realtime
+
 SILENCE = (("silence", "1000"),)
 CONFIGURATION = small_configuration("192.0.2.1", "192.0.2.2", "192.0.2.3")
 

@@ -38,6 +38,8 @@ from totemd.host.addresses import IFF_UP, Interface
 from totemd.ids import RingId
 from totemd_lab.unprivileged import acting_as
 
+pytestmark = pytest.mark.realtime
+
 NODES = {1: "192.0.2.1", 2: "192.0.2.2"}
 FULL_BYTES = 1455
 NOBODY = 65534

@@ -4,6 +4,8 @@ import pytest
 
 from totemd.cli import files_daemon
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.mark.parametrize("words", [[], ["moun"], ["serve", "--nonsense"]])
 def test_usage_error_exits_with_64(words, monkeypatch, capsys):

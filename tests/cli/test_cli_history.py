@@ -10,6 +10,8 @@ from totemd.cli import ctl
 from totemd.diagnosis.names import with_names
 from totemd.services.history.event import EventKind
 
+pytestmark = pytest.mark.realtime
+
 EVENTS = [
     {"node": 1, "number": 7, "time": 1e9, "kind": "membership", "nodes": [3], "text": "node 3 left in order",
      "details": {"left": {"left": [3]}}},

@@ -9,6 +9,8 @@ import pytest
 
 import manuals
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:

@@ -9,6 +9,8 @@ from totemd.client.records import CmapValue, Status, decode_nodes, decode_status
 from totemd.ids import RingId
 from totemd.presentation import render
 
+pytestmark = pytest.mark.realtime
+
 DATE = "Sat Feb  3 04:05:06 2024"
 
 

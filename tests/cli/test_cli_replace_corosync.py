@@ -9,6 +9,8 @@ from totemd.cli import replace_corosync as module
 from totemd.cli.corosync_stack import Votes
 from totemd.presentation.terminal.command import CommandError
 
+pytestmark = pytest.mark.realtime
+
 UNITS = ("corosync.service", "pacemaker.service")
 
 

@@ -11,6 +11,8 @@ import pytest
 from totemd.admin.secrets import without_secrets
 from worlds.joining_world import World
 
+pytestmark = pytest.mark.realtime
+
 JOIN = "from totemd.presentation.terminal.secret_words import read_secret\nimport sys, time\n"
 
 

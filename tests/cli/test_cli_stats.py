@@ -7,6 +7,8 @@ import pytest
 from fake_daemon import FakeDaemon, FakeRefusal
 from totemd.cli import ctl
 
+pytestmark = pytest.mark.realtime
+
 METRIC = {"name": "ring.laps", "kind": "counter", "help": "rotations", "unit": "", "by": "", "value": 7}
 
 

@@ -16,6 +16,8 @@ from totemd.cli.monitoring.top_page import Sample, page, rates
 from totemd.client.records import ClusterWarning, Hearing, NodeLink, decode_nodes, decode_status
 from totemd.presentation.times import ago
 
+pytestmark = pytest.mark.realtime
+
 STATS = {"groups": {"messages_delivered": 10, "messages_sent": 5}, "ring": {"laps": 100}, "dropped": {"one": 1}}
 
 

@@ -24,6 +24,8 @@ from totemd_lab.places import Machine, Process
 from totemd_lab.ring import wait_until
 from worlds.small_configuration import small_text
 
+pytestmark = pytest.mark.realtime
+
 WAIT_S = 10.0
 NETWORK = reserve_network()
 ABSENT = ("198.51.100.1", "198.51.100.2")

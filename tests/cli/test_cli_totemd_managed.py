@@ -19,6 +19,8 @@ from totemd.managed.editing.nodelist import ListedNode, new_cluster
 from totemd.managed.identity import Identity, new_identity
 from totemd.managed.text import with_version
 
+pytestmark = pytest.mark.realtime
+
 CLUSTER_ID = bytes(range(16))
 
 

@@ -12,6 +12,8 @@ from totemd.diagnosis.names import with_names
 from totemd.presentation.events import reason_text
 from totemd.presentation.terminal.colours import Colour, Painter
 
+pytestmark = pytest.mark.realtime
+
 RING = {"rep": 1, "seq": 13, "id": "1.d"}
 QUORUM = {"quorate": True, "ring": RING, "expected_votes": 3, "total_votes": 3, "quorum": 2, "nodes": []}
 MEMBERS = {"kind": "regular", "ring": RING, "members": [1, 2], "joined": [], "left": [], "reason": "node 3 left"}

@@ -15,6 +15,8 @@ from totemd.services.history.event import EventKind, HistoryEvent, encode_event
 from totemd.services.history.node_log import NodeLog, make_entry
 from totemd.services.history.service import own_file
 
+pytestmark = pytest.mark.realtime
+
 WENT = {"node": 1, "number": 7, "time": 1e9, "kind": "membership", "nodes": [4], "text": "node 4 is silent",
         "details": {"left": {"machine_silent": [4]}}}  # fmt: skip
 CONFIG = """totem {

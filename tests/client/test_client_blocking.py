@@ -13,6 +13,8 @@ from totemd.client.blocking import BlockingClient, BlockingGroup
 from totemd.client.errors import CannotConnect, ConnectionLost, CutOff, ProtocolError, Refused, TryAgain
 from totemd.client.records import CmapChanged, CmapValue, Delivered, MembersChanged, Membership
 
+pytestmark = pytest.mark.realtime
+
 RING = {"rep": 1, "seq": 9, "id": "1.9"}
 
 

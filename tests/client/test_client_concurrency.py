@@ -30,6 +30,8 @@ from totemd.client import (
 from totemd.client.files import SOCKET_VARIABLE, put
 from totemd.files.store import interface, receipts, server
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def lonely(tmp_path, monkeypatch):

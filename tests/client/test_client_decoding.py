@@ -14,6 +14,8 @@ from totemd.ids import NO_RING
 from totemd.record import record
 from worlds.node_world import World
 
+pytestmark = pytest.mark.realtime
+
 
 @record
 class Sensor:

@@ -28,6 +28,8 @@ from totemd.testing import Cluster
 from totemd_lab.ring import wait_until
 from totemd_lab.unprivileged import acting_as
 
+pytestmark = pytest.mark.realtime
+
 EXAMPLE = Path(__file__).parents[2] / "examples" / "elected_leader.py"
 NOBODY = 65534
 WAIT_S = 60

@@ -22,6 +22,8 @@ from totemd.client import (
 )
 from totemd.client.files import SOCKET_VARIABLE
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def lonely(tmp_path, monkeypatch):

@@ -11,6 +11,8 @@ from fake_daemon import FakeDaemon, echo_group
 from lonely_files import LonelyFiles
 from totemd.client import Delivered, open_client, open_files
 
+pytestmark = pytest.mark.realtime
+
 USER_TESTS = """
 import asyncio
 import pytest

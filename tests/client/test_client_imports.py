@@ -3,7 +3,11 @@
 import subprocess
 import sys
 
+import pytest
+
 import totemd.client
+
+pytestmark = pytest.mark.realtime
 
 NEED_ANYIO = {
     *("AsyncElection", "Election", "Leader", "LeaderWatch", "Leadership"),

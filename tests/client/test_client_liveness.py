@@ -13,6 +13,8 @@ from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.ports import Credentials
 from worlds.detector_world import formed, stall
 
+pytestmark = pytest.mark.realtime
+
 
 class Tracker:
     """A client's protocol state, connected to node 1 of a simulated cluster."""

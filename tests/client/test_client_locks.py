@@ -21,6 +21,8 @@ from totemd.files.core.rights import Caller
 from totemd.files.store import server
 from totemd.files.store.locks import waits
 
+pytestmark = pytest.mark.realtime
+
 HOUR = 3600
 TICKET = 2**62 + 1
 

@@ -10,6 +10,8 @@ import trio
 from fake_daemon import SILENCE, FakeConnection, FakeDaemon, FakeRefusal, Frame, echo_group
 from totemd.client import ConnectionLost, Delivered, MembersChanged, Refused, open_client
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def daemon(tmp_path: Path) -> Iterator[FakeDaemon]:

@@ -13,6 +13,8 @@ from totemd.client.metrics import decode_metrics
 from totemd.client.records import ClusterWarning, NodeLink, decode_nodes, decode_status
 from worlds.node_world import World
 
+pytestmark = pytest.mark.realtime
+
 
 def read(text):
     """Parse the values by name and labels. A duplicate name or sample is an error."""

@@ -30,6 +30,8 @@ from totemd.ids import RingId
 from totemd.ipc.native.frames import FrameDecoder, encode_frame
 from totemd.limits import FRAME_SIZE_MAX
 
+pytestmark = pytest.mark.realtime
+
 HELLO = {
     "hello": {"protocol": 1, "server": "totemd", "version": "1", "nodeid": 7, "cluster_name": "c", "incarnation": "f"}
 }

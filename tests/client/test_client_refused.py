@@ -12,6 +12,8 @@ import pytest
 from totemd.client import Refused, blocking, open_client
 from totemd.client.protocol import ClientProtocol
 
+pytestmark = pytest.mark.realtime
+
 
 class QuickRefusal:
     """A daemon that has refused the client, and closed, before the client's hello is sent."""

@@ -23,6 +23,8 @@ from totemd.client.requests import Request
 from totemd.ipc.native.requests import REQUESTS
 from worlds.node_world import World
 
+pytestmark = pytest.mark.realtime
+
 CHAPTER = (Path(__file__).parents[2] / "protocol" / "8-native-socket.md").read_text()
 
 OTHER_NAMES = {

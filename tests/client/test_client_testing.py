@@ -14,6 +14,8 @@ from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.testing import Cluster, ClusterError, relay
 from totemd_lab.ring import wait_until
 
+pytestmark = pytest.mark.realtime
+
 DOCS = Path(__file__).parents[2] / "docs"
 
 

@@ -15,6 +15,8 @@ from totemd import __version__
 from totemd_lab.places import PYTHON
 from totemd_lab.requirements import refuse, require_compiled
 
+pytestmark = [pytest.mark.slow, pytest.mark.installs]
+
 ROOT = Path(__file__).parents[2]
 GENERATED = r"\.dist-info/|/man8/|/web/docs/|/__pycache__/"
 

@@ -11,6 +11,8 @@ import pytest
 from totemd_lab.booted import INSTALLED
 from totemd_lab.requirements import require_compiled
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 ROOT = Path(__file__).parents[2]
 FILES = sorted(path.name for path in ROOT.glob("tests/client/test_*.py"))
 GATED = tuple(

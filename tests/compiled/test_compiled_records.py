@@ -16,7 +16,7 @@ from totemd_lab.requirements import require_compiled
 
 SOURCE = Path(__file__).parents[2] / "src"
 
-pytestmark = pytest.mark.gate
+pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long]
 
 
 def same_in_both_builds(group, names):

@@ -28,7 +28,7 @@ for name, arguments in json.load(sys.stdin):
         print(json.dumps([(one.filename, one.lineno, one.name, one.line) for one in frames]))
 """
 
-pytestmark = pytest.mark.gate
+pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long]
 
 
 def tracebacks(python, calls):

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = [pytest.mark.slow, pytest.mark.installs]
+
 ROOT = Path(__file__).parents[2]
 FILES = (
     "src/totemd/node/node.py",

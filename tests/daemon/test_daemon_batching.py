@@ -29,6 +29,8 @@ from totemd.totem.core import State
 from totemd.totem.sequencing.state import Term
 from worlds.node_world import World
 
+pytestmark = pytest.mark.realtime
+
 HIGH = (1 + CONTENTION_THRESHOLD) / 2
 MODERATE = (CONTENTION_NEGLIGIBLE + CONTENTION_THRESHOLD) / 2
 LOW = CONTENTION_NEGLIGIBLE / 2

@@ -15,6 +15,8 @@ from totemd.daemon.crash_notifier import PORT_S, REPEATED_S
 from totemd.daemon.last_will import PROGRAM, CrashNotice, CrashNotifier
 from totemd_lab.network.reservations import reserve_network
 
+pytestmark = pytest.mark.realtime
+
 ADDRESS = f"{reserve_network()}.1"
 SOON_S = 5.0
 IP_FREEBIND = 15

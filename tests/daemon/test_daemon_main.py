@@ -30,6 +30,8 @@ from totemd.node.effects import ConfigureLogs, PersistFile
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from worlds.small_configuration import small_configuration
 
+pytestmark = pytest.mark.realtime
+
 WAIT_S = 10.0
 ADDRESS = f"{reserve_network()}.1"
 QUICK = "token: 200\nconsensus: 240\njoin: 30"

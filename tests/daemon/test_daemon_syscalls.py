@@ -27,6 +27,8 @@ from totemd.daemon.net.segments import SEGMENTS_MAX, can_segment, coalesce, send
 from totemd.daemon.syscalls import FUTEX_NUMBER, FUTEX_STEP_MAX
 from totemd_lab.requirements import refuse
 
+pytestmark = pytest.mark.realtime
+
 NAMES = {"receive_many", "send_to_many", "futex_add"}
 PYTHON = SimpleNamespace(**{name: getattr(syscalls, f"python_{name}") for name in NAMES})
 IPV4, IPV6 = "127.0.0.1", "::1"

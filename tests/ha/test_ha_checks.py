@@ -16,7 +16,7 @@ from totemd.ha.core.model import Definition, Resources, Supervision
 from totemd.ha.runner import checks, monitor
 from totemd.record import replace
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.realtime]
 
 
 async def check(url="", command="", timeout_s=60):

@@ -15,6 +15,8 @@ from totemd_lab.booted import _unified_hierarchy
 from totemd_lab.requirements import require
 from totemd_lab.ring import wait_until
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.mark.parametrize("rights", [(0o775, "root"), (0o757, "root"), (0o755, "alice")])
 @pytest.mark.parametrize(("exposed", "trusted"), [("/s", ""), ("/s/a", "/s /s/ab"), ("/s/a/f", "/s /s/a /s/ab")])

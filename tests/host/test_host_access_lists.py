@@ -15,6 +15,8 @@ from totemd.errors import MachineError
 from totemd.host.access_lists import ATTRIBUTE, READ, WRITE, allow_user
 from totemd.ipc.native.ports import Credentials
 
+pytestmark = pytest.mark.realtime
+
 CLIENT_UID = 64123
 OTHER_UID = 64124
 

@@ -7,6 +7,8 @@ from totemd.host import address_wait
 from totemd.host.address_wait import wait_for_own_address
 from totemd.host.addresses import may_bind
 
+pytestmark = pytest.mark.realtime
+
 
 def test_addresses_of_this_machine() -> None:
     assert may_bind("127.0.0.1")

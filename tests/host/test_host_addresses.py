@@ -10,6 +10,8 @@ import pytest
 from totemd.errors import MachineError
 from totemd.host.addresses import AddressMonitor, interface_index, machine_addresses
 
+pytestmark = pytest.mark.realtime
+
 
 def test_the_same_addresses_as_another_library_finds() -> None:
     others = [

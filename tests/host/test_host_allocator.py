@@ -4,6 +4,10 @@ import os
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.realtime
+
 PROGRAM = """
 import resource
 from totemd.host.allocator import keep_memory

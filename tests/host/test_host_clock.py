@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 from totemd.host import clock
 from totemd.host.portability import CLOCK_MONOTONIC_RAW
 
+pytestmark = pytest.mark.realtime
+
 RATES = st.floats(0.9, 1.1)
 
 

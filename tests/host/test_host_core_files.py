@@ -13,6 +13,8 @@ import pytest
 from totemd_lab.network.reservations import reserve_port
 from worlds.small_configuration import small_text
 
+pytestmark = pytest.mark.realtime
+
 ABORT = "import os; os.abort()"
 
 

@@ -14,6 +14,8 @@ from totemd.node.links.encryption import SealMaker
 from totemd.seal import ADMITTED, Credentials, Key, KeyRing
 from totemd.seal.datagram import decode_header
 
+pytestmark = pytest.mark.realtime
+
 MARKER_AT, GENERATION_AT = 16, 104
 WITH_GENERATION = 1 << 8
 

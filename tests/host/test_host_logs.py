@@ -16,6 +16,8 @@ from totemd.config.model import SYSLOG_FACILITIES, LogDestinations, LoggingSetti
 from totemd.host import logs
 from totemd.host.logs import DIFFERENT_PER_PERIOD, LEVELS, REPEATS_PER_PERIOD, Logger
 
+pytestmark = pytest.mark.realtime
+
 PATIENCE_S = 10.0
 QUIET = LoggingSettings(to_syslog=False, to_stderr=False, timestamp=False)
 

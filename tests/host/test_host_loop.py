@@ -17,6 +17,8 @@ from totemd.daemon.stalls import Stalls
 from totemd.host import loop as loop_module
 from totemd.host.loop import Loop, watching_epoll
 
+pytestmark = pytest.mark.realtime
+
 WAIT_S = 5.0
 FLOOD = 40
 

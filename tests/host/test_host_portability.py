@@ -26,6 +26,8 @@ from totemd.host.scheduling import at_this_priority, raise_priority
 from totemd_lab.requirements import require_mounts
 from totemd_lab.ring import wait_until
 
+pytestmark = pytest.mark.realtime
+
 SOURCE = Path(__file__).parents[2] / "src" / "totemd"
 WITH_OWN_FALLBACK = ("host/portability.py", "files/mount/callers.py", "host/scheduling.py")
 

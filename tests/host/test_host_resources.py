@@ -7,6 +7,8 @@ import pytest
 from totemd.host import resources as machine_state
 from totemd.host.resources import Pressure
 
+pytestmark = pytest.mark.realtime
+
 
 def test_pressure_during_a_stall_is_measured(tmp_path, monkeypatch):
     monkeypatch.setattr(machine_state, "_PRESSURE", tmp_path)

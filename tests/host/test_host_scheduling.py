@@ -7,6 +7,8 @@ import pytest
 
 from totemd.host.scheduling import at_this_priority
 
+pytestmark = pytest.mark.realtime
+
 
 def in_thread(action: object) -> None:
     thread = threading.Thread(target=action)  # type: ignore[arg-type] # any callable

@@ -20,6 +20,8 @@ from totemd.host.service_manager import (
     watchdog_period_s,
 )
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.mark.parametrize("address", ["", "/nowhere/notify", "@nobody", "relative", "/" + "x" * 200])
 def test_missing_notify_socket_is_ignored(monkeypatch: pytest.MonkeyPatch, address: str) -> None:

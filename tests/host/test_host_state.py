@@ -16,6 +16,8 @@ from totemd.errors import MachineError
 from totemd.host.state import StateDirectory, replace_file
 from totemd.totem.membership.stored_number import stored_at_start
 
+pytestmark = pytest.mark.realtime
+
 OLD, NEW = 40, 44
 SYSCALLS = ["os.open", "os.write", "os.fsync", "rename"]
 

@@ -1,4 +1,4 @@
-"""Fixtures of the integration tests, and when they are skipped."""
+"""Fixtures of the integration tests."""
 
 import os
 import tempfile
@@ -13,13 +13,7 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE, compile_client
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.players import LIBRARIES, compile_players
-from totemd_lab.requirements import require
 from totemd_lab.ring import Lab, LabMaker
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    require(item)
 
 
 @pytest.fixture(scope="session")

@@ -8,6 +8,8 @@ import pytest
 from client_judge import SHORT_S, USERS, Judge, prepared_cluster
 from totemd_lab.released import THIRD_RELEASE, install_released
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 PLACES = [("blocking", 0, USERS[0]), ("asyncio", 1, USERS[0]), ("trio", 2, USERS[0])]
 ASYNCIO, TRIO = 1, 2
 

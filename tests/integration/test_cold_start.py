@@ -19,6 +19,8 @@ from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Process
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 NODES = 5
 QUORUM = 3
 GAP_S = float(os.environ.get("TOTEMD_COLD_START_GAP_S", "1.0"))

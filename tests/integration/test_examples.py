@@ -14,6 +14,8 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.network.faults import heal, partition
 from totemd_lab.ring import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 ROOT = Path(__file__).parents[2]
 COUNTER = ROOT / "examples" / "replicated_counter.py"
 

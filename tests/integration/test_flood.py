@@ -12,7 +12,7 @@ from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Place, Process
 from totemd_lab.ring import Lab, LabMaker
 
-pytestmark = [pytest.mark.root, pytest.mark.slow]
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.first]
 
 FROM_STRANGER = 140_000
 FROM_MEMBER = 60_000

@@ -10,6 +10,8 @@ import pytest
 from totemd_lab import fork_server
 from totemd_lab.places import PYTHON, Namespace, run
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 def test_a_forked_copy_behaves_like_a_fresh_process(tmp_path: Path) -> None:
     command = [PYTHON, "-m", "totemd.cli.ctl", "status"]

@@ -3,9 +3,13 @@
 import json
 import signal
 
+import pytest
+
 from store_process import stores
 from totemd.cli import ctl
 from totemd_lab.ring import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
 def test_hung_stores_stopped_stores_and_lost_quorum(make_loopback_lab, tmp_path, monkeypatch, capsys):

@@ -11,6 +11,8 @@ from totemd.cli import ctl
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.ring import LabMaker, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 def test_a_node_that_crashes_and_comes_back_with_another_key(
     make_loopback_lab: LabMaker, tmp_path: Path, capsys: pytest.CaptureFixture[str]

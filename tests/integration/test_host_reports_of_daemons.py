@@ -14,6 +14,8 @@ from totemd.cli import ctl
 from totemd_lab.configuration import RingSettings
 from totemd_lab.ring import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 @pytest.fixture
 def expect(capsys):

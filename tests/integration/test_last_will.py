@@ -13,6 +13,8 @@ from totemd_lab.nodes import TotemdNode
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 SLOW_MS = 60_000
 """A token timeout so long that a test fails if a node waits for it."""
 

@@ -7,6 +7,8 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import TotemdNode
 from totemd_lab.ring import LabMaker, wait_until
 
+pytestmark = pytest.mark.realtime
+
 QUICK_MS = 1000
 
 

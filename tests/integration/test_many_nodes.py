@@ -8,7 +8,7 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.slow]
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.first, pytest.mark.forked]
 
 COLD_STARTS = 5
 

@@ -11,6 +11,8 @@ import pytest
 from totemd_lab.configuration import RingSettings
 from totemd_lab.ring import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 QUICK = RingSettings("udp", token_ms=1000, token_coefficient_ms=0, mcast_address=None)
 
 WATCH_S = 8.0

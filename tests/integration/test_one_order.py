@@ -10,7 +10,7 @@ from totemd_lab.network.faults import drop_multicasts, dropped_packets
 from totemd_lab.ring import LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.slow, pytest.mark.gate]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.slow, pytest.mark.gate, pytest.mark.long]
 
 MESSAGES = 2000
 BIG_MESSAGES = 10

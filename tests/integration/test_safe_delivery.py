@@ -9,7 +9,7 @@ from totemd_lab.network.faults import drop_messages, heal
 from totemd_lab.ring import LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
 
 PATIENT = RingSettings(totem={"fail_recv_const": "10000000"})
 """Settings that tolerate, for a long time, a member that receives only the token."""

@@ -13,6 +13,8 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.ring import LabMaker, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 def settings(key: Path, transport: str = "udpu", **totem: str) -> RingSettings:
     """Generate a key, and return the settings for an encrypted ring with short timeouts."""

@@ -12,7 +12,7 @@ from totemd_sick import sickness
 from totemd_sick.cases import GRACE_S, Case, Limits, Outage, SickNode, Split
 from totemd_sick.cluster import Setup
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.forked]
 
 LIMITS = Limits(deadline_s=2.0, overlap_s=0.2, return_margin_s=90.0)
 """Wider than the benchmark's, because daemons and recording clients compete with other tests for the CPUs."""

@@ -16,7 +16,7 @@ import pytest
 from totemd_lab.configuration import RingSettings
 from totemd_lab.ring import LabMaker
 
-pytestmark = [pytest.mark.root, pytest.mark.gate]
+pytestmark = [pytest.mark.root, pytest.mark.gate, pytest.mark.long, pytest.mark.forked]
 
 SLOW_MS = 60_000
 """The token timeout: long enough that a test fails if the ring waits for it."""

@@ -16,6 +16,8 @@ from totemd_lab import fork_server
 from totemd_lab.ring import wait_until
 from totemd_lab.slew import FAST, SLOW, build_slew, slewed, true_time
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 LEASE_S = 10
 LATE_S = 0.5
 """Half of what a slew adds to the lease."""

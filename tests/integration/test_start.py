@@ -7,6 +7,8 @@ import pytest
 from totemd_lab.clients import connect
 from totemd_lab.ring import LabMaker
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 NOT_NEEDED = {
     "_hashlib": "OpenSSL, for hmac, which trio imports for DTLS",
     "_ssl": "OpenSSL, for streams of trio that the daemon has not",

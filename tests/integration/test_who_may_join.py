@@ -19,6 +19,8 @@ from totemd.managed.join.ticket import Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
 from totemd_lab.machines import Machine, Machines, settled, ticket, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 @dataclass
 class Cluster:

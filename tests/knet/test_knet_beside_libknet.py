@@ -12,7 +12,7 @@ from totemd.knet.compression import MODELS, load
 from totemd_lab.requirements import refuse
 from worlds.knet_paths import packet
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
 
 KEY = bytes(range(256))
 PROTECTIONS = [

@@ -8,9 +8,12 @@ tests that build and install software, one at a time and at a priority in betwee
 import os
 from collections.abc import Iterable
 from enum import Enum
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
+
+import markers
 
 
 class Lane(Enum):
@@ -21,69 +24,10 @@ class Lane(Enum):
     COMPUTING = 19
 
 
-INSTALLING: Final = (
-    "tests/compiled/test_compiled.py",
-    "tests/compiled/test_rebuild.py",
-    "tests/integration/systemd/test_new_machines.py",
-    "tests/integration/systemd/test_migration.py",
-    "tests/integration/systemd/test_crmsh.py",
-)
-"""Tests that spend minutes in tools such as pip, apt, pcs and crmsh.
-
-The first runs no daemons, so the flood tests at the start of a run cannot disturb it.
-"""
-
 INSTALLING_WORKERS_MIN: Final = 5
-
-DAEMONS: Final = (
-    # The first three start together. The flood and many-node tests saturate all CPUs, which chaos tolerates.
-    "tests/integration/test_flood.py",
-    "tests/chaos/test_chaos.py",
-    "tests/packaging/test_deb.py",
-    "tests/integration/test_many_nodes.py",
-    # Tests that take minutes start early, so that they do not delay the end of the run.
-    "tests/integration/systemd/test_new_machines.py",
-    "tests/integration/systemd/test_migration.py",
-    "tests/integration/systemd/test_crmsh.py",
-    "tests/integration/systemd/disasters/",
-    "tests/integration/systemd/test_service_graphs.py",
-    "tests/integration/systemd/test_service_packages.py",
-    "tests/integration/systemd/test_service_runner.py",
-    "tests/integration/corosync/test_knet_rings.py",
-    "tests/integration/test_sick_node.py",
-    "tests/management/",
-    "tests/promise/",
-    "tests/bench/test_bench_run.py",
-    "tests/files/mount/",
-    "tests/knet/test_knet_beside_libknet.py",
-    "tests/integration/test_silent_machines.py",
-    "tests/integration/test_nodelists_that_differ.py",
-    "tests/integration/test_one_order.py",
-    "tests/packaging/",
-    "tests/integration/",
-    "tests/daemon/",
-    "tests/host/",
-    "tests/ha/test_ha_checks.py",
-    "tests/ha/test_ha_host.py",
-    "tests/client/",
-    "tests/compiled/test_compiled_client.py",
-    "tests/files/store/",
-    "tests/cli/",
-    "tests/web/",
-    "tests/alerts/",
-    "tests/witness/",
-    "tests/bench/",
-)
-"""Test id prefixes in scheduling order; the longest match wins.
-
-List every test that starts daemons or waits in real time.
-"""
 
 LABS: Final = frozenset({"make_lab", "make_loopback_lab"})
 """Fixtures that start daemons."""
-
-LONG: Final = ("tests/compiled/", "tests/sim/")
-"""The longest CPU-bound tests. They are scheduled before the other ones, so as not to delay the run's end."""
 
 PRIORITY: Final = os.getpriority(os.PRIO_PROCESS, 0)
 
@@ -93,33 +37,21 @@ def is_worker() -> bool:
     return "PYTEST_XDIST_WORKER" in os.environ
 
 
-def place_of(nodeid: str) -> int | None:
-    """Return the index of a test or test file in DAEMONS, or None if it is CPU-bound."""
-    places = [(len(beginning), place) for place, beginning in enumerate(DAEMONS) if nodeid.startswith(beginning)]
-    return max(places)[1] if places else None
-
-
-def lane_of(nodeid: str) -> Lane:
-    """Return the lane of a test or a test file."""
-    if nodeid.startswith(INSTALLING):
+def lane_of(file: str | Path) -> Lane:
+    """Return the lane of a test file."""
+    marked = markers.of_file(file)
+    if "installs" in marked:
         return Lane.INSTALLING
-    return Lane.COMPUTING if place_of(nodeid) is None else Lane.DAEMONS
+    return Lane.DAEMONS if markers.is_realtime(marked) else Lane.COMPUTING
 
 
-def takes_long(item: pytest.Item) -> bool:
-    """Return whether the test starts daemons or is otherwise slow."""
-    slow = item.get_closest_marker("slow") is not None
-    return slow or item.nodeid.startswith(LONG) or place_of(item.nodeid) is not None
-
-
-def turn(item: pytest.Item) -> tuple[int, int]:
-    """Return the test's sort key. Raises UsageError if the test starts daemons but is not listed in DAEMONS."""
-    place = place_of(item.nodeid)
-    if place is not None:
-        return 0, place
-    if item.get_closest_marker("root") or not LABS.isdisjoint(getattr(item, "fixturenames", ())):
-        raise pytest.UsageError(f"{item.nodeid} starts daemons: list its directory in tests/lab/lanes.py")
-    return (1 if item.nodeid.startswith(LONG) else 2), 0
+def turn(item: pytest.Item) -> tuple[bool, bool, bool]:
+    """Return the test's sort key. Raises UsageError if the test starts daemons but its file does not say so."""
+    marked = markers.of_file(item.path)
+    starts_daemons = item.get_closest_marker("root") or not LABS.isdisjoint(getattr(item, "fixturenames", ()))
+    if starts_daemons and not markers.is_realtime(marked):
+        raise pytest.UsageError(f"{item.nodeid} starts daemons: add pytest.mark.realtime to its file's pytestmark")
+    return not markers.is_realtime(marked), "first" not in marked, marked.isdisjoint({"long", "installs"})
 
 
 def set_priority(item: pytest.Item) -> None:
@@ -128,7 +60,7 @@ def set_priority(item: pytest.Item) -> None:
     Done only as root, because other users could not raise the priority again.
     """
     if is_worker() and os.geteuid() == 0:
-        os.setpriority(os.PRIO_PROCESS, 0, min(19, PRIORITY + lane_of(item.nodeid).value))
+        os.setpriority(os.PRIO_PROCESS, 0, min(19, PRIORITY + lane_of(item.path).value))
 
 
 def next_unit(units: Iterable[str], worker: int, workers: int) -> str | None:
@@ -140,9 +72,10 @@ def next_unit(units: Iterable[str], worker: int, workers: int) -> str | None:
     files = list(units)
     daemons = [file for file in files if lane_of(file) is Lane.DAEMONS]
     computing = [file for file in files if lane_of(file) is Lane.COMPUTING]
-    installing = [file for prefix in INSTALLING for file in files if file.startswith(prefix)]
+    # Those without daemons go first, because the floods at the start of a run cannot disturb them.
+    installing = [file for file in reversed(files) if lane_of(file) is Lane.INSTALLING]
     if workers < INSTALLING_WORKERS_MIN:
-        choices = [file for file in files if (place_of(file) is None) == (worker == workers - 1)] + files
+        choices = (computing if worker == workers - 1 else daemons) + files
     elif worker == workers - 1:
         choices = computing + daemons + installing
     elif worker == workers - 2:

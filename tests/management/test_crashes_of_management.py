@@ -17,6 +17,8 @@ from totemd.managed.editing.nodelist import ListedNode, add_node
 from totemd.managed.identity import new_identity
 from totemd.seal.keys import KeyRing
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 STEPS = (
     "check", "checked", "store state", "stored state", "store committed", "stored committed", "write", "keys", "written"
 )  # fmt: skip

@@ -10,6 +10,8 @@ import pytest
 from managed_nodes import ManagedCluster, ManagedNode, wait
 from totemd.seal.keys import KeyRing
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 EXIT_ERROR = 1
 
 

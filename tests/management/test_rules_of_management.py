@@ -23,6 +23,8 @@ from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster, r
 from totemd.managed.text import digest, with_version
 from worlds.voting_cluster import VotingCluster
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 CLUSTER_ID = bytes(range(16))
 EXIT_ERROR = 1
 

@@ -2,7 +2,11 @@
 
 from pathlib import Path
 
+import pytest
+
 from managed_nodes import ManagedCluster, wait
+
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
 def test_a_hook_begins_a_new_session_and_the_cluster_goes_on(tmp_path: Path) -> None:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
+
 ROOT = Path(__file__).parents[2]
 NEEDED = ("sh", "sed", "grep", "tail", "cut", "dirname", "printf")
 

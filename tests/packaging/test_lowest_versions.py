@@ -17,7 +17,7 @@ THEIR_USERS = (
     "tests/web/test_web.py",
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
 
 
 def test_tests_pass_with_the_oldest_libraries(tmp_path):

@@ -21,6 +21,8 @@ from totemd.ha.status import Overview, ServiceStatus
 from totemd_lab.requirements import refuse
 from worlds.node_world import World, lose
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
+
 MONITORING = Path(__file__).parents[2] / "packaging" / "monitoring"
 RULES = MONITORING / "totemd.rules.yml"
 DASHBOARD = MONITORING / "totemd.dashboard.json"

@@ -23,7 +23,7 @@ UNITS = (
     *("totemd-services.service", "totemd-services.path", "totemd-web.path"),
     *("totemd-firewall.service", "totemd-firewall.path", "totemd-firewall.timer", "totemd-firewall-boot.service"),
 )
-pytestmark = pytest.mark.systemd
+pytestmark = [pytest.mark.systemd, pytest.mark.long]
 
 
 @pytest.fixture(autouse=True)

@@ -16,12 +16,7 @@ from totemd_lab.released import (
     NoHistoryError,
     install_released,
 )
-from totemd_lab.requirements import refuse, require
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    require(item)
+from totemd_lab.requirements import refuse
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -7,6 +7,8 @@ import pytest
 from totemd_lab.machines import Machines, cluster_of, settled
 from totemd_lab.released import PRESENT, Installed
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 
 def test_nodes_change_only_after_all_are_upgraded(
     second_release: Installed, tmp_path_factory: pytest.TempPathFactory

@@ -4,10 +4,14 @@ import json
 import time
 from pathlib import Path
 
+import pytest
+
 from lonely_files import LonelyFiles
 from totemd.client import open_files
 from totemd_lab.released import Installed
 from worlds.file_trees import restore_at
+
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
 def test_second_release_history_is_restored_and_its_gaps_are_named(second_release: Installed, tmp_path: Path) -> None:

@@ -23,6 +23,8 @@ from totemd_lab.machines import wait_until
 from totemd_lab.places import SLOWNESS, Machine, Process
 from totemd_lab.released import PRESENT, Ended, Installed
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 FREE = ("version", "ident", "mtime_ns", "ctime_ns", "until_ns", "time_ns", "token", "digest", "status")
 
 STORE_COMMANDS = (

@@ -5,6 +5,8 @@ import pytest
 from totemd.node import Node
 from worlds.small_configuration import small_configuration
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 
 @pytest.mark.parametrize(("tracked", "expected"), [(None, 2), (1, 2), (5, 5)])
 def test_tracked_expected_votes_are_those_of_the_last_run(tracked: int | None, expected: int) -> None:

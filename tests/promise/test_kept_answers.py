@@ -6,6 +6,8 @@ import pytest
 
 from kept_answers import Kept, blurred, missing_lines
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 BEFORE: Any = {"is": "Status", "name": "hake", "pid": 7, "votes": [1, 2], "features": ["a"], "ring": {"seq": 4}}
 KEPT = Kept(free=("pid", "Status.ring"), growing=("features",))
 

@@ -13,6 +13,8 @@ from managed import agreed, apply, change, edited, history_of, left, restart
 from totemd_lab.machines import Machine, Machines, cluster_of, ticket
 from totemd_lab.released import PRESENT, Ended, Installed
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 REFUSED_JOINER: str | None = "install the member's version here"
 """The error that current members give a joiner of the released version, or None if they admit it.
 

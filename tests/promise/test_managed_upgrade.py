@@ -8,6 +8,8 @@ from managed import Cluster, agreed, change, cluster_with_files, left
 from totemd_lab.machines import settled
 from totemd_lab.released import PRESENT, Installed
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 
 def restart_under_load(cluster: Cluster, index: int, installed: Installed) -> None:
     """Restart a node's daemon and store with another version, while the others order messages and write files."""

@@ -14,7 +14,7 @@ from totemd_lab.network import faults
 from totemd_lab.released import PRESENT, Installed
 from totemd_lab.ring import Lab, wait_until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.forked]
 
 
 @pytest.fixture(params=["open-released", "sealed-present"])

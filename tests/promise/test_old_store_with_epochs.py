@@ -10,6 +10,8 @@ from store_process import StoreProcess
 from totemd.client import open_files
 from totemd.wire.epochs import EXACT_MAX, is_narrow
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 
 @pytest.mark.parametrize("release", ["second_release", "third_release"])
 def test_tokens_rise_beside_a_released_store(release, request, tmp_path_factory):

@@ -9,6 +9,8 @@ from managed_nodes import ManagedCluster, wait
 from store_process import StoreProcess
 from totemd.client import Refused, open_files
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 
 def test_leases_need_new_stores_and_an_old_one_blocks_nobody(third_release, tmp_path_factory):
     directory = tmp_path_factory.mktemp("mixed")

@@ -3,10 +3,14 @@
 import sys
 from contextlib import closing
 
+import pytest
+
 from managed_nodes import ManagedCluster, wait
 from store_process import StoreProcess
 from totemd.client import open_files
 from totemd_lab.witness import Witness
+
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
 def test_the_witness_covers_the_files_only_after_the_upgrade(second_release, tmp_path_factory):

@@ -10,6 +10,8 @@ import pytest
 from probes.exported_names import describe
 from totemd_lab.released import Installed
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 RENAMED = {
     "totemd.node:Node.pass_plain_token": {"source": "sender"},
     "totemd.services.changes:Changes": {"surroundings": "environment"},

@@ -4,8 +4,12 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.released import PRESENT, Installed
+
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
 def understood(installed: Installed, program: str, *words: str) -> Any:

@@ -166,16 +166,24 @@ def said(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Install
         yield cache(lambda daemons, by: Said.ask(ring_of(daemons), by))
 
 
-pytestmark = pytest.mark.parametrize(
-    ("released", "pair"),
-    [
-        pytest.param(commit, pair, id=f"{commit[:7]}-{pair}", marks=pytest.mark.gate if commit == RELEASES[-1] else ())
-        for commit in RELEASES
-        for pair in ("present-on-released", "released-on-present", "present-on-present")
-        if (commit, pair) != (FIRST_RELEASE, "present-on-released")
-    ],
-    indirect=["released"],
-)
+pytestmark = [
+    pytest.mark.parametrize(
+        ("released", "pair"),
+        [
+            pytest.param(
+                commit, pair, id=f"{commit[:7]}-{pair}", marks=pytest.mark.gate if commit == RELEASES[-1] else ()
+            )
+            for commit in RELEASES
+            for pair in ("present-on-released", "released-on-present", "present-on-present")
+            if (commit, pair) != (FIRST_RELEASE, "present-on-released")
+        ],
+        indirect=["released"],
+    ),
+    pytest.mark.slow,
+    pytest.mark.realtime,
+    pytest.mark.long,
+    pytest.mark.forked,
+]
 
 
 @pytest.fixture

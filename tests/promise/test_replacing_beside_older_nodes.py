@@ -8,6 +8,8 @@ from managed import left
 from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
 from totemd_lab.released import PRESENT, Installed
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 
 def test_older_members_block_a_replacement(second_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> None:
     with closing(Machines(tmp_path_factory.mktemp("r"), second_release.python)) as machines:

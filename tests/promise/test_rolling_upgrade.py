@@ -15,13 +15,19 @@ from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Installed
 from totemd_lab.ring import Lab, wait_until
 
-pytestmark = pytest.mark.parametrize(
-    ("released", "settings"),
-    # The managed upgrade covers encrypted rings of the later releases.
-    [(FIRST_RELEASE, "sealed"), *((commit, "open") for commit in RELEASES)],
-    indirect=["released"],
-    ids=lambda value: value[:7],
-)
+pytestmark = [
+    pytest.mark.parametrize(
+        ("released", "settings"),
+        # The managed upgrade covers encrypted rings of the later releases.
+        [(FIRST_RELEASE, "sealed"), *((commit, "open") for commit in RELEASES)],
+        indirect=["released"],
+        ids=lambda value: value[:7],
+    ),
+    pytest.mark.slow,
+    pytest.mark.realtime,
+    pytest.mark.long,
+    pytest.mark.forked,
+]
 
 
 @pytest.fixture

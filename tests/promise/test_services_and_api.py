@@ -15,6 +15,8 @@ from kept_answers import MEASURED, Kept, changed_json
 from totemd_lab.released import PRESENT, Ended, Installed
 from web_service import web_service
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 KEPT = Kept(free=("reason", "no_takeover", "problem", "error", "token", "revision", "request"))
 """Texts for people and serial numbers may differ. States, owners, settings and error codes may not."""
 SHAPE = Kept(optional=MEASURED, opaque=("service_runners",))

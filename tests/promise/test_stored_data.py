@@ -20,6 +20,8 @@ from totemd.seal.keys import KeyRing
 from totemd_lab.machines import Machine, wait_until
 from totemd_lab.released import PRESENT, Installed
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 LARGE = bytes(range(256)) * 1200
 
 

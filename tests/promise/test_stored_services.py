@@ -15,6 +15,8 @@ from totemd_lab.machines import wait_until
 from totemd_lab.released import PRESENT, Installed
 from totemd_lab.witness import Witness, wait_for_state
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 EVERY_SETTING = (
     "--unit srv-db.mount --unit db@main.service --unit db.socket --unit db.timer --unit db.path "
     "--address 192.0.2.11/24 --address 2001:db8::11/64 --interface eth1 --check tcp://127.0.0.1:5432 "

@@ -9,6 +9,8 @@ import pytest
 
 from totemd_lab.requirements import refuse
 
+pytestmark = pytest.mark.slow
+
 MODEL = Path(__file__).parents[2] / "protocol" / "lease.pml"
 WITNESS_MODEL = MODEL.with_name("witness.pml")
 SWITCH = re.compile(r"(?:#ifn?def |defined\()(NO_\w+)")

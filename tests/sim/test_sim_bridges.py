@@ -9,6 +9,8 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 # The checker protects a majority once its nodes have run for a lease.
 ONSET_S, LASTS_S = 0.7, 1.5
 

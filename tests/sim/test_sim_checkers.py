@@ -42,6 +42,8 @@ from totemd.sim.history import (
 from totemd.totem.api import MembershipKind
 from worlds.ordered_cluster import OrderedCluster
 
+pytestmark = pytest.mark.long
+
 LIMITS = Limits()
 REGULAR, TRANSITIONAL = MembershipKind.REGULAR, MembershipKind.TRANSITIONAL
 

@@ -17,6 +17,8 @@ from totemd.cli.developer import simulate
 from totemd.sim.network import Network
 from totemd_lab.places import PYTHON
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[2]
 
 

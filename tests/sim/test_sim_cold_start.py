@@ -12,6 +12,8 @@ from totemd.sim.run import run_seed, settle_bound_s
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
+pytestmark = pytest.mark.long
+
 GAPS_S = (0.0, 0.05, 1.0, 60.0, 600.0)
 """The longest gap of a run is one of these."""
 

@@ -15,6 +15,8 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.trace import Trace
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 ROOT = Path(__file__).parents[2]
 SEEDS = (3, 11, 12)
 PROGRAM = f"""

@@ -11,6 +11,8 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.generate import generate
 from totemd.sim.schedules.schedule import Action, Schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 def with_force(seed: int, preset: str, *, yes: bool) -> Schedule:
     """Generate a schedule without quorum options in which nodes repeatedly force the expected votes.

@@ -6,6 +6,8 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 @pytest.mark.parametrize(("count", "ghost"), [(count, ghost) for count in (6, 7) for ghost in range(2, count + 1)])
 def test_a_majority_keeps_quorum_with_a_tie_breaker_and_wait_for_all(count, ghost):

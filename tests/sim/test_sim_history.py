@@ -7,6 +7,8 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.generate import generate
 from totemd.sim.schedules.schedule import decode_schedule, encode_schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 @pytest.mark.parametrize("seed", range(12))
 def test_history_invariants_hold_under_faults(seed):

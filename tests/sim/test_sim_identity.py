@@ -15,6 +15,8 @@ from totemd.sim.administrator.world import AdministeredWorld
 from totemd.sim.history import End, QuorumChanged
 from totemd.sim.schedules.schedule import decode_schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 TIMEOUT_S = 1.0
 TOTEM = f"cluster_id {1:032x}", "secauth on", "silence 1000", "seqno_unchanged_const 2"
 

@@ -14,6 +14,8 @@ from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.world import World
 
+pytestmark = pytest.mark.long
+
 
 def impaired(verb, *arguments):
     impairments = Impairments(1)

@@ -6,6 +6,8 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 @pytest.mark.parametrize("count", [4, 5, 6])
 @pytest.mark.parametrize("apart_ms", [1, 2, 3, 4, 6, 8])

@@ -24,6 +24,8 @@ from totemd.sim.trace import Trace
 from totemd.sim.world import World
 from totemd.totem.api import MembershipKind
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 def schedule(*actions: str, nodes: int = 3, links: int = 2, calm_s: float = 25.0, totem: str = "") -> Schedule:
     """Return a schedule in which all nodes start together, with typical timeouts and continuous traffic."""

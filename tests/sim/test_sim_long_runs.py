@@ -5,6 +5,8 @@ import pytest
 from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import preset
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 SEEDS = {
     "sick": (0, 1, 4, 5),
     "overlap": (1, 2, 3, 4),

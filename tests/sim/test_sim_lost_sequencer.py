@@ -6,6 +6,8 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS
 from totemd.totem.ordering import old_ring
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 def test_some_members_abort_a_recovery_in_which_others_deliver_submissions(monkeypatch):
     deliver, abort = old_ring.deliver_in_transitional_configuration, old_ring.abort_recovery

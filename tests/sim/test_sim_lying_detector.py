@@ -8,6 +8,8 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import preset
 from totemd.totem.core import State
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 def test_a_lying_detector_breaks_no_promise(monkeypatch):
     believed = []

@@ -16,6 +16,8 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 
+pytestmark = pytest.mark.long
+
 MANAGED = PRESETS["managed"]
 
 

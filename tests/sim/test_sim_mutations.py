@@ -13,6 +13,8 @@ from find_schedules import CHAPTER, detected_at, simulate, stored, with_current_
 from mutations import MUTATIONS, SCHEDULES, Mutation
 from totemd.sim.checkers import ALL
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 COMMAND = "PYTHONPATH=tests/lab python tests/sim/find_schedules.py"
 
 

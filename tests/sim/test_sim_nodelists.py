@@ -14,6 +14,8 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 HEAD = "seed 1\ntotem token 300\ntotem token_coefficient 0\n"
 
 ALL_BUT_FIVE = (1, 2, 3, 4)

@@ -10,6 +10,8 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.generate import generate
 from totemd.sim.schedules.schedule import decode_schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 PROGRAMS = PRESETS["programs"]
 
 

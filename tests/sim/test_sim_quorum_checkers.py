@@ -23,6 +23,8 @@ from totemd.sim.history import (
 )
 from totemd.totem.api import MembershipKind
 
+pytestmark = pytest.mark.long
+
 EVERYONE = (1, 2, 3)
 
 

@@ -8,6 +8,8 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import Faults
 from totemd.sim.schedules.schedule import decode_schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 def violations(seed, nodes, actions):
     """Simulate `actions`, pairs of a time and a schedule line, with a long token and a short failure timeout."""

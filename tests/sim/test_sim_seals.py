@@ -16,6 +16,8 @@ from totemd.sim.schedules.schedule import Schedule, decode_schedule, encode_sche
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 SEEDS = range(16)
 
 

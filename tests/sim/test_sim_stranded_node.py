@@ -9,6 +9,8 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 RETURNED_S, CALM_S = 12, 16
 
 

@@ -21,6 +21,8 @@ from totemd.sim.verbs import crash
 from totemd.sim.witness.configuration import identity_of, key_line, with_witness
 from totemd.sim.world import World
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 
 def cluster(*actions, votes="1 1", witness=1, seed=0, until=4.0):
     """Return a cluster with the default timeouts that has run `actions` up to the time `until`."""

@@ -21,6 +21,8 @@ from totemd.sim.schedules.shrink import shrink, without_node
 from totemd.sim.world import World
 from totemd.totem.ring import Ring
 
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
 REGRESSIONS = sorted((Path(__file__).parent / "regressions").glob("*.txt"))
 ALL = PRESETS["all"]
 

@@ -7,6 +7,8 @@ from totemd.sim.schedules.schedule import NetworkPath
 from totemd.wire.packets import PacketType, decode_packet
 from worlds.node_world import World
 
+pytestmark = pytest.mark.slow
+
 NODES = 5
 SLOW_TIMEOUT = (("token", "20000"), ("token_coefficient", "0"))
 

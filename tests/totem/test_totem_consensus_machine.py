@@ -2,6 +2,7 @@
 
 from math import inf
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
@@ -13,6 +14,8 @@ from totemd.totem.effects import Broadcast, RingEffect, Unicast
 from totemd.totem.membership import gather, timeouts
 from totemd.wire.packets import LEAVE_SENDER, CommitToken, Join, decode_packet
 from worlds.nobody import Nobody
+
+pytestmark = pytest.mark.slow
 
 NODES = range(1, 7)
 PARAMETERS = TotemParameters(

@@ -1,5 +1,6 @@
 """The ring's message window, checked against a dict of all messages ever offered."""
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
@@ -7,6 +8,8 @@ from totemd.ids import RingId
 from totemd.limits import SEQUENCE_WINDOW
 from totemd.totem.ordering.window import Window
 from totemd.wire.packets import GUARANTEE_AGREED, ORDINARY, Mcast
+
+pytestmark = pytest.mark.slow
 
 RING = RingId(1, 4)
 

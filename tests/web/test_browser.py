@@ -20,7 +20,7 @@ from totemd_lab.machines import wait_until
 from totemd_lab.requirements import refuse
 from web_service import web_service
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
 ROOT = Path(__file__).parents[2]
 SCREENS = {"phone": (375, 740, "dark"), "desktop": (1280, 900, "light")}

@@ -19,6 +19,8 @@ from totemd.host.web.authority import Authority, new_key, scope_of, widened
 from totemd.host.web.settings import as_host, in_scope
 from totemd.web.remote.pem import Certificate, read_files
 
+pytestmark = pytest.mark.realtime
+
 NOW = datetime.now(UTC)
 
 

@@ -27,6 +27,8 @@ from totemd.web.api import limits
 from totemd.web.api.server import OPERATIONS
 from totemd_lab.machines import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 BODIES = {
     "/configuration/links": {"addresses": {}},
     "/configuration/settings/7": {"value": "1"},

@@ -11,6 +11,8 @@ from totemd.host.web.settings import KEY, KEY_MARK
 from totemd.web.api import limits
 from totemd_lab.machines import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):

@@ -20,6 +20,8 @@ from totemd.web.http.conditions import Conditions, Validator, parse_date
 from totemd.web.http.ranges import Selection, parse_ranges
 from totemd.web.http.semantics import Semantics
 
+pytestmark = pytest.mark.realtime
+
 
 @given(st.lists(st.binary(max_size=9)), st.lists(st.integers(0, 60), min_size=2, max_size=8, unique=True))
 def test_ranges_do_not_depend_on_how_the_content_is_split(pieces, edges):

@@ -24,6 +24,8 @@ from web_cluster import service_runners, web_cluster
 from totemd.client import blocking, open_files
 from totemd_lab.machines import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 V1 = "/api/v1"
 PAST, FUTURE = formatdate(86400, usegmt=True), formatdate(4e9, usegmt=True)
 CONTENT = bytes(range(256)) * 4

@@ -13,6 +13,8 @@ from hypercorn.trio.worker_context import WorkerContext
 from totemd.web.connection_quota import ConnectionQuota
 from totemd.web.http.connection import Connection
 
+pytestmark = pytest.mark.realtime
+
 
 async def race(closer, is_reused, lead_ticks):
     """Let a request arrive `lead_ticks` scheduler rounds before the close. Return (carried out, answered)."""

@@ -25,7 +25,7 @@ from totemd.web.remote.cluster import STATE_FILE
 from totemd_lab.machines import Machines, cluster_of, wait_until
 from web_service import web_service
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
 
 def curl(url, *words):

@@ -3,6 +3,7 @@
 import re
 from bisect import bisect_right
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,6 +13,8 @@ from totemd.record import replace
 from totemd.web import charts
 from totemd.web.api.limits import BURST, CLIENTS_MAX, REQUESTS_PER_S, RateLimiter
 from totemd.web.incidents import group_by_incident
+
+pytestmark = pytest.mark.realtime
 
 
 @given(st.lists(st.tuples(st.floats(0, 10), st.integers(1, 2 * BURST)), max_size=6))

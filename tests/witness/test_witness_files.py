@@ -13,6 +13,8 @@ from totemd.client import open_files
 from totemd.client.errors import Refused, TotemdClientError
 from totemd_lab.witness import Witness, wait_for_state
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 LEASE_S = 4.0
 
 

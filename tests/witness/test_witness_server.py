@@ -19,7 +19,7 @@ from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 from totemd.witness.control import ask_server
 from totemd_lab.witness import Witness
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.realtime, pytest.mark.forked]
 
 
 @pytest.fixture(scope="module")

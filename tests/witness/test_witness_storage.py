@@ -12,6 +12,8 @@ from totemd.limits import WITNESS_CLUSTERS_MAX
 from totemd.wire.witness import Action, Request, Result, WitnessRecord
 from totemd.witness.storage import REWRITE_S, Storage
 
+pytestmark = [pytest.mark.realtime, pytest.mark.forked]
+
 ID, A, B = b"i" * 16, b"a" * 32, b"b" * 32
 EMPTY = WitnessRecord((A, B)).encode()
 

@@ -7,6 +7,8 @@ import pytest
 from totemd.cli.cluster.adoption_files import AdoptionFiles
 from totemd.managed.identity import new_identity
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def node(tmp_path):

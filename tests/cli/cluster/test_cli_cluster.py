@@ -19,6 +19,8 @@ from totemd.client.blocking import ANSWER_TIMEOUT_S
 from totemd.client.records import decode_status
 from totemd.presentation.terminal.command_line import Parser
 
+pytestmark = pytest.mark.realtime
+
 Run = Callable[..., int]
 CONFIGURATION: Frame = {
     "file": "/etc/corosync/corosync.conf",

@@ -13,6 +13,8 @@ from totemd.cli.cluster.adoption_node import _check_quorum
 from totemd.config.model import QuorumSettings, TieBreaker
 from totemd.presentation.terminal.command import CommandError
 
+pytestmark = pytest.mark.realtime
+
 PLAIN = QuorumSettings("corosync_votequorum", expected_votes=4)
 
 

@@ -22,6 +22,8 @@ from totemd.client.config_records import decode_version
 from totemd.presentation.status import change_lines
 from totemd.seal.keys import KeyRing
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 Run = Callable[..., int]
 
 TEXT = "totem {\n    version: 2\n    config_version: 7\n    token: 1000\n}\n"

@@ -10,6 +10,8 @@ from totemd.cli import ctl
 from totemd.cli.cluster import join
 from totemd.managed.join.ticket import Ticket
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture(params=["create", "join"])
 def repeat(request, tmp_path, capsys):

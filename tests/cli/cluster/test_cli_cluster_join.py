@@ -21,6 +21,8 @@ from totemd.presentation.terminal.command import CommandError
 from totemd.seal.keys import KeyRing
 from worlds.joining_world import World, identity, loaded, new_text
 
+pytestmark = pytest.mark.realtime
+
 
 def files_in(directory: Path, keyfile: str | None = None) -> NodeFiles:
     return NodeFiles(directory / "corosync.conf", directory / "state", keyfile)

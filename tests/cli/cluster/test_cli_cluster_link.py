@@ -8,6 +8,8 @@ from fake_daemon import NODES, FakeDaemon, FakeRefusal
 from totemd.cli import ctl
 from totemd.cli.cluster import create as cluster_create
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def daemon(tmp_path):

@@ -9,6 +9,8 @@ from totemd.daemon.managed.provisional_files import load_provisional
 from totemd.managed.editing.nodelist import add_node
 from worlds.joining_world import CLUSTER_ID, cluster, identity, listed
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def run(tmp_path):

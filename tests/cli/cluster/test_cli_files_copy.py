@@ -18,6 +18,8 @@ from totemd.diagnosis.doctor.report import OK, PROBLEM, line_of
 from totemd.diagnosis.health.model import StoreStatus
 from totemd.presentation.terminal.command_line import DEFAULT_FILE
 
+pytestmark = pytest.mark.realtime
+
 
 class Machine:
     """A host that runs systemd."""

@@ -26,6 +26,8 @@ from totemd.files.store import server
 from totemd.presentation.terminal.command import CommandError
 from totemd_lab.ring import wait_until
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def lonely(tmp_path, monkeypatch):

@@ -26,6 +26,8 @@ from totemd.files.core.tree import Limits
 from totemd.files.store import server
 from worlds.file_trees import Facts, is_in, set_tree, totemctl, tree_of
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 TOP = Facts("directory", 0o755, "root", "root", 0)
 PRIVATE = TOP._replace(mode=0o700)
 EMPTY = {"/": TOP, "/private": PRIVATE}

@@ -19,6 +19,8 @@ from totemd.files.store import server
 from totemd.presentation.terminal.command import CommandError
 from worlds.file_trees import is_in, restore_at, totemctl
 
+pytestmark = pytest.mark.realtime
+
 LEASED = b"leased"
 
 paths = st.sampled_from(["/t/a", "/t/a/a", "/t/a/b", "/t/b", "/t/b/a", "/t/c"])

@@ -19,6 +19,8 @@ from totemd.client.blocking import connect
 from totemd.client.files import SOCKET_VARIABLE
 from totemd_lab.ring import wait_until
 
+pytestmark = pytest.mark.realtime
+
 CHILDREN = """
 import os, signal, sys, time
 signal.signal(signal.SIGTERM, signal.SIG_IGN)

@@ -23,6 +23,8 @@ from totemd.files.store.unwritten import Unwritten
 from totemd.presentation.terminal.command import CommandError
 from worlds.file_trees import is_in, restore_at, totemctl, tree_of
 
+pytestmark = pytest.mark.realtime
+
 HOUR_NS = 3600 * 10**9
 
 paths = st.sampled_from(

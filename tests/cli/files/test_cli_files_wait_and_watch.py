@@ -24,6 +24,8 @@ from totemd.client.files import SOCKET_VARIABLE, FileChange
 from totemd_lab.requirements import require_mounts
 from totemd_lab.ring import wait_until
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def store(tmp_path, monkeypatch):

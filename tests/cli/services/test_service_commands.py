@@ -16,6 +16,8 @@ from totemd.ha import admin
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Resources
 from totemd.ha.status import STATES
 
+pytestmark = [pytest.mark.realtime, pytest.mark.forked]
+
 # The long grace period keeps a busy test machine from stopping the service.
 ADD = "service add web --unit nginx --address 192.0.2.10/24 --prefer hake,ling --grace 60"
 

@@ -4,12 +4,15 @@ import json
 import subprocess
 import sys
 
+import pytest
 from test_service_settings import failover_concerns, stored
 
 from managed_nodes import wait
 from totemd.ha.core.documents import encode
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse
+
+pytestmark = [pytest.mark.realtime, pytest.mark.forked]
 
 ADD = "service add web --address 192.0.2.10/24 --follow http://127.0.0.1:8008/primary --grace 60"
 

@@ -19,6 +19,8 @@ from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, QUESTION, Definit
 from totemd.ha.flag import FLAG
 from totemd.ha.runner import inquiries
 
+pytestmark = [pytest.mark.realtime, pytest.mark.forked]
+
 ADD = "service add web --unit nginx --prefer hake,ling --grace 60"
 RECENT = {
     "shared db": {"shared": ("db.service",)},

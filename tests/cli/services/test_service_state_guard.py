@@ -17,6 +17,8 @@ from totemd.ha.core.model import DEFINITIONS, LOGS, NODES, OWNERS, POLICY, ROOT
 from totemd.ha.core.ownership import OwnerRecord, Terms, reservation
 from totemd.ha.trust import root_only
 
+pytestmark = [pytest.mark.realtime, pytest.mark.forked]
+
 ADD = "service add web --unit nginx --prefer hake,ling --grace 60"
 RECORD = f"{OWNERS}/web"
 PLACES = (

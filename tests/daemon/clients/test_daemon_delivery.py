@@ -25,6 +25,8 @@ from worlds.ipc_world import HELLO, Client
 from worlds.node_world import World
 from worlds.service_cluster import Recorder
 
+pytestmark = pytest.mark.realtime
+
 MESSAGE_MAX = 1 << 20
 NODES, GROUPS, PIDS = (1, 2, 3), (b"g", b"g" * 128), (7, 70000)
 SENDERS = [*product(GROUPS, NODES, PIDS)]

@@ -24,6 +24,8 @@ from totemd.ipc.native.ports import Credentials
 from totemd.limits import CLIENTS_MAX
 from worlds.trio_node import TrioNode
 
+pytestmark = pytest.mark.realtime
+
 WAIT_S = 10.0
 SMALL_BACKLOG_BYTES = 400_000
 BIG = bytes(100_000)

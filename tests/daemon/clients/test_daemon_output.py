@@ -1,10 +1,13 @@
 """A client's output queue keeps its order across partial writes, and does not copy data per client."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.daemon.clients.output import WRITE_SIZE, Output
 from totemd.wire.groups import Buffer
+
+pytestmark = pytest.mark.realtime
 
 
 class Socket:

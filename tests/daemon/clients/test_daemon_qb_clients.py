@@ -33,6 +33,8 @@ from totemd.ipc.native.ports import Credentials
 from totemd_lab.requirements import refuse
 from worlds.trio_node import TrioNode
 
+pytestmark = pytest.mark.realtime
+
 WAIT_S = 8.0
 """Shorter than the handshake timeout."""
 OURSELVES = Credentials(os.getpid(), os.geteuid(), os.getegid())

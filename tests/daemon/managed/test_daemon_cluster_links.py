@@ -13,6 +13,8 @@ from totemd.node.links.envelope import Plain
 from totemd.services.changes.api import Outcome
 from worlds.joining_world import cluster, loaded
 
+pytestmark = pytest.mark.realtime
+
 SECOND = (1, "198.51.100.1")
 
 

@@ -20,6 +20,8 @@ from totemd.errors import ConfigError, MachineError
 from totemd.host.logs import Logger
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 
+pytestmark = pytest.mark.realtime
+
 WAIT_S = 10.0
 
 

@@ -26,6 +26,8 @@ from totemd.managed.text import with_version
 from totemd.seal.keys import KeyRing, new_key
 from totemd.services.changes.ledger import Ledger, decode_entries
 
+pytestmark = pytest.mark.realtime
+
 SYSTEM_CALLS = ("os.open", "os.write", "os.fsync", "rename", "unlink")
 
 make = random.Random(7).randbytes

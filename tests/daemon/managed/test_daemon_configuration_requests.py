@@ -15,6 +15,8 @@ from totemd.errors import ServiceError
 from totemd.managed.change import Change
 from totemd.services.changes.api import Outcome
 
+pytestmark = pytest.mark.realtime
+
 WAIT_S = 10.0
 TEXT = "totem {{\n    version: 2\n    config_version: {0}\n}}\n"
 

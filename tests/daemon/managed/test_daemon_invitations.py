@@ -15,6 +15,8 @@ from totemd.errors import OperatorError
 from totemd.managed.join.issued_tickets import ALL, Tickets
 from totemd_lab.network.reservations import reserve_port
 
+pytestmark = pytest.mark.realtime
+
 HOUR = 3600
 
 

@@ -4,7 +4,11 @@ import ssl
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from totemd.daemon.managed.join_server import CONNECTIONS_MAX, JoinServer, _Connection
+
+pytestmark = pytest.mark.realtime
 
 
 def server_with(count: int, authenticated: int) -> JoinServer:

@@ -10,6 +10,8 @@ from totemd.daemon.managed.key_file import KeyFile
 from totemd.errors import MachineError
 from totemd.seal.keys import KeyRing, new_key
 
+pytestmark = pytest.mark.realtime
+
 make = random.Random(11).randbytes
 FIRST = KeyRing(new_key(make))
 SECOND = FIRST.sending_with(new_key(make))

@@ -8,6 +8,8 @@ from totemd.config import Configuration, load
 from totemd.daemon.managed import path_allowlist as places
 from totemd.daemon.managed.path_allowlist import PathAllowlist, is_below_log_directory
 
+pytestmark = pytest.mark.realtime
+
 TEXT = """\
 totem {
     version: 2

@@ -15,7 +15,7 @@ from totemd.managed.removal import NodeRuns
 from totemd.services.changes.api import Outcome, OutcomeDone
 from totemd.services.changes.proposals import CLIENT_DISCONNECTED
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.realtime]
 
 
 class Node:

@@ -11,6 +11,8 @@ from totemd.daemon.net.encryption import read_keys
 from totemd.errors import ConfigError, MachineError
 from totemd.seal.keys import Key, KeyRing
 
+pytestmark = pytest.mark.realtime
+
 IMPORTS = """
 import sys
 import totemd.cli.daemon

@@ -16,6 +16,8 @@ from totemd.config.model import TransportSettings
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET, HostProber, endpoints_of
 from totemd_lab.network.reservations import reserve_port
 
+pytestmark = pytest.mark.realtime
+
 FILE = """
 totem {
   version: 2

@@ -11,6 +11,8 @@ from totemd.errors import ConfigError, MachineError
 from totemd.knet.compression import PACKAGES
 from worlds.small_configuration import small_configuration
 
+pytestmark = pytest.mark.realtime
+
 MODULES = {"lz4": "lz4.block", "python-lzo": "lzo", "zstandard": "zstandard"}
 
 

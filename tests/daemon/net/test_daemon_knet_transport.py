@@ -20,6 +20,8 @@ from totemd.knet.link import Link
 from totemd_lab.network.reservations import reserve_port
 from worlds.small_configuration import small_configuration
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def other() -> Iterator[socket.socket]:

@@ -22,6 +22,8 @@ from totemd.daemon.net.segments import (
 )
 from totemd.wire.packets import PacketType
 
+pytestmark = pytest.mark.realtime
+
 Sizes = st.lists(st.sampled_from([0, 1, 5, 70, 1471, 1472, 9000, 65507]), max_size=200)
 
 

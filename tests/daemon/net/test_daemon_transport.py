@@ -23,6 +23,8 @@ from totemd.wire.packets import OrfToken, PacketType, encode_orf_token
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from worlds.small_configuration import small_configuration
 
+pytestmark = pytest.mark.realtime
+
 WAIT_S = 5.0
 NETWORK = reserve_network()
 ADDRESSES = tuple(f"{NETWORK}.{number}" for number in (1, 2, 3))

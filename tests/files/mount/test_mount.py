@@ -30,6 +30,8 @@ from totemd.client.files import set_limits
 from totemd_lab.requirements import refuse, require_mounts
 from totemd_lab.ring import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
+
 PROGRAM = (sys.executable, "-m", "totemd.cli.files_daemon")
 
 

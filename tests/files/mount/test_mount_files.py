@@ -29,6 +29,8 @@ from totemd.files.mount.snapshots import Budget
 from totemd.files.mount.threads import Threads
 from totemd_lab.ring import wait_until
 
+pytestmark = [pytest.mark.realtime, pytest.mark.long]
+
 
 @pytest.fixture(scope="module")
 def lonely(tmp_path_factory):

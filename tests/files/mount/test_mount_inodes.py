@@ -2,11 +2,14 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.files.mount.entries import Stat
 from totemd.files.mount.inodes import Inodes
+
+pytestmark = [pytest.mark.realtime, pytest.mark.long]
 
 STEPS = st.one_of(
     st.tuples(st.just("found"), st.integers(2, 4), st.sampled_from("abc"), st.sampled_from(("file", "directory"))),

@@ -9,7 +9,7 @@ from totemd_lab.booted import ROOT, MachineRoom
 from totemd_lab.requirements import require
 from totemd_lab.ring import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 MOUNT, STORE, TARGET = "totemd-files-mount.service", "totemd-files.service", "totemd-files.target"
 SHARED = "/etc/totemd/shared"

@@ -14,6 +14,8 @@ from totemd.files.mount import mountpoint
 from totemd_lab.requirements import require_mounts
 from totemd_lab.ring import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
+
 
 @pytest.fixture(params=["attribute", "tmpfs"])
 def place(request, tmp_path, monkeypatch):

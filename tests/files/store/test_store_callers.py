@@ -10,6 +10,8 @@ from totemd.files.core.rights import Caller
 from totemd.files.core.steps import Put
 from totemd.files.store import callers
 
+pytestmark = pytest.mark.realtime
+
 LONG = "x" * 65
 
 

@@ -4,11 +4,14 @@ import socket
 import tempfile
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from totemd.files.store.daemon import Daemon
 from totemd.ipc.native.frames import FrameDecoder
+
+pytestmark = pytest.mark.realtime
 
 
 class Calls:

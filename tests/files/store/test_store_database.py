@@ -22,6 +22,8 @@ from totemd.files.store.unwritten import Unwritten
 from totemd.wire.epochs import BLOCK
 from worlds.file_steps import facts, operations
 
+pytestmark = pytest.mark.realtime
+
 COPY = b"0123456789abcdef"
 DAY_NS = 86400 * 10**9
 

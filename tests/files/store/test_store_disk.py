@@ -31,6 +31,8 @@ from totemd.files.store.readiness import Readiness
 from totemd.wire.epochs import BLOCK
 from worlds.file_steps import facts, operations
 
+pytestmark = pytest.mark.realtime
+
 COPY = b"0123456789abcdef"
 LIFE = b"12345678"
 

@@ -13,6 +13,8 @@ from totemd.cli.ctl import main
 from totemd.files.core.effects import PutAside
 from totemd.files.store.disk import Disk
 
+pytestmark = pytest.mark.realtime
+
 
 @pytest.fixture
 def synced(monkeypatch):

@@ -18,6 +18,8 @@ from totemd.files.store.history import CLOCK, PRUNED, Gap
 from totemd.files.store.unwritten import Unwritten
 from totemd.wire.epochs import BLOCK
 
+pytestmark = pytest.mark.realtime
+
 DAY_NS = 86400 * 10**9
 
 

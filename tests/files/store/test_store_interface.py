@@ -37,7 +37,7 @@ from totemd.ipc.native.arguments import BadRequest
 from totemd.node.reporting.status import _protection
 from totemd_lab.machines import wait_until
 
-pytestmark = pytest.mark.gate
+pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.realtime]
 
 CHAPTER = (Path(__file__).parents[3] / "protocol" / "20-files.md").read_text()
 

@@ -7,6 +7,8 @@ import pytest
 
 from totemd.files.store.kernel_writes import _CALLS
 
+pytestmark = pytest.mark.realtime
+
 HEADERS = {"x86_64": "x86_64-linux-gnu/asm/unistd_64.h", "aarch64": "asm-generic/unistd.h"}
 
 

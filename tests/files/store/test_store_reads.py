@@ -5,6 +5,8 @@ from test_store_interface import as_user, ask, files, lonely, refused  # noqa: F
 
 from totemd.files.store.reads import subtrees
 
+pytestmark = pytest.mark.realtime
+
 # ruff: noqa: F811
 
 

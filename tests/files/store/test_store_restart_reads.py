@@ -19,6 +19,8 @@ from totemd.files.store.stamps import FILE_NAME, SLOTS, StampReader, StampWriter
 from totemd.wire.epochs import BLOCK
 from worlds.file_steps import draw_operation, shown
 
+pytestmark = pytest.mark.realtime
+
 
 def save(disk, changes, cause=None):
     disk.view.applied(changes)

@@ -13,6 +13,8 @@ from totemd.ipc.native.frames import encode_frame
 from totemd.testing import Cluster
 from totemd_lab.machines import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+
 
 @pytest.fixture(scope="module")
 def cluster():

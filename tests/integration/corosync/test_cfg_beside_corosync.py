@@ -13,7 +13,7 @@ from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 SETTINGS = RingSettings(token_ms=800, token_coefficient_ms=0)
 IPV6 = replace(SETTINGS, network="fd78::{}", prefix_length=64)

@@ -13,7 +13,7 @@ from totemd_lab.nodes import Node
 from totemd_lab.places import Process, run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 BETTER = (
     # An invalid type without a value: corosync stores the key but cannot read it back.

@@ -15,6 +15,7 @@ pytestmark = [
     pytest.mark.corosync,
     pytest.mark.slow,
     pytest.mark.skipif(not INSTALLED, reason="needs Debian's pacemaker and pacemaker-cli-utils"),
+    pytest.mark.forked,
 ]
 
 

@@ -8,7 +8,7 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import CorosyncNode, TotemdNode
 from totemd_lab.ring import LabMaker, wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 
 def expected_votes(node: CorosyncNode) -> int:

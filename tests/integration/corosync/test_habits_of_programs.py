@@ -16,7 +16,7 @@ from totemd_lab.nodes import Node
 from totemd_lab.places import Process, run
 from totemd_lab.ring import LabMaker, wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 PATIENCE_S = 60.0
 

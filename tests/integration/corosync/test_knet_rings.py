@@ -14,7 +14,7 @@ from totemd_lab.nodes import TotemdNode
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.long, pytest.mark.forked]
 
 LOST = "the token was lost"
 

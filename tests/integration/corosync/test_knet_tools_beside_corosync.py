@@ -18,7 +18,7 @@ from totemd_lab.masks import LIST_MASKS
 from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.tools import Do, Run, Script, runs, transcript, watching
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 SETTINGS = RingSettings("knet", token_ms=2000, token_coefficient_ms=0, further_networks=("10.78.1.{}",))
 

@@ -17,7 +17,7 @@ from totemd_lab.network.faults import heal, partition
 from totemd_lab.players import LIBRARIES, MASKS, Player, Stage
 from totemd_lab.ring import Lab
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
 
 Scenario = Callable[[Stage], None]
 scenarios: list[Scenario] = []

@@ -11,7 +11,7 @@ from totemd_lab.nodes import Node
 from totemd_lab.places import Process, run
 from totemd_lab.ring import LabMaker
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 PATIENCE_S = 120.0
 

@@ -14,7 +14,7 @@ from totemd_lab.network.faults import drop_multicasts
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
 
 KINDS = "CTCT"
 SETTINGS = RingSettings(token_ms=1000, token_coefficient_ms=0)

@@ -12,7 +12,7 @@ from totemd_lab.nodes import CorosyncNode, Node, TotemdNode
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
 
 QUICK = RingSettings(token_ms=800, token_coefficient_ms=0)
 """A crash is noticed after the token timeout and agreed on after the consensus timeout (1.2 times that)."""

@@ -12,7 +12,7 @@ from totemd_lab.nodes import Node
 from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 PROGRAM = Path(__file__).parents[2] / "lab" / "probes" / "qb_raw.py"
 PATIENCE_S = 15.0

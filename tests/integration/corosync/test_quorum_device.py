@@ -17,7 +17,7 @@ from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.stack.device import Qdevice, Qnetd, add_device, wait_votes
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 SETTINGS = RingSettings(token_ms=800, token_coefficient_ms=0)
 PROBE = Path(__file__).parents[2] / "lab" / "probes" / "library_probe.py"

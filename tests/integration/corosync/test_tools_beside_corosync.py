@@ -19,7 +19,7 @@ from totemd_lab.players import Stage
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.tools import Do, Run, Script, edit, leave_and_return, reload, restore, runs, transcript, watching
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 
 @pytest.fixture(scope="module")

@@ -8,6 +8,8 @@ import pytest
 
 from totemd_lab.upstream import ABORT, ATTEMPTS, again_when_a_real_node_aborts
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 @pytest.mark.parametrize(("log", "plays"), [(f"corosync: Assertion `range < {ABORT}.", ATTEMPTS), ("fine", 1)])
 def test_a_test_is_retried_only_after_a_corosync_abort(log: str, plays: int) -> None:

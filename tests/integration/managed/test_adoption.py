@@ -18,6 +18,8 @@ from totemd.managed.adoption import GROUP, code_of
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.machines import Machine, Machines, settled, ticket, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 NAMES = ("hake", "ling", "tope")
 
 

@@ -16,6 +16,8 @@ from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, ROOT, Definition, Resources
 from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 class Site:
     def __init__(self, machines, opened):

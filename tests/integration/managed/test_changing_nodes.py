@@ -19,7 +19,7 @@ from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 PAGE = Path(__file__).parents[3] / "docs" / "nodes.md"
 HOSTS = ("hake", "ling", "tope")

@@ -12,6 +12,8 @@ import pytest
 from totemd.managed.join.ticket import Ticket, parse_ticket
 from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 @pytest.fixture
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:

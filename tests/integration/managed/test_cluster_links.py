@@ -8,7 +8,7 @@ import pytest
 
 from totemd_lab.machines import Machine, Machines, settled, ticket, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
 @pytest.fixture

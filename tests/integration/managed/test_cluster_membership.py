@@ -25,6 +25,8 @@ from totemd.managed.join.ticket import Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
 from totemd_lab.machines import Machine, Machines, cluster_of, settled, ticket, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 @pytest.fixture
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 STORY = Path(__file__).parents[3] / "examples" / "cluster_story.sh"
 
 

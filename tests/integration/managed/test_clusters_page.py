@@ -23,6 +23,8 @@ from totemd_lab.console import Step, steps
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.places import SLOWNESS
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 PAGE = Path(__file__).parents[3] / "docs" / "clusters.md"
 HOSTS = ("hake", "ling", "tope", "pike")
 """In the order of their addresses, 192.0.2.1 and so on."""

@@ -19,6 +19,8 @@ from totemd_lab import fork_server, ring
 from totemd_lab.disasters.advice import steps_in
 from totemd_lab.machines import COMMAND_TIMEOUT_S, Machines, cluster_of, settled, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 NAMES = ("n1", "n2", "n3")
 DAMAGE = {
     "empty": lambda data: b"",

@@ -12,6 +12,8 @@ from totemd.client.blocking import connect
 from totemd_lab.machines import Machines, settled, ticket, wait_until
 from totemd_lab.witness import Witness, wait_for_state
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 @pytest.fixture
 def start(tmp_path_factory):

@@ -13,7 +13,7 @@ from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 LISTEN_S = 4.0
 Findings: TypeAlias = dict[str, list[dict[str, str]]]

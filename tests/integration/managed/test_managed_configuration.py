@@ -21,6 +21,8 @@ from totemd.client.records import Delivered
 from totemd.config.parser import parse
 from totemd.seal.keys import KeyRing
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[ManagedCluster]:

@@ -15,6 +15,8 @@ from totemd_lab.console import steps
 from totemd_lab.machines import COMMAND_TIMEOUT_S, Machines, cluster_of, settled, ticket, wait_until
 from totemd_lab.witness import Witness, wait_for_state
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 PAGE = Path(__file__).parents[3] / "docs" / "replace-node.md"
 
 

@@ -15,7 +15,7 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.requirements import require_mounts
 from totemd_lab.ring import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.gate]
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.gate, pytest.mark.forked]
 
 WAIT_S = 30.0
 

@@ -16,6 +16,8 @@ from totemd.managed.witness import ANSWER_TIMEOUT_S
 from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
 from totemd_lab.witness import Witness, wait_for_state
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
 
 @pytest.fixture
 def machines(tmp_path_factory):

@@ -11,7 +11,7 @@ from totemd_lab.network.faults import drop_everything_from, heal
 from totemd_lab.nodes import Node
 from totemd_lab.ring import LabMaker
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 SETTINGS = RingSettings(token_ms=600, token_coefficient_ms=0)
 WAIT_S = 10.0

@@ -21,7 +21,7 @@ from totemd.host.addresses import AddressMonitor, machine_addresses
 from totemd.host.clock import clock
 from totemd_lab.places import SLOWNESS, Bridge, Namespace, Process, run
 
-pytestmark = [pytest.mark.root, pytest.mark.trio]
+pytestmark = [pytest.mark.root, pytest.mark.trio, pytest.mark.forked]
 
 SEEDS = int(os.environ.get("TOTEMD_ADDRESS_SEEDS", "4"))
 HOME = ("10.1.0.50/24", "fd01::50/64")

@@ -10,7 +10,7 @@ from totemd_lab.nodes import Node
 from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 QUICK = {"downcheck": "200"}
 WAIT_S = 10.0

@@ -11,7 +11,7 @@ from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 
 def link_local_lab(make_lab: LabMaker, kinds: str, transport: str, *, zones: bool, links: int = 1) -> Lab:

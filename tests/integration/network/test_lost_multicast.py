@@ -15,7 +15,7 @@ from totemd_lab.managed import start_managed, write_managed
 from totemd_lab.network.faults import drop_multicasts, heal
 from totemd_lab.ring import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.slow]
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.forked]
 
 FAILURE_TIMEOUT_S = float(os.environ.get("TOTEMD_FAILURE_TIMEOUT_S", "1"))
 """Raise this on a busy machine, where 16 daemons and 16 stores cannot keep to one second."""

@@ -15,7 +15,7 @@ from totemd_lab.network.faults import lose_multicasts_on
 from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 
 def managed_lab(make_lab: LabMaker, directory: Path, transport: str) -> Lab:

@@ -8,7 +8,7 @@ from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 WAIT_S = 60.0
 LARGE = b"x" * 6000

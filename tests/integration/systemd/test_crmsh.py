@@ -24,6 +24,7 @@ pytestmark = [
         not INSTALLED or not all(map(shutil.which, PROGRAMS)),
         reason="needs Debian's pacemaker, crmsh, csync2, openssh-server and openssl",
     ),
+    pytest.mark.installs,
 ]
 
 PREPARE = """\

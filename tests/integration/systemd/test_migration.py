@@ -20,7 +20,7 @@ from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.stack.pacemaker import INSTALLED
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.installs, pytest.mark.forked]
 
 STEP_S = 60.0
 """Time allowed for a busy host to replace a node's daemon."""

@@ -26,6 +26,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(not shutil.which("apt-get"), reason="needs Debian's apt"),
+    pytest.mark.installs,
 ]
 
 NAMES = ["n1", "n2", "n3"]

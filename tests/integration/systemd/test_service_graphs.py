@@ -13,7 +13,7 @@ from totemd_lab.failover.steps import STEPS
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError
 from totemd_lab.requirements import refuse
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 SEEDS = (4, 5)
 

@@ -13,7 +13,7 @@ from totemd_lab.failover.rounds import judged
 from totemd_lab.failover.steps import Step, apply
 from totemd_lab.named_hosts import NAMES
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(1200), pytest.mark.long]
 
 # By the name that the user types: the unit that does the work, the packages to reinstall, and a request.
 SERVERS = {

@@ -10,7 +10,7 @@ from totemd_lab.booted import MachineRoom
 from totemd_lab.requirements import require
 from totemd_lab.ring import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.gate]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.gate, pytest.mark.long]
 
 RUNNER = "totemd-services.service"
 IPV4, IPV6 = MachineRoom.SETTINGS.network.format(100), "fd00:7::100"

@@ -4,8 +4,8 @@ Imports dominate startup time, and tests start thousands of programs. So a serve
 forks a copy for each start. The copy has its own process id, environment, directory, priority and namespaces,
 and exits with the process that requested it.
 
-Copies share their server's hash seed and memory, and skip the lazy imports. So only the tests that tests/conftest.py
-lists use them (`enabled`). For all others, and for the benchmarks, `start` and `run` start an ordinary process.
+Copies share their server's hash seed and memory, and skip the lazy imports. So only the tests with the marker
+`forked` use them (`enabled`). For all others, and for the benchmarks, `start` and `run` start an ordinary process.
 """
 
 import ctypes

@@ -1,4 +1,4 @@
-"""Host requirements of the tests that use namespaces and real daemons, checked by the conftest files.
+"""Host requirements of the tests that use namespaces and real daemons, checked by tests/conftest.py.
 
 A test that cannot run is skipped with the reason. If CI is set, every test must run, so it fails instead.
 """

@@ -9,6 +9,8 @@ from totemd.totem.core import RING_SEQ_MARGIN
 from worlds.detector_world import announce_pause, cut_off, events
 from worlds.node_world import World
 
+pytestmark = pytest.mark.slow
+
 
 def started(count, seed, silences=()):
     world = World(count, seed, totem=[("token", "10000"), ("token_coefficient", "0"), ("silence", "1000")])

@@ -6,7 +6,7 @@ import pytest
 
 from totemd_lab.disasters.site import address_of
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 
 @pytest.mark.parametrize("witness", [False, True])

@@ -7,7 +7,7 @@ import pytest
 
 from totemd_lab.disasters.site import address_of
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 REMOVED = "this node was removed from the cluster"
 COPY = "this host is a copy"

@@ -11,7 +11,7 @@ import pytest
 from totemd_lab.booted import ROOT
 from totemd_lab.console import steps
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 PAGE = ROOT / "docs/disasters.md"
 NODES = {"hake": "n1", "ling": "n2", "tope": "n3"}

@@ -2,7 +2,7 @@
 
 import pytest
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 
 def test_a_copied_disk_boots_elsewhere_and_a_missing_write_is_noticed(make_site):

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 STATE = "/var/lib/totemd"
 

@@ -11,7 +11,7 @@ from totemd_lab.network.relay import Impairment
 from totemd_lab.places import run
 from totemd_lab.ring import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 KEY, CONF, STATE = "/etc/corosync/authkey", "/etc/corosync/corosync.conf", "/var/lib/totemd"
 MOUNT, SHARED = "totemd-files-mount", "/etc/totemd/shared"

@@ -10,7 +10,7 @@ import pytest
 from totemd_lab.disasters.site import address_of
 from totemd_lab.places import run
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 FAILURE_TIMEOUT_S = 2
 BROKEN_PATH = r"nicast from (node 3|n3 \(3\)) to (node 2|n2 \(2\)) is lost"

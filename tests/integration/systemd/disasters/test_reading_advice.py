@@ -4,6 +4,8 @@ import pytest
 
 from totemd_lab.disasters.advice import steps_in
 
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
+
 
 @pytest.mark.parametrize(
     ("text", "steps"),

@@ -5,7 +5,7 @@ import pytest
 from totemd_lab.named_hosts import read_reports
 from totemd_lab.slew import FAST, SLOW, build_slew, slewed
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 UNITS = ("totemd", "totemd-files", "totemd-services")
 

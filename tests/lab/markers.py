@@ -1,0 +1,47 @@
+"""What the tests' markers mean. pyproject.toml describes each, and CONTRIBUTING.md the two tiers.
+
+`make test` runs the "basic" suite, which needs neither root nor system packages, and ends within five minutes on two
+CPUs. `make test-system` runs the rest. Mark a test `slow` if it takes more than about two seconds and another test
+covers the same code in the basic suite.
+"""
+
+import re
+from collections.abc import Set
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+ROOT: Final = Path(__file__).parents[2]
+SUITES: Final = ("basic", "system")
+NEEDS: Final = frozenset({"root", "corosync", "qdevice", "systemd"})
+
+_PYTESTMARK: Final = re.compile(r"^pytestmark = (\[\n.*?\n\]|[^\n]*)", re.MULTILINE | re.DOTALL)
+
+
+def of_test(item: pytest.Item) -> Set[str]:
+    """Return the names of a test's markers."""
+    return {marker.name for marker in item.iter_markers()}
+
+
+@cache
+def of_file(path: str | Path) -> Set[str]:
+    """Return the names in a test file's `pytestmark`, without the cost of importing it."""
+    found = _PYTESTMARK.search((ROOT / path).read_text())
+    return set(re.findall(r"pytest\.mark\.(\w+)", found[1])) if found else set()
+
+
+def suite(markers: Set[str]) -> str:
+    """Return the one suite that runs a test."""
+    return "system" if markers & NEEDS or "slow" in markers else "basic"
+
+
+def is_realtime(markers: Set[str]) -> bool:
+    """Return whether a test starts daemons or waits in real time."""
+    return bool(markers & NEEDS) or "realtime" in markers
+
+
+def is_quick(markers: Set[str]) -> bool:
+    """Return whether `make quick` runs a test."""
+    return not is_realtime(markers) and markers.isdisjoint({"slow", "long", "installs"})
