@@ -16,8 +16,9 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.managed import write_managed
 from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import PYTHON, LabError, Machine, Place, Process, run
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
 from totemd_lab.stack.device import RUN_DIRECTORIES, add_device
+from totemd_lab.waiting import wait_until
 
 HERE: Final = Path(__file__).parent
 TOTEMCTL: Final = (PYTHON, "-m", "totemd.cli.ctl")

@@ -13,7 +13,8 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.managed import start_managed
 from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import LabError, Machine, Process
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 from totemd_sick.traces import Trace, all_delivered_since, parse_trace
 
 RINGS: Final = ("udp", "udpu", "knet", "managed")

@@ -22,7 +22,7 @@ from totemd import __version__
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.page import LOOK
 from totemd_lab.places import Bridge, LabError, Namespace, Process
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 SETTINGS = RingSettings(mcast_address=None, token_ms=1000, token_coefficient_ms=0)

@@ -21,7 +21,7 @@ from totemd.host.configuration import resolve
 from totemd_lab import native
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.places import Machine, Process
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 from worlds.small_configuration import small_text
 
 pytestmark = pytest.mark.realtime

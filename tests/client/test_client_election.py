@@ -25,8 +25,8 @@ from totemd.client import (
 )
 from totemd.limits import ELECTION_VALUE_MAX
 from totemd.testing import Cluster
-from totemd_lab.ring import wait_until
 from totemd_lab.unprivileged import acting_as
+from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
 

@@ -12,7 +12,7 @@ import pytest
 from totemd.client import blocking, open_files
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.testing import Cluster, ClusterError, relay
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
 

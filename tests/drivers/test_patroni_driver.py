@@ -21,7 +21,7 @@ from hatchling.builders.wheel import WheelBuilder
 from totemd.client import open_files
 from totemd.testing import Cluster
 from totemd_lab.network.reservations import reserve_port
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 TTL_S = 5

@@ -13,7 +13,7 @@ from totemd.ha.runner.units import mount_point
 from totemd.ha.trust import root_only
 from totemd_lab.booted import _unified_hierarchy
 from totemd_lab.requirements import require
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
 

@@ -24,7 +24,7 @@ from totemd.host.access_lists import READ, allow_user
 from totemd.host.portability import Wakeup, anonymous_file, write_durably
 from totemd.host.scheduling import at_this_priority, raise_priority
 from totemd_lab.requirements import require_mounts
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
 

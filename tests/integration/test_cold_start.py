@@ -17,7 +17,8 @@ from totemd_lab import native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Process
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 

@@ -12,7 +12,7 @@ import pytest
 from store_process import stores
 from totemd_lab.configuration import RingSettings
 from totemd_lab.network.faults import heal, partition
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 

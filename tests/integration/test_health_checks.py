@@ -7,7 +7,7 @@ import pytest
 
 from store_process import stores
 from totemd.cli import ctl
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 

@@ -9,7 +9,8 @@ from test_sealed_loopback import settings, write_key
 
 from totemd.cli import ctl
 from totemd_lab.nodes import Node, TotemdNode
-from totemd_lab.ring import LabMaker, wait_until
+from totemd_lab.ring import LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 

@@ -12,7 +12,7 @@ import pytest
 from totemd_lab.booted import BootedMachine
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.places import Bridge
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.corosync]
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 

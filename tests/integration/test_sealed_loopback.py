@@ -11,7 +11,8 @@ from totemd_lab import native
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node, TotemdNode
-from totemd_lab.ring import LabMaker, wait_until
+from totemd_lab.ring import LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 

@@ -16,7 +16,8 @@ from totemd_lab.loads import SOURCE
 from totemd_lab.network.wire import frames, payloads
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Process
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root]
 

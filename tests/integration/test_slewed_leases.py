@@ -13,8 +13,8 @@ from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import LockLost, open_files
 from totemd.client.files import SOCKET_VARIABLE
 from totemd_lab import fork_server
-from totemd_lab.ring import wait_until
 from totemd_lab.slew import FAST, SLOW, build_slew, slewed, true_time
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 

@@ -18,7 +18,7 @@ from totemd.managed.identity import Identity, new_identity
 from totemd.seal.keys import KeyRing, new_key
 from totemd_lab import fork_server
 from totemd_lab.network.reservations import reserve_network, reserve_port
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 WAIT_S = 20.0
 NAMES = ("hake", "ling", "tope", "pike", "rudd")

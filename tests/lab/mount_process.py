@@ -5,7 +5,7 @@ import sys
 from contextlib import contextmanager
 
 from totemd.files.mount.mountpoint import FILES, mounted_source
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 
 @contextmanager

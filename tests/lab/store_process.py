@@ -9,7 +9,7 @@ from typing import Any
 from totemd.client import open_files
 from totemd.client.errors import TotemdClientError
 from totemd_lab import fork_server
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 
 class StoreProcess:

@@ -13,7 +13,7 @@ import pytest
 from totemd import __version__
 from totemd_lab.booted import BootedMachine, MachineRoom
 from totemd_lab.requirements import refuse, require
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "packaging/deb/build"

@@ -11,7 +11,8 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.released import Installed
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 
 SETTINGS = {
     "open": RingSettings("udp", token_ms=1000, token_coefficient_ms=0),

@@ -12,7 +12,8 @@ from traffic import traffic
 
 from totemd_lab.network import faults
 from totemd_lab.released import PRESENT, Installed
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.forked]
 

@@ -13,7 +13,8 @@ from traffic import traffic
 from totemd_lab.clients import connect
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Installed
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 
 pytestmark = [
     pytest.mark.parametrize(

@@ -31,7 +31,7 @@ from totemd.web.actions import action, quorum_effect, remedy_actions
 from totemd.web.connection_quota import ConnectionQuota
 from totemd.web.logins import LINK_S, PER_USER_MAX, SESSION_S, Logins
 from totemd.web.picture import HORIZONTAL_LABELS_MAX, draw
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
 

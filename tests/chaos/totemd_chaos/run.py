@@ -25,7 +25,7 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import LabError
 from totemd_lab.released import Installed
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 PURE = "TTTTT"
 MIXED = "TCTCT"

@@ -24,7 +24,7 @@ from totemd.client.files import SOCKET_VARIABLE
 from totemd.files.core.rights import Caller
 from totemd.files.store import server
 from totemd.presentation.terminal.command import CommandError
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
 

@@ -17,7 +17,7 @@ from totemd.cli.files import cgroups
 from totemd.client import open_files
 from totemd.client.blocking import connect
 from totemd.client.files import SOCKET_VARIABLE
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
 

@@ -22,7 +22,7 @@ from totemd.cli.files import wait, watch
 from totemd.client import open_files
 from totemd.client.files import SOCKET_VARIABLE, FileChange
 from totemd_lab.requirements import require_mounts
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
 

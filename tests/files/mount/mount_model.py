@@ -15,7 +15,7 @@ from pathlib import Path
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 NODES = st.integers(0, 1)
 NAMES = st.sampled_from("abd")

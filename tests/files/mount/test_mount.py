@@ -28,7 +28,7 @@ from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import blocking, open_files
 from totemd.client.files import set_limits
 from totemd_lab.requirements import refuse, require_mounts
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
 

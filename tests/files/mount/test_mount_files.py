@@ -27,7 +27,7 @@ from totemd.files.mount.inodes import TOP
 from totemd.files.mount.operations import RENAME_NOREPLACE, Operations
 from totemd.files.mount.snapshots import Budget
 from totemd.files.mount.threads import Threads
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.long]
 

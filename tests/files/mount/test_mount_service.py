@@ -7,7 +7,7 @@ import pytest
 
 from totemd_lab.booted import ROOT, MachineRoom
 from totemd_lab.requirements import require
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 

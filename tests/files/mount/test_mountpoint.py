@@ -12,7 +12,7 @@ from mount_process import mounted
 from totemd.cli import files_daemon
 from totemd.files.mount import mountpoint
 from totemd_lab.requirements import require_mounts
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
 

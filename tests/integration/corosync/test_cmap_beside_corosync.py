@@ -11,7 +11,8 @@ import pytest
 from probes import cmap_probe
 from totemd_lab.nodes import Node
 from totemd_lab.places import Process, run
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 

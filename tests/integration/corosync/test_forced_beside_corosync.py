@@ -6,7 +6,8 @@ import pytest
 
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import CorosyncNode, TotemdNode
-from totemd_lab.ring import LabMaker, wait_until
+from totemd_lab.ring import LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 

@@ -14,7 +14,8 @@ import pytest
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node
 from totemd_lab.places import Process, run
-from totemd_lab.ring import LabMaker, wait_until
+from totemd_lab.ring import LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 

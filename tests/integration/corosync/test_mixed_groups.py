@@ -11,8 +11,9 @@ from totemd_lab.beside import wait_ready
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
 from totemd_lab.network.faults import drop_multicasts
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
 

@@ -6,9 +6,10 @@ import pytest
 
 from totemd_lab.beside import tool, wait_ready
 from totemd_lab.configuration import RingSettings
-from totemd_lab.ring import LabMaker, wait_until
+from totemd_lab.ring import LabMaker
 from totemd_lab.stack.pacemaker import INSTALLED, Pacemaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
+from totemd_lab.waiting import wait_until
 
 pytestmark = [
     pytest.mark.root,

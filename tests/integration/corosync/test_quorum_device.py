@@ -13,9 +13,10 @@ from totemd_lab import native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.stack.device import Qdevice, Qnetd, add_device, wait_votes
 from totemd_lab.upstream import again_when_a_real_node_aborts
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 

@@ -16,8 +16,9 @@ import pytest
 from totemd_lab.beside import SETTINGS, SUBJECT, Beside, Mask, difference, masked, tool, wait_ready
 from totemd_lab.masks import LIST_MASKS, MASKS
 from totemd_lab.players import Stage
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.tools import Do, Run, Script, edit, leave_and_return, reload, restore, runs, transcript, watching
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 

@@ -17,7 +17,8 @@ from totemd_lab.console import Step, steps
 from totemd_lab.managed import write_managed
 from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 

@@ -13,7 +13,7 @@ from totemd.client import TotemdClientError, blocking, open_files
 from totemd.files.mount.calls import CONFIRMED_MAX_S
 from totemd_lab.configuration import RingSettings
 from totemd_lab.requirements import require_mounts
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.gate, pytest.mark.forked]
 

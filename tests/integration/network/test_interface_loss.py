@@ -8,7 +8,8 @@ import pytest
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 

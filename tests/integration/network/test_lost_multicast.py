@@ -13,7 +13,7 @@ from totemd_lab import native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.managed import start_managed, write_managed
 from totemd_lab.network.faults import drop_multicasts, heal
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.forked]
 

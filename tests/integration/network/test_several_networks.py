@@ -13,7 +13,8 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
 from totemd_lab.network.faults import lose_multicasts_on
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 

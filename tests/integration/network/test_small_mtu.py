@@ -6,7 +6,8 @@ from totemd.client.blocking import connect
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 

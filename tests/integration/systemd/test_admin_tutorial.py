@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from totemd_lab.booted import ROOT, MachineRoom
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 

@@ -10,8 +10,8 @@ import pytest
 from test_service_replaces_corosync import boot, is_totemd, running, told
 
 from totemd_lab.booted import BootedMachine, MachineRoom
-from totemd_lab.ring import wait_until
 from totemd_lab.stack.pacemaker import INSTALLED
+from totemd_lab.waiting import wait_until
 
 PROGRAMS = ("crm", "csync2", "sshd", "ssh-keygen", "openssl")
 

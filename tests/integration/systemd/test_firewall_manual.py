@@ -13,7 +13,7 @@ import pytest
 from totemd_lab.booted import ROOT, MachineRoom
 from totemd_lab.named_hosts import NAMES, NamedHosts
 from totemd_lab.places import Namespace, run
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 

@@ -16,9 +16,10 @@ from totemd_lab.booted import BootedMachine, MachineRoom
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import CorosyncNode, Node, TotemdNode
 from totemd_lab.players import Player
-from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.stack.pacemaker import INSTALLED
 from totemd_lab.upstream import again_when_a_real_node_aborts
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.installs, pytest.mark.forked]
 

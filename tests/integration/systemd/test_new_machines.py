@@ -17,7 +17,7 @@ from test_service_replaces_corosync import place_of_resource, running
 
 from totemd_lab.booted import ROOT, BootedMachine, MachineRoom
 from totemd_lab.requirements import refuse
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [
     pytest.mark.root,

@@ -12,7 +12,7 @@ import pytest
 
 from totemd_lab.booted import BootedMachine, MachineRoom
 from totemd_lab.players import Player
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from totemd_lab.booted import BootedMachine, MachineRoom
-from totemd_lab.ring import wait_until
 from totemd_lab.stack import sbd
 from totemd_lab.stack.device import device_section
 from totemd_lab.stack.pacemaker import INSTALLED
+from totemd_lab.waiting import wait_until
 
 pytestmark = [
     pytest.mark.root,

@@ -16,7 +16,7 @@ from test_admin_tutorial import NAMES, shell
 
 from totemd.managed.join.ticket import PREFIX
 from totemd_lab.booted import ROOT, MachineRoom
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
 

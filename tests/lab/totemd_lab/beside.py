@@ -16,8 +16,9 @@ from typing import Protocol
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node
 from totemd_lab.places import SLOWNESS, LabError, Place, run
-from totemd_lab.ring import Lab, wait_until, waiting_is_vain_if
+from totemd_lab.ring import Lab
 from totemd_lab.upstream import ATTEMPTS, aborted, lies_aborted
+from totemd_lab.waiting import wait_until, waiting_is_vain_if
 
 SUBJECT = os.environ.get("TOTEMD_LAB_SUBJECT", "T")
 """The kind of daemon compared with corosync. "C" compares corosync with itself, to reveal test noise."""

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.places import BOUND_TO_US, PYTHON, SLOWNESS, Bridge, LabError, Namespace, Place, run
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 PATIENCE_S = 20.0
 SERVING = ("starting", "running", "degraded")

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import SLOWNESS, LabError, Process
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 SOURCE = Path(__file__).parent.parent / "cpg_load.c"
 

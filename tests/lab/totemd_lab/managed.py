@@ -12,7 +12,8 @@ from totemd_lab import native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import SLOWNESS, LabError, Namespace
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 
 KEYFILE = "/run/authkey"
 """The same path in the shared configuration, but a file of its own on each node: every namespace has a private /run."""

@@ -9,7 +9,7 @@ from typing import Any
 
 from totemd_lab.booted import MachineRoom
 from totemd_lab.places import LabError, run
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 NAMES = ("hake", "ling", "tope")
 

@@ -10,7 +10,8 @@ from pathlib import Path
 
 from totemd_lab.beside import PATIENCE_S, Mask, Watch
 from totemd_lab.places import LabError
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 
 SOURCES = Path(__file__).parent.parent.parent / "integration" / "clients"
 LIBRARIES = ("cpg", "quorum", "votequorum", "cmap", "cfg")

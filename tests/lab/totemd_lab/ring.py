@@ -1,8 +1,7 @@
 """A ring under test: corosync and totemd nodes that share a configuration and a network."""
 
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Protocol
@@ -10,7 +9,8 @@ from typing import Protocol
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.network.reservations import reserve_network
 from totemd_lab.nodes import CorosyncNode, Node, TotemdNode, View
-from totemd_lab.places import SLOWNESS, Bridge, LabError, Machine, Namespace, Place, run
+from totemd_lab.places import Bridge, LabError, Machine, Namespace, Place, run
+from totemd_lab.waiting import wait_until
 
 STAGGER_S = 0.3
 """Delay between node starts in a ring with corosync.
@@ -21,9 +21,6 @@ nodes must not join within a millisecond of each other.
 
 START_MAX_S = 120.0
 """Time allowed for a busy host to start the daemons, before they can join a ring."""
-
-POLL_S = 0.05
-VAIN_LOOK_S = 1.0
 
 
 class Lab:
@@ -181,35 +178,6 @@ class LabMaker(Protocol):
     """The fixtures `make_lab` and `make_loopback_lab`: build a ring's nodes without starting them."""
 
     def __call__(self, kinds: str, settings: RingSettings | None = None) -> Lab: ...
-
-
-_vain: list[Callable[[], bool]] = []
-
-
-@contextmanager
-def waiting_is_vain_if(lost: Callable[[], bool]) -> Iterator[None]:
-    """Within the context, make `wait_until` give up as soon as `lost()` is true."""
-    _vain.append(lost)
-    try:
-        yield
-    finally:
-        _vain.remove(lost)
-
-
-def wait_until(condition: Callable[[], bool], timeout_s: float, poll_s: float = POLL_S) -> bool:
-    """Poll until the condition holds; return False on timeout. The timeout is scaled by SLOWNESS."""
-    now = time.monotonic()
-    deadline, look_at = now + timeout_s * SLOWNESS, now + VAIN_LOOK_S
-    while not condition():
-        now = time.monotonic()
-        if now > look_at:
-            look_at = now + VAIN_LOOK_S
-            if any(lost() for lost in _vain):
-                return False
-        if now > deadline:
-            return False
-        time.sleep(poll_s)
-    return True
 
 
 @cache

@@ -9,7 +9,8 @@ from pathlib import Path
 from totemd_lab.beside import PATIENCE_S, Output, Watch, tool
 from totemd_lab.nodes import Node
 from totemd_lab.places import LabError
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,8 @@ from collections.abc import Callable
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.ring import Lab, LabMaker, waiting_is_vain_if
+from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.waiting import waiting_is_vain_if
 
 ABORT = "QUEUE_RTR_ITEMS_SIZE_MAX' failed"
 ATTEMPTS = 3

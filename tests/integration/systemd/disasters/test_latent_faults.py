@@ -9,7 +9,7 @@ from totemd_lab.disasters.site import FLOATING_ADDRESS, address_of
 from totemd_lab.network.link_faults import impaired_port
 from totemd_lab.network.relay import Impairment
 from totemd_lab.places import run
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 

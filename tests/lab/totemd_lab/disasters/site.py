@@ -16,7 +16,7 @@ from totemd_lab.disasters.advice import Step, steps_in
 from totemd_lab.failover.judge import copies
 from totemd_lab.failover.observer import Holders
 from totemd_lab.named_hosts import NamedHosts, read_reports
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 SERVICE = "app"
 FLOATING_ADDRESS = MachineRoom.SETTINGS.network.format(100)

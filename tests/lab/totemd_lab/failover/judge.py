@@ -24,7 +24,7 @@ from totemd_lab.failover.debian import (
 from totemd_lab.failover.graphs import Service
 from totemd_lab.failover.observer import Holders, Sample
 from totemd_lab.named_hosts import NAMES
-from totemd_lab.ring import wait_until
+from totemd_lab.waiting import wait_until
 
 Kind = Literal["two copies", "host harmed", "not running", "false status", "disturbed", "command failed"]
 

@@ -13,7 +13,8 @@ from pathlib import Path
 from totemd_lab.network import relay
 from totemd_lab.nodes import Node
 from totemd_lab.places import LabError, Namespace, Place, Process, run
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 
 THIEF_MAC = "02:00:00:00:00:fe"
 

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from totemd_lab.nodes import Node
 from totemd_lab.places import LabError, Namespace, Process, run
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
+from totemd_lab.waiting import wait_until
 
 CLUSTER = "lab"
 """The cluster name in the ring's configuration and in the nodes' certificate."""

@@ -13,9 +13,10 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.network import faults
 from totemd_lab.nodes import Node
 from totemd_lab.places import LabError, run
-from totemd_lab.ring import Lab, wait_until
+from totemd_lab.ring import Lab
 from totemd_lab.stack import sbd
 from totemd_lab.stack.pacemaker import Pacemaker
+from totemd_lab.waiting import wait_until
 
 STONITH_WATCHDOG_TIMEOUT_S = 2 * sbd.WATCHDOG_TIMEOUT_S
 """What pacemaker's documentation recommends."""
