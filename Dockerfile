@@ -1,4 +1,4 @@
-# The totemd container image; see docs/service.md for how to run it. Build dependencies stay in the first stage.
+# The totemd container image; see docs/installation.md for how to run it. Build dependencies stay in the first stage.
 #
 # BASE is any Debian from 12 on, or a derivative: an image with apt and Python 3.11 or newer in its archive.
 ARG BASE=docker.io/library/debian:bookworm-slim
@@ -43,5 +43,5 @@ EXPOSE 5405/udp 5406/tcp
 # Exit status 2 means that the daemon responds but has no quorum, which restarting the container would not fix.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=20s --retries=3 \
     CMD totemctl status >/dev/null || test $? -eq 2
-# As PID 1, totemd runs the daemon as its child, and sends the last will if that child is killed (docs/service.md).
+# As PID 1, totemd runs the daemon as its child, and sends the last will if that child is killed (docs/installation.md).
 ENTRYPOINT ["totemd"]

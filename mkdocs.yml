@@ -56,7 +56,7 @@ nav:
       - tutorial-admin.md
       - tutorial-services.md
       - tutorial-python.md
-      - testing.md
+      - test-clusters.md
   - Concepts:
       - concepts.md
       - guarantees.md
@@ -68,18 +68,18 @@ nav:
       - performance.md
       - glossary.md
   - Operations:
-      - service.md
+      - installation.md
       - clusters.md
-      - ha-services.md
-      - ha-units.md
-      - ha-addresses.md
+      - services.md
+      - service-units.md
+      - floating-addresses.md
       - haproxy.md
       - containers.md
       - virtual-machines.md
       - firewall.md
       - witness.md
       - postgresql.md
-      - nodes.md
+      - change-node.md
       - unattended.md
       - replace-node.md
       - corosync.md
@@ -87,20 +87,20 @@ nav:
       - pvecm.md
       - mount.md
       - disasters.md
-      - backup.md
+      - file-backup.md
       - monitoring.md
       - health.md
       - web.md
       - http-api.md
-      - tokens.md
-      - maintenance.md
+      - api-tokens.md
+      - upgrade.md
       - troubleshooting.md
       - SECURITY.md
   - Reference:
       - commands.md
       - operations.md
       - configuration.md
-      - api.md
+      - python-api.md
       - metrics.md
       - limits.md
       - CHANGELOG.md

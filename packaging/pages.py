@@ -49,7 +49,7 @@ SECTIONS: Final = {
     "system": "Settings of the daemon process.",
     "uidgid": "Users and groups that may use the daemon's sockets, in addition to root and the daemon's own user. "
     "Write one section for each, here or in a file in `uidgid.d` next to corosync.conf.",
-    "readers": "totemd only: users and groups with [read-only access](service.md#client-access), for example "
+    "readers": "totemd only: users and groups with [read-only access](installation.md#client-access), for example "
     "for monitoring. corosync accepts and ignores this section.",
 }
 """The introduction of each section, in the order of the page."""
@@ -526,7 +526,7 @@ OPERATIONS_HEAD: Final = """\
 # Operations and roles
 
 Each management operation has one implementation, which `totemctl`, the [HTTP API](http-api.md) and the
-[web UI](web.md) share. The role is the lowest that an [API token](tokens.md) needs. Routes are below `/api/v1`.
+[web UI](web.md) share. The role is the lowest that an [API token](api-tokens.md) needs. Routes are below `/api/v1`.
 
 """
 

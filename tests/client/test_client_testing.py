@@ -116,7 +116,7 @@ def test_fails(totemd_cluster):
 
 @pytest.mark.slow
 def test_the_fixture_works_as_documented_and_reports_logs(tmp_path):
-    [program] = re.findall(r"```python\n([^`]*)```", (DOCS / "testing.md").read_text())
+    [program] = re.findall(r"```python\n([^`]*)```", (DOCS / "test-clusters.md").read_text())
     (tmp_path / "test_it.py").write_text(program + FAILING_TEST)
     report = python("-m", "pytest", tmp_path, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1").stdout
     for expected in ("1 failed, 1 passed", "Failed: size 1", "--- totemd on node1"):

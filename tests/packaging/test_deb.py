@@ -288,7 +288,7 @@ def test_an_ordinary_user_programs_with_the_installed_client(packages: dict[str,
     wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     ran("/usr/bin/python3", "-m", "venv", machine.out / "pip")
     ran(machine.out / "pip/bin/pip", "download", "--only-binary=:all:", "--dest", machine.out / "index", *wanted)
-    (command,) = re.findall("^python3 -m venv .*", (ROOT / "docs/service.md").read_text(), re.MULTILINE)
+    (command,) = re.findall("^python3 -m venv .*", (ROOT / "docs/installation.md").read_text(), re.MULTILINE)
     settings = ("HOME=/tmp", "PATH=/usr/bin", "CC=false", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/lab/out/index")
     told(machine, *AS_NOBODY, *settings, "PIP_COMPILE=false", "sh", "-c", command)
     told(machine, *AS_NOBODY, "/tmp/app/bin/python", "-c", WHOLE_PROGRAM)

@@ -13,7 +13,7 @@ from totemd.cli.ctl import build_parser
 from totemd_lab.requirements import require
 
 PACKAGING = Path(__file__).parents[2] / "packaging"
-PAGE = Path(__file__).parents[2] / "docs" / "service.md"
+PAGE = Path(__file__).parents[2] / "docs" / "installation.md"
 REPLACING = Path(__file__).parents[2] / "src" / "totemd" / "cli" / "corosync.service"
 UNITS = (
     *("totemd.service", "totemd-files.service", "totemd-quorum.service", "totemd-quorum.target", "corosync.service"),

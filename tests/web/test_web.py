@@ -341,6 +341,14 @@ def test_each_remedy_with_an_operation_has_an_action():
         assert "{" not in found.request, operation
 
 
+@pytest.mark.parametrize(
+    "name", ["api", "backup", "ha-services", "maintenance", "nodes", "service", "testing", "tokens"]
+)
+def test_a_renamed_page_of_the_manual_opens_under_its_former_name(name):
+    template, _ = trio.run(manual.manual, {"page": name})
+    assert template == "manual.html"
+
+
 def test_the_links_of_the_manual_lead_to_its_headings():
     pages = {path.stem: manual.render_page(path.stem) for path in manual.DOCS.glob("*.md")}
     links = [
@@ -348,7 +356,7 @@ def test_the_links_of_the_manual_lead_to_its_headings():
         for name, html in pages.items()
         for other, anchor in re.findall(r'href="(?:/manual\?page=([\w-]+))?#([^"]+)"', html)
         # Only the site has the generated reference of the Python API.
-        if (other or name) != "api"
+        if (other or name) != "python-api"
     ]
     assert len(links) > 100
     assert [(name, anchor) for name, anchor in links if f'id="{anchor}"' not in pages[name]] == []

@@ -253,7 +253,7 @@ def _require_anyio(name: str) -> None:
             return
     raise ImportError(
         f"totemd.client.{name} needs anyio 4.12 or newer. "
-        "Install totemd into a virtual environment: see 'Python programs' in docs/service.md"
+        "Install totemd into a virtual environment: see 'Python programs' in docs/installation.md"
     )
 
 

@@ -18,10 +18,23 @@ DOCS: Final = _SHIPPED if _SHIPPED.is_dir() else Path(__file__).parents[3] / "do
 
 _LINK: Final = re.compile(r"(?:([\w-]+)\.md)?(#[\w-]+)?")
 
+# Former names of pages, so that bookmarks keep working.
+_RENAMED: Final = {
+    "api": "python-api",
+    "backup": "file-backup",
+    "ha-services": "services",
+    "maintenance": "upgrade",
+    "nodes": "change-node",
+    "service": "installation",
+    "testing": "test-clusters",
+    "tokens": "api-tokens",
+}
+
 
 async def manual(query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
     """Build the view of one page of the manual."""
     name = query.get("page", "index")
+    name = _RENAMED.get(name, name)
     if name not in _pages():
         return message_page("The installed manual has no such page.")
     return "manual.html", {"name": name, "html": await trio.to_thread.run_sync(render_page, name)}

@@ -27,7 +27,7 @@ ExecReload=cat {CONF}
 
 
 def documented(unit):
-    page = (ROOT / "docs/service.md").read_text()
+    page = (ROOT / "docs/installation.md").read_text()
     return re.search(rf"^# /etc/systemd/system/{unit}\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[1]
 
 

@@ -1,4 +1,4 @@
-"""`totemctl cluster node set` on daemons in network namespaces, including docs/nodes.md typed as printed."""
+"""`totemctl cluster node set` on daemons in network namespaces, including docs/change-node.md typed as printed."""
 
 import json
 import re
@@ -22,7 +22,7 @@ from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 
-PAGE = Path(__file__).parents[3] / "docs" / "nodes.md"
+PAGE = Path(__file__).parents[3] / "docs" / "change-node.md"
 HOSTS = ("hake", "ling", "tope")
 READ_ONLY = re.compile(r"totemctl cluster (status|config history|link$)|journalctl")
 

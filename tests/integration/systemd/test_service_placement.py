@@ -1,4 +1,4 @@
-"""The section "Placement" of docs/ha-services.md on three booted hosts. The kernels tell where the units run."""
+"""The section "Placement" of docs/services.md on three booted hosts. The kernels tell where the units run."""
 
 import re
 from contextlib import ExitStack, closing
@@ -43,7 +43,7 @@ def test_thirty_services_are_ten_on_each_node_and_then_fifteen(cluster):
 
 
 def test_the_manual_keeps_two_services_apart_while_two_nodes_are_left(cluster):
-    section = (ROOT / "docs/ha-services.md").read_text().partition("\n## Placement\n")[2]
+    section = (ROOT / "docs/services.md").read_text().partition("\n## Placement\n")[2]
     for command in re.search(r"```\n(.*?)```", section, re.DOTALL)[1].splitlines():
         cluster.shell("hake", command)
 

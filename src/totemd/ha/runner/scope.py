@@ -1,6 +1,6 @@
 """Works out which systemd units belong to each service: the listed ones, and all that they bring with them.
 
-docs/ha-units.md states the rules. This module does no IO of its own.
+docs/service-units.md states the rules. This module does no IO of its own.
 """
 
 from collections import deque
